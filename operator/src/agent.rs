@@ -42,7 +42,8 @@ const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
 struct AgentSettings {
     store: BackupStore,
     artifact: String,
-    /// Arguments for `metastore-history`. Empty if the Job operates on a backup instead of a history archive.
+    /// Arguments for `metastore-history`. Empty if the Job operates on a backup instead of a
+    /// history archive.
     history_flags: Vec<String>,
     cluster: String,
     endpoint: String,
@@ -55,10 +56,11 @@ struct AgentSettings {
     bump_revision: i64,
     min_revision: i64,
     key_file: Option<PathBuf>,
-    /// If set, `artifact` names the directory that holds a cluster's backups. The agent restores the newest backup, or
-    /// nothing if there is no backup.
+    /// If set, `artifact` names the directory that holds a cluster's backups. The agent restores
+    /// the newest backup, or nothing if there is no backup.
     latest_or_empty: bool,
-    /// The directory of this cluster's own backups, which take precedence over those in `artifact`.
+    /// The directory of this cluster's own backups, which take precedence over those in
+    /// `artifact`.
     own_backups: Option<String>,
     /// Goes into the manifest of a new backup.
     origin: BackupOrigin,
@@ -96,7 +98,8 @@ pub struct HashKv {
 ///
 /// # Errors
 ///
-/// Fails on invalid settings, or if the member, the backup store or a subprocess fails. The caller must exit non-zero.
+/// Fails on invalid settings, or if the member, the backup store or a subprocess fails. The caller
+/// must exit non-zero.
 pub async fn run(command: AgentCommand) -> anyhow::Result<()> {
     let outcome = run_command(command).await;
     let message = match &outcome {
@@ -156,9 +159,12 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
             .await
             .and_then(|output| Ok(serde_json::from_str(&output)?))
             .context("failed to read the snapshot")?;
-    // HashKV fails if the revision has been compacted. Keep the backup anyway: it still has a SHA-256 checksum.
+    // HashKV fails if the revision has been compacted. Keep the backup anyway: it still has a
+    // SHA-256 checksum.
     let hash = client.hash_kv(status.revision).await;
-    let hash = hash.inspect_err(|error| tracing::warn!(%error, "the backup has no KV hash")).ok();
+    let hash = hash
+        .inspect_err(|error| tracing::warn!(%error, "the backup has no KV hash"))
+        .ok();
     let file = std::fs::File::open(file)?;
     let upload = artifact::upload(
         store.clone(),
@@ -177,7 +183,11 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         compact_revision: hash.map(|hash| hash.compact_revision),
         created_at,
     };
-    let manifest = Manifest { report, origin: settings.origin.clone(), is_verified: false };
+    let manifest = Manifest {
+        report,
+        origin: settings.origin.clone(),
+        is_verified: false,
+    };
     backup_store::write_manifest(&*store, &settings.artifact, &manifest).await?;
     Ok(manifest.report)
 }
@@ -195,7 +205,10 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
     let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
     let client = MemberClient::new(&settings.endpoint, host, tls.as_ref())?;
     wait_until_reachable(&client).await.with_context(|| {
-        format!("cannot reach {}; check the member and the NetworkPolicies", settings.endpoint)
+        format!(
+            "cannot reach {}; check the member and the NetworkPolicies",
+            settings.endpoint
+        )
     })?;
     let Ok(password) = std::env::var("METASTORE_OPERATOR_PASSWORD") else {
         return Ok(client);
@@ -204,10 +217,12 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
     Ok(client.with_token(token))
 }
 
-/// Waits until the member responds, even with an error. CNI plugins take a while to apply policies to a new Pod.
+/// Waits until the member responds, even with an error. CNI plugins take a while to apply policies
+/// to a new Pod.
 ///
 /// # Errors
-/// Returns the last `CallError` if the member is still unreachable after the timeout. The Job must then fail.
+/// Returns the last `CallError` if the member is still unreachable after the timeout. The Job must
+/// then fail.
 pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError> {
     let started = tokio::time::Instant::now();
     loop {
@@ -219,10 +234,12 @@ pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError
     }
 }
 
-/// Streams a snapshot to a file. The server appends a checksum, which `metastoreutl` verifies later.
+/// Streams a snapshot to a file. The server appends a checksum, which `metastoreutl` verifies
+/// later.
 ///
 /// # Errors
-/// Fails if the stream stalls, breaks or is empty, or if the file cannot be written. Discard the file and retry.
+/// Fails if the stream stalls, breaks or is empty, or if the file cannot be written. Discard the
+/// file and retry.
 pub async fn download_snapshot(
     client: &MemberClient,
     path: &Path,
@@ -254,11 +271,15 @@ async fn with_idle_timeout<T>(
         .map_err(|_| anyhow!("snapshot stalled: the member has sent nothing for {idle_timeout:?}"))
 }
 
-/// Exports a snapshot from the archive, or downloads an artifact and checks it against its manifest.
+/// Exports a snapshot from the archive, or downloads an artifact and checks it against its
+/// manifest.
 async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Manifest> {
     if !settings.history_flags.is_empty() {
         let report = history::export(settings, &[], target).await?;
-        return Ok(Manifest { report, ..Manifest::default() });
+        return Ok(Manifest {
+            report,
+            ..Manifest::default()
+        });
     }
 
     let store = open_store(&settings.store)?;
@@ -269,7 +290,10 @@ async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Man
         );
     };
 
-    let (name, sha256) = (settings.artifact.clone(), Some(manifest.report.sha256.clone()));
+    let (name, sha256) = (
+        settings.artifact.clone(),
+        Some(manifest.report.sha256.clone()),
+    );
     let file = std::fs::File::create(target)?;
     artifact::download(&store, name, settings.encryption_key()?, sha256, file).await?;
     Ok(manifest)
@@ -288,7 +312,10 @@ async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     if report.is_compared
         && let Err(error) = update_manifest(settings, |manifest| manifest.is_verified = true).await
     {
-        tracing::warn!(error = format_error_chain(&error), "cannot record the verification");
+        tracing::warn!(
+            error = format_error_chain(&error),
+            "cannot record the verification"
+        );
     }
     Ok(report)
 }
@@ -307,10 +334,13 @@ async fn update_manifest(
 
 async fn check(settings: &AgentSettings) -> anyhow::Result<bool> {
     let store = open_store(&settings.store)?;
-    Ok(backup_store::read_manifest(&*store, &settings.artifact).await?.is_some())
+    Ok(backup_store::read_manifest(&*store, &settings.artifact)
+        .await?
+        .is_some())
 }
 
-/// Deletes the expired backups of the cluster's predecessors. `artifact` names the cluster's directory.
+/// Deletes the expired backups of the cluster's predecessors. `artifact` names the cluster's
+/// directory.
 async fn prune(settings: &AgentSettings) -> anyhow::Result<PruneReport> {
     let store = open_store(&settings.store)?;
     let stored = backup_store::list_backups(&*store, &settings.artifact).await?;
@@ -332,13 +362,23 @@ async fn restore_and_compare(
     let started = Instant::now();
     let target = settings.scratch_directory.join("restored");
     let _ = std::fs::remove_dir_all(&target);
-    run_metastoreutl(&["snapshot", "restore", path_str(file)?, "--data-dir", path_str(&target)?])
-        .await
-        .context("failed to restore the artifact")?;
+    run_metastoreutl(&[
+        "snapshot",
+        "restore",
+        path_str(file)?,
+        "--data-dir",
+        path_str(&target)?,
+    ])
+    .await
+    .context("failed to restore the artifact")?;
     let restore_seconds = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
     // etcdutl expects the database file, whereas metastoreutl expects the data directory.
     let etcd_db_file = target.join("member").join("snap").join("db");
-    let data = if etcd_db_file.is_file() { &etcd_db_file } else { &target };
+    let data = if etcd_db_file.is_file() {
+        &etcd_db_file
+    } else {
+        &target
+    };
     let revision = report.revision.to_string();
     let (is_compared, message) = match report.hash_kv {
         None => (
@@ -360,11 +400,15 @@ async fn restore_and_compare(
         }
     };
     let _ = std::fs::remove_dir_all(&target);
-    Ok(VerifyReport { restore_seconds, is_compared, message })
+    Ok(VerifyReport {
+        restore_seconds,
+        is_compared,
+        message,
+    })
 }
 
-/// Compares the restored data with the live data. Hashes are only comparable at the same compact revision.
-/// Returns whether they were comparable, and a message.
+/// Compares the restored data with the live data. Hashes are only comparable at the same compact
+/// revision. Returns whether they were comparable, and a message.
 ///
 /// # Errors
 /// Fails if the hashes are comparable and differ. The backup should not be trusted.
@@ -380,9 +424,15 @@ pub fn compare_hashes(
         return Ok((false, message.to_owned()));
     }
     if actual.hash != expected {
-        bail!("the data differs: HashKV at {revision} is {}, expected {expected}", actual.hash);
+        bail!(
+            "the data differs: HashKV at {revision} is {}, expected {expected}",
+            actual.hash
+        );
     }
-    Ok((true, format!("a test restore matches the live data at revision {revision}")))
+    Ok((
+        true,
+        format!("a test restore matches the live data at revision {revision}"),
+    ))
 }
 
 async fn delete(settings: &AgentSettings) -> anyhow::Result<String> {
@@ -390,9 +440,15 @@ async fn delete(settings: &AgentSettings) -> anyhow::Result<String> {
     Ok(format!("deleted {}", settings.artifact))
 }
 
-/// Restores a backup into the first member's data directory. Does nothing if the directory is not empty.
+/// Restores a backup into the first member's data directory. Does nothing if the directory is not
+/// empty.
 async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
-    let nothing_restored = |message| Ok(RestoreReport { message, predecessors: Vec::new() });
+    let nothing_restored = |message| {
+        Ok(RestoreReport {
+            message,
+            predecessors: Vec::new(),
+        })
+    };
     let target = &settings.data_directory;
     let is_empty = std::fs::read_dir(target).map_or(true, |mut entries| entries.next().is_none());
     if !is_empty {
@@ -434,7 +490,9 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
         result.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
     }
     let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
-    let bump = settings.bump_revision.max(settings.min_revision - report.revision);
+    let bump = settings
+        .bump_revision
+        .max(settings.min_revision - report.revision);
     let bump_text = bump.to_string();
     let token = config_value("initial-cluster-token")?;
     let mut arguments = vec!["snapshot", "restore", path_str(&file)?];
@@ -443,7 +501,8 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
     arguments.extend(["--initial-cluster", initial_cluster.as_str()]);
     arguments.extend(["--initial-cluster-token", token.as_str()]);
     arguments.extend(["--initial-advertise-peer-urls", settings.peer_url.as_str()]);
-    // Keep the backup's users, but give root this cluster's password, since the old one may be lost.
+    // Keep the backup's users, but give root this cluster's password, since the old one may be
+    // lost.
     let password_file = settings.scratch_directory.join("password");
     let password_flag = format!("--root-password-file={}", path_str(&password_file)?);
     match std::env::var("METASTORE_ROOT_PASSWORD") {
@@ -464,16 +523,21 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
     let _ = std::fs::remove_dir(target);
     std::fs::rename(&partial_dir, target)?;
     Ok(RestoreReport {
-        message: format!("restored revision {} of {}", report.revision, report.artifact),
+        message: format!(
+            "restored revision {} of {}",
+            report.revision, report.artifact
+        ),
         predecessors: manifest.predecessors_after_restore(Timestamp::now()),
     })
 }
 
-/// Chooses the backup for `latestOrEmpty`. Backups in `own_directory` take precedence, because they include the writes
-/// made since the cluster was restored from `source`. `None` means that the cluster may start empty.
+/// Chooses the backup for `latestOrEmpty`. Backups in `own_directory` take precedence, because they
+/// include the writes made since the cluster was restored from `source`. `None` means that the
+/// cluster may start empty.
 ///
 /// # Errors
-/// Fails if the backup store is unreadable, or has a history archive but no backup. The cluster must not start then.
+/// Fails if the backup store is unreadable, or has a history archive but no backup. The cluster
+/// must not start then.
 pub async fn bootstrap_artifact(
     store: &dyn ObjectStore,
     own_directory: &str,
@@ -499,7 +563,9 @@ async fn latest_artifact(
     store: &dyn ObjectStore,
     directory: &str,
 ) -> anyhow::Result<Option<String>> {
-    let backups = backup_store::list_backups(store, directory).await?.into_iter();
+    let backups = backup_store::list_backups(store, directory)
+        .await?
+        .into_iter();
     let backups = backups.map(|backup| backup.map(|backup| (backup.taken_at, backup.artifact)));
     let backups: Vec<_> = backups.collect::<anyhow::Result<_>>()?;
     Ok(backups.into_iter().max().map(|(_, artifact)| artifact))
@@ -515,7 +581,8 @@ fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
 }
 
 fn path_str(path: &Path) -> anyhow::Result<&str> {
-    path.to_str().ok_or_else(|| anyhow!("{} is not valid UTF-8", path.display()))
+    path.to_str()
+        .ok_or_else(|| anyhow!("{} is not valid UTF-8", path.display()))
 }
 
 /// Runs `metastoreutl` and returns its standard output.
@@ -531,7 +598,11 @@ async fn run_metastoreutl(arguments: &[&str]) -> anyhow::Result<String> {
         let error = String::from_utf8_lossy(&output.stderr);
         let lines: Vec<_> = error.lines().collect();
         let last = &lines[lines.len().saturating_sub(3)..];
-        bail!("{binary} {}: {}", arguments[..2.min(arguments.len())].join(" "), last.join("; "));
+        bail!(
+            "{binary} {}: {}",
+            arguments[..2.min(arguments.len())].join(" "),
+            last.join("; ")
+        );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

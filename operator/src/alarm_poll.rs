@@ -27,7 +27,9 @@ impl AlarmPolls {
     pub(crate) fn subscribe(&self, namespace: Option<&str>) -> Receiver<ClusterName> {
         // Each sender has a slot of its own.
         let (sender, receiver) = channel(0);
-        self.controllers.lock().insert(namespace.map(str::to_owned), sender);
+        self.controllers
+            .lock()
+            .insert(namespace.map(str::to_owned), sender);
         receiver
     }
 
@@ -40,15 +42,21 @@ impl AlarmPolls {
         duration: Duration,
     ) {
         let controllers = self.controllers.lock();
-        let controller = controllers.get(&None).or(controllers.get(&Some(cluster.0.clone())));
-        let Some(mut controller) = controller.cloned() else { return };
+        let controller = controllers
+            .get(&None)
+            .or(controllers.get(&Some(cluster.0.clone())));
+        let Some(mut controller) = controller.cloned() else {
+            return;
+        };
 
         let (name, client, before) = (cluster.clone(), client.clone(), before.clone());
         let poll = async move {
             for _ in 0..duration.as_secs() / POLL_INTERVAL.as_secs() {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 // The next reconciliation deals with a member that fails.
-                let Ok((now, _)) = client.status().await else { return };
+                let Ok((now, _)) = client.status().await else {
+                    return;
+                };
                 if needs_reconcile(&before, &now) {
                     // This fails only during a shutdown.
                     let _ = controller.try_send(name);
@@ -56,7 +64,9 @@ impl AlarmPolls {
                 }
             }
         };
-        self.polls.lock().insert(cluster.clone(), JoinSet::from_iter([poll]));
+        self.polls
+            .lock()
+            .insert(cluster.clone(), JoinSet::from_iter([poll]));
     }
 
     pub(crate) fn stop(&self, cluster: &ClusterName) {

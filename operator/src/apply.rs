@@ -30,13 +30,17 @@ use crate::observe::{
 use crate::random::random_string;
 use crate::{certificates, persisted_state};
 
-/// Length of a generated password. 32 characters from an alphabet of 27 give more than 128 bits of entropy.
+/// Length of a generated password. 32 characters from an alphabet of 27 give more than 128 bits of
+/// entropy.
 pub(crate) const PASSWORD_LENGTH: usize = 32;
 
 /// The merge patch that sets one key of a Secret.
 fn secret_patch(key: &str, text: &str) -> Secret {
     let data = [(key.to_owned(), ByteString(text.as_bytes().to_vec()))];
-    Secret { data: Some(data.into()), ..Default::default() }
+    Secret {
+        data: Some(data.into()),
+        ..Default::default()
+    }
 }
 
 /// Applies actions to one cluster during one reconciliation.
@@ -49,7 +53,8 @@ pub(crate) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Executes the action. Returns `false` if it is still in progress; call again in a later reconciliation.
+    /// Executes the action. Returns `false` if it is still in progress; call again in a later
+    /// reconciliation.
     pub(crate) async fn apply(&self, action: &Action) -> anyhow::Result<bool> {
         let result = match action {
             Action::Wait(_) => Ok(()),
@@ -59,19 +64,23 @@ impl Applier<'_> {
             Action::ApplySharedObjects => self.apply_shared_objects().await,
             Action::SignCertificates => self.sign_certificates().await,
             Action::CreateMember { name, start } => self.create_member(name, start).await,
-            Action::SetStartMode { name, start, member_id } => {
-                self.set_start_mode(name, start, *member_id).await
-            }
+            Action::SetStartMode {
+                name,
+                start,
+                member_id,
+            } => self.set_start_mode(name, start, *member_id).await,
             Action::Roll { name } => self.roll(name).await,
             Action::ForceNewCluster { name } => self.force_new_cluster(name).await,
             Action::Scale { name, replicas } => self.scale(name, *replicas).await,
             Action::Fence { name } => self.fence(name).await,
-            Action::DeleteMember { name, deletes_claim } => {
-                self.delete_member(name, *deletes_claim).await
-            }
-            Action::RetireClaim { name, deletes_claim } => {
-                self.retire_claim(name, *deletes_claim).await
-            }
+            Action::DeleteMember {
+                name,
+                deletes_claim,
+            } => self.delete_member(name, *deletes_claim).await,
+            Action::RetireClaim {
+                name,
+                deletes_claim,
+            } => self.retire_claim(name, *deletes_claim).await,
             Action::ExpandVolume { name, bytes } => self.expand_volume(name, *bytes).await,
             Action::AddLearner { peer_url, .. } => Ok(self.leader()?.add_learner(peer_url).await?),
             Action::Promote { id, .. } => Ok(self.leader()?.promote(*id).await?),
@@ -97,7 +106,8 @@ impl Applier<'_> {
         result.map(|()| true)
     }
 
-    /// Starts or polls the cluster's [long-running call](crate::long_calls) `name`. Returns `None` while in flight.
+    /// Starts or polls the cluster's [long-running call](crate::long_calls) `name`. Returns `None`
+    /// while in flight.
     async fn long_call(
         &self,
         name: &str,
@@ -145,7 +155,12 @@ impl Applier<'_> {
             .observation
             .members
             .iter()
-            .find(|member| member.probe.response().is_some_and(|response| response.member_id == id))
+            .find(|member| {
+                member
+                    .probe
+                    .response()
+                    .is_some_and(|response| response.member_id == id)
+            })
             .and_then(|member| self.observed.clients.get(&member.name))
             .ok_or_else(|| anyhow!("the member {id:x} is not responding"))
     }
@@ -155,7 +170,9 @@ impl Applier<'_> {
         let backup_name = restore.map(|restore| restore.source.display_name());
         let persisted = PersistedState {
             // When adopting running members, we cannot know how they were bootstrapped.
-            restored_from: cluster_id.is_none().then(|| backup_name.unwrap_or_default()),
+            restored_from: cluster_id
+                .is_none()
+                .then(|| backup_name.unwrap_or_default()),
             seed: seed.to_owned(),
             token: random_string(PASSWORD_LENGTH),
             cluster_id,
@@ -167,13 +184,16 @@ impl Applier<'_> {
             data: Some(persisted_state::data(&persisted)),
             ..ConfigMap::default()
         };
-        // Create rather than apply: if the ConfigMap exists, another operator has bootstrapped the cluster.
-        self.api::<ConfigMap>().create(&PostParams::default(), &map).await?;
+        // Create rather than apply: if the ConfigMap exists, another operator has bootstrapped the
+        // cluster.
+        self.api::<ConfigMap>()
+            .create(&PostParams::default(), &map)
+            .await?;
         Ok(())
     }
 
-    /// Updates the identity ConfigMap, which holds the operator's persistent state for the cluster, with optimistic
-    /// concurrency control.
+    /// Updates the identity ConfigMap, which holds the operator's persistent state for the cluster,
+    /// with optimistic concurrency control.
     async fn update_state(&self, change: &StateUpdate) -> anyhow::Result<()> {
         let observed = &self.observed.observation;
         let api = self.api::<ConfigMap>();
@@ -182,8 +202,8 @@ impl Applier<'_> {
         let changed = change_state(persisted_state::read(&map)?, change, observed, self.now);
         map.data = Some(persisted_state::data(&changed));
         api.replace(&name, &PostParams::default(), &map).await?;
-        // The Job that test-restored the backup may still count toward the ResourceQuota. Clean it up, so that the
-        // restored cluster's first member can start.
+        // The Job that test-restored the backup may still count toward the ResourceQuota. Clean it
+        // up, so that the restored cluster's first member can start.
         if let StateUpdate::RestoreStarted(record) = change
             && let Some(task) = observed.tasks.iter().find(|task| task.name == record.task)
         {
@@ -215,7 +235,10 @@ impl Applier<'_> {
         }
         for name in &self.observed.orphaned_stateful_sets {
             let owner_references = Some(vec![self.cluster.owner()]);
-            let metadata = ObjectMeta { owner_references, ..Default::default() };
+            let metadata = ObjectMeta {
+                owner_references,
+                ..Default::default()
+            };
             ignore_not_found(
                 merge_metadata(&self.api::<ConfigMap>(), name, metadata.clone()).await,
             )?;
@@ -237,14 +260,17 @@ impl Applier<'_> {
             }
             let error = match apply(client, &object).await {
                 Ok(written) if is_up_to_date(&serde_json::to_value(&written)?, &object) => continue,
-                // Report the mismatch. Otherwise, we would silently rewrite the object in every reconciliation.
+                // Report the mismatch. Otherwise, we would silently rewrite the object in every
+                // reconciliation.
                 Ok(_) => anyhow!("a mutating webhook is changing what the operator writes"),
                 Err(error) => error.into(),
             };
             first_error.get_or_insert(error.context(display_name));
         }
         for object in obsolete_objects(self.context, self.cluster, observed) {
-            if observed.stale_objects.contains(&obsolete_display_name(&object))
+            if observed
+                .stale_objects
+                .contains(&obsolete_display_name(&object))
                 && let Err(error) = delete(client, &object).await
             {
                 first_error
@@ -254,7 +280,8 @@ impl Applier<'_> {
         first_error.map_or(Ok(()), Err)
     }
 
-    /// Stores a user's password unless the Secret already has one. Generates a password if none is given.
+    /// Stores a user's password unless the Secret already has one. Generates a password if none is
+    /// given.
     async fn write_password(
         &self,
         name: &str,
@@ -279,13 +306,17 @@ impl Applier<'_> {
     }
 
     async fn compact_for_space(&self, revision: i64) -> anyhow::Result<bool> {
-        // Put the revision in the call's name, so that an earlier compaction's result is not mistaken for this one's.
-        let outcome = self.compact(&format!("compact at {revision}"), revision).await?;
+        // Put the revision in the call's name, so that an earlier compaction's result is not
+        // mistaken for this one's.
+        let outcome = self
+            .compact(&format!("compact at {revision}"), revision)
+            .await?;
         let Some((phase, result)) = outcome.transpose()? else {
-            // Record the revision, so that we wait for this compaction instead of starting another whenever a client
-            // deletes a key.
+            // Record the revision, so that we wait for this compaction instead of starting another
+            // whenever a client deletes a key.
             if self.persisted()?.planned_compaction.is_none() {
-                self.update_state(&StateUpdate::PlanCompaction(Some(revision))).await?;
+                self.update_state(&StateUpdate::PlanCompaction(Some(revision)))
+                    .await?;
             }
             return Ok(false);
         };
@@ -296,7 +327,8 @@ impl Applier<'_> {
         Ok(true)
     }
 
-    /// Compacts up to a revision. Returns `None` while in flight, and [`JobPhase::Failed`] if the request is rejected.
+    /// Compacts up to a revision. Returns `None` while in flight, and [`JobPhase::Failed`] if the
+    /// request is rejected.
     async fn compact(&self, name: &str, revision: i64) -> anyhow::Result<Option<Outcome>> {
         let leader = self.leader()?.clone();
         let call = async move {
@@ -325,7 +357,8 @@ impl Applier<'_> {
         };
         outcome?;
         let now = Timestamp::now().to_string();
-        self.annotate(name, string_map([(DEFRAGMENTED_ANNOTATION, &now)])).await?;
+        self.annotate(name, string_map([(DEFRAGMENTED_ANNOTATION, &now)]))
+            .await?;
         Ok(true)
     }
 
@@ -334,7 +367,9 @@ impl Applier<'_> {
         let operator_password = operator_password
             .ok_or_else(|| anyhow!("there is no password for the operator's user"))?;
         let root_password = self.desired_root_password()?;
-        self.leader()?.enable_auth(root_password, operator_password).await?;
+        self.leader()?
+            .enable_auth(root_password, operator_password)
+            .await?;
         self.record_root_password(root_password).await
     }
 
@@ -358,14 +393,26 @@ impl Applier<'_> {
     }
 
     async fn verify_history(&self) -> anyhow::Result<()> {
-        let uses_tls = self.observed.observation.service_uses_tls(self.cluster.spec);
-        apply(&self.context.client, &history_test_restore(self.cluster, uses_tls)).await?;
+        let uses_tls = self
+            .observed
+            .observation
+            .service_uses_tls(self.cluster.spec);
+        apply(
+            &self.context.client,
+            &history_test_restore(self.cluster, uses_tls),
+        )
+        .await?;
         Ok(())
     }
 
     async fn set_finalizer(&self, present: bool) -> anyhow::Result<()> {
-        let mut finalizers: Vec<_> =
-            self.object.finalizers().iter().filter(|name| *name != FINALIZER).cloned().collect();
+        let mut finalizers: Vec<_> = self
+            .object
+            .finalizers()
+            .iter()
+            .filter(|name| *name != FINALIZER)
+            .cloned()
+            .collect();
         if present {
             finalizers.push(FINALIZER.to_owned());
         }
@@ -383,7 +430,10 @@ impl Applier<'_> {
         let api = self.api::<PersistentVolumeClaim>();
         let selector = child_selector(self.cluster.name);
         for claim in api.list(&ListParams::default().labels(&selector)).await? {
-            ignore_not_found(api.delete(&claim.name_any(), &DeleteParams::default()).await)?;
+            ignore_not_found(
+                api.delete(&claim.name_any(), &DeleteParams::default())
+                    .await,
+            )?;
         }
         let secrets = self.api::<Secret>();
         for name in [
@@ -399,7 +449,11 @@ impl Applier<'_> {
             }
         }
         let name = names::identity(self.cluster.name);
-        ignore_not_found(self.api::<ConfigMap>().delete(&name, &DeleteParams::default()).await)?;
+        ignore_not_found(
+            self.api::<ConfigMap>()
+                .delete(&name, &DeleteParams::default())
+                .await,
+        )?;
         self.set_finalizer(false).await
     }
 }

@@ -14,7 +14,8 @@ use crate::kubernetes::merge_metadata;
 /// Annotation on the identity ConfigMap that holds the assignment as JSON.
 const ASSIGNMENT_ANNOTATION: &str = "metastore.io/assignment";
 
-/// Updates and returns the record of which installation manages the cluster. `None` without an identity ConfigMap.
+/// Updates and returns the record of which installation manages the cluster. `None` without an
+/// identity ConfigMap.
 pub(crate) async fn sync(
     context: &Context,
     namespace: &str,

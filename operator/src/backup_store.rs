@@ -1,7 +1,7 @@
 //! The backups in a backup store.
 //!
-//! A backup is an artifact, `<namespace>/<cluster>/<cluster ID>/<name>`, and a manifest beside it. The
-//! manifest is written last and deleted first, so an artifact without one is incomplete.
+//! A backup is an artifact, `<namespace>/<cluster>/<cluster ID>/<name>`, and a manifest beside it.
+//! The manifest is written last and deleted first, so an artifact without one is incomplete.
 
 use anyhow::{Context as _, bail};
 use jiff::Timestamp;
@@ -19,16 +19,28 @@ const MANIFEST_SUFFIX: &str = ".manifest.json";
 /// # Errors
 /// Fails if the store has no type, which the CRD rules out.
 pub fn location<'a>(store: &'a BackupStore, volume: &'a str) -> anyhow::Result<Location<'a>> {
-    let base =
-        |service, bucket, prefix| Location { service, bucket, prefix, ..Location::default() };
+    let base = |service, bucket, prefix| Location {
+        service,
+        bucket,
+        prefix,
+        ..Location::default()
+    };
     Ok(if let Some(s3) = &store.s3 {
         let location = base(Service::S3, &s3.bucket, &s3.prefix);
-        Location { region: &s3.region, endpoint: &s3.endpoint, ..location }
+        Location {
+            region: &s3.region,
+            endpoint: &s3.endpoint,
+            ..location
+        }
     } else if let Some(gcs) = &store.gcs {
         base(Service::Gcs, &gcs.bucket, &gcs.prefix)
     } else if let Some(azure) = &store.azure {
         let location = base(Service::Azure, &azure.container, &azure.prefix);
-        Location { account: &azure.account, endpoint: &azure.endpoint, ..location }
+        Location {
+            account: &azure.account,
+            endpoint: &azure.endpoint,
+            ..location
+        }
     } else if let Some(pvc) = &store.pvc {
         base(Service::Directory, volume, &pvc.prefix)
     } else {
@@ -40,7 +52,8 @@ fn manifest_path(artifact: &str) -> Path {
     Path::from(format!("{artifact}{MANIFEST_SUFFIX}"))
 }
 
-/// Reads the manifest of an artifact. Returns `None` if the manifest or the artifact does not exist.
+/// Reads the manifest of an artifact. Returns `None` if the manifest or the artifact does not
+/// exist.
 ///
 /// # Errors
 /// Fails if the store is unreadable, or the manifest is malformed. The backup may still exist.
@@ -58,7 +71,9 @@ pub async fn read_manifest(
     };
 
     let manifest = serde_json::from_slice(&manifest);
-    manifest.map(Some).with_context(|| format!("the manifest of {artifact} is malformed"))
+    manifest
+        .map(Some)
+        .with_context(|| format!("the manifest of {artifact} is malformed"))
 }
 
 pub(crate) async fn write_manifest(
@@ -91,7 +106,10 @@ pub(crate) async fn delete(store: &dyn ObjectStore, artifact: &str) -> anyhow::R
 pub async fn list_clusters(store: &dyn ObjectStore) -> anyhow::Result<Vec<String>> {
     let mut clusters = Vec::new();
     for namespace in store.list_with_delimiter(None).await?.common_prefixes {
-        let directories = store.list_with_delimiter(Some(&namespace)).await?.common_prefixes;
+        let directories = store
+            .list_with_delimiter(Some(&namespace))
+            .await?
+            .common_prefixes;
         clusters.extend(directories.iter().map(Path::to_string));
     }
     Ok(clusters)
@@ -103,8 +121,13 @@ pub async fn list_clusters(store: &dyn ObjectStore) -> anyhow::Result<Vec<String
 /// Fails if the store is unreadable.
 pub async fn has_archive(store: &dyn ObjectStore, directory: &str) -> anyhow::Result<bool> {
     let archive = Path::from(format!("{directory}/{}", names::HISTORY));
-    // The archive's data is in subdirectories. Top-level files may exist before the cluster has bootstrapped.
-    Ok(!store.list_with_delimiter(Some(&archive)).await?.common_prefixes.is_empty())
+    // The archive's data is in subdirectories. Top-level files may exist before the cluster has
+    // bootstrapped.
+    Ok(!store
+        .list_with_delimiter(Some(&archive))
+        .await?
+        .common_prefixes
+        .is_empty())
 }
 
 /// Lists the complete backups in the directory `<namespace>/<cluster>`. An entry is an error if its
@@ -117,8 +140,14 @@ pub async fn list_backups(
     directory: &str,
 ) -> anyhow::Result<Vec<anyhow::Result<StoredBackup>>> {
     let mut backups = Vec::new();
-    let directories = store.list_with_delimiter(Some(&directory.into())).await?.common_prefixes;
-    for directory in directories.iter().filter(|path| path.filename() != Some(names::HISTORY)) {
+    let directories = store
+        .list_with_delimiter(Some(&directory.into()))
+        .await?
+        .common_prefixes;
+    for directory in directories
+        .iter()
+        .filter(|path| path.filename() != Some(names::HISTORY))
+    {
         for object in store.list_with_delimiter(Some(directory)).await?.objects {
             if let Some(artifact) = object.location.as_ref().strip_suffix(MANIFEST_SUFFIX) {
                 backups.push(read_backup(store, artifact, &object).await);
@@ -139,5 +168,9 @@ async fn read_backup(
 
     let modified = Timestamp::from_millisecond(file.last_modified.timestamp_millis())?;
     let taken_at = manifest.report.created_at.unwrap_or(modified);
-    Ok(StoredBackup { artifact: artifact.to_owned(), taken_at, manifest })
+    Ok(StoredBackup {
+        artifact: artifact.to_owned(),
+        taken_at,
+        manifest,
+    })
 }

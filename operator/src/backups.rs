@@ -42,16 +42,21 @@ pub(crate) fn backups_controller(
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
     let controller = Controller::new(scoped_api(client, namespace), watcher::Config::default())
-        .watches(scoped_api::<Job>(client, namespace), child_watch_config(), |job| {
-            let owner = job.owner_references().first()?.name.clone();
-            Some(ObjectRef::new(&owner).within(&job.namespace()?))
-        });
+        .watches(
+            scoped_api::<Job>(client, namespace),
+            child_watch_config(),
+            |job| {
+                let owner = job.owner_references().first()?.name.clone();
+                Some(ObjectRef::new(&owner).within(&job.namespace()?))
+            },
+        );
     controller::run(controller, context, namespace, |backup, context| {
         controller::contain(reconcile_backup_once(backup, context))
     })
 }
 
-/// A controller that reports why tasks are pending, and deletes finished ones once their TTL expires.
+/// A controller that reports why tasks are pending, and deletes finished ones once their TTL
+/// expires.
 pub(crate) fn tasks_controller(
     context: &Arc<Context>,
     client: &Client,
@@ -78,7 +83,10 @@ pub async fn reconcile_task_once(
     let status = task.status.clone().unwrap_or_default();
     let Some(finished_at) = &status.finished_at else {
         let name = &task.spec.cluster_ref.name;
-        let cluster = clusters.get_opt(name).await?.map(|object| object.status.unwrap_or_default());
+        let cluster = clusters
+            .get_opt(name)
+            .await?
+            .map(|object| object.status.unwrap_or_default());
         let maps: Api<ConfigMap> = context.api(&namespace);
         let persisted = maps.get_opt(&names::identity(name)).await?;
         let persisted = persisted.as_ref().map(persisted_state::read).transpose()?;
@@ -112,8 +120,8 @@ pub async fn reconcile_backup_once(
     backup: &MetaStoreBackup,
     context: &Context,
 ) -> anyhow::Result<Requeue> {
-    // Deleting a MetaStoreBackup does not delete its stored snapshot. If it did, deleting a namespace or the CRD would
-    // destroy the snapshots too.
+    // Deleting a MetaStoreBackup does not delete its stored snapshot. If it did, deleting a
+    // namespace or the CRD would destroy the snapshots too.
     if backup.metadata.deletion_timestamp.is_some() {
         return Ok(Requeue::await_change());
     }
@@ -125,9 +133,13 @@ pub async fn reconcile_backup_once(
     let status_from_annotation =
         || recreated_backup_status(outcome?, &namespace, &name, Timestamp::now());
     // Ignore the CRD's default status, which has an `observedGeneration` of -1.
-    let stored_status =
-        backup.status.clone().filter(|status| status.observed_generation != Some(-1));
-    let status = stored_status.or_else(status_from_annotation).unwrap_or_default();
+    let stored_status = backup
+        .status
+        .clone()
+        .filter(|status| status.observed_generation != Some(-1));
+    let status = stored_status
+        .or_else(status_from_annotation)
+        .unwrap_or_default();
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
     let schedule = backup.labels().get(names::SCHEDULE_LABEL).cloned();
@@ -139,7 +151,10 @@ pub async fn reconcile_backup_once(
             clusters.get_opt(&backup.spec.cluster_ref.name).await?,
             context.backup_store(&namespace, store_name).await?,
         ),
-        None => (None, Err(BackupUnavailable::StoreNotFound(store_name.clone()))),
+        None => (
+            None,
+            Err(BackupUnavailable::StoreNotFound(store_name.clone())),
+        ),
     };
     let uid = uid_of(backup);
     let job = match awaited_purpose {
@@ -150,7 +165,8 @@ pub async fn reconcile_backup_once(
         None => JobState::Missing,
     };
     let (spec, persisted) = match (&cluster, &job) {
-        // Use the spec that the operator actually applies, since the latest spec may have been rejected or rolled back.
+        // Use the spec that the operator actually applies, since the latest spec may have been
+        // rejected or rolled back.
         (Some(object), JobState::Missing) => {
             let (effective, observed) = observe_cluster(context, object, Timestamp::now()).await?;
             (Some(effective.spec), observed.observation.persisted)
@@ -159,7 +175,9 @@ pub async fn reconcile_backup_once(
     };
     let cluster = cluster.as_ref().zip(spec.as_ref());
 
-    let source = store.as_ref().map_err(|error| (error.reason(), error.to_string()));
+    let source = store
+        .as_ref()
+        .map_err(|error| (error.reason(), error.to_string()));
     let observed = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
@@ -181,14 +199,28 @@ pub async fn reconcile_backup_once(
             ignore_not_found(api.delete(&observed.name, &parameters).await)?;
             None
         }
-        BackupAction::StartJob { purpose, artifact, member } => {
-            let origin = spec.as_ref().map(|spec| backup_origin(backup, spec, persisted));
+        BackupAction::StartJob {
+            purpose,
+            artifact,
+            member,
+        } => {
+            let origin = spec
+                .as_ref()
+                .map(|spec| backup_origin(backup, spec, persisted));
             let start = async {
                 let store = store.map_err(|error| error.to_string())?;
                 let source = RestoreSource::from_artifact(store, artifact);
-                let job =
-                    build_job(context, &observed, *purpose, &source, cluster.zip(origin), member);
-                apply(&context.client, &job).await.map_err(|error| error_text(&error))
+                let job = build_job(
+                    context,
+                    &observed,
+                    *purpose,
+                    &source,
+                    cluster.zip(origin),
+                    member,
+                );
+                apply(&context.client, &job)
+                    .await
+                    .map_err(|error| error_text(&error))
             };
 
             let mut delay = JOB_POLL_INTERVAL;
@@ -203,8 +235,12 @@ pub async fn reconcile_backup_once(
 
     let new_outcome = serialize_backup_outcome(&decision.status).filter(|new| Some(new) != outcome);
     if let Some(new) = new_outcome.filter(|_| !is_expired) {
-        merge_annotations(&api, &observed.name, string_map([(names::OUTCOME_ANNOTATION, &new)]))
-            .await?;
+        merge_annotations(
+            &api,
+            &observed.name,
+            string_map([(names::OUTCOME_ANNOTATION, &new)]),
+        )
+        .await?;
     }
     if backup.status.as_ref() != Some(&decision.status) {
         write_status(&api, &observed.name, &decision.status).await?;
@@ -242,7 +278,12 @@ fn build_job(
     cluster: Option<((&MetaStoreCluster, &ClusterSpec), BackupOrigin)>,
     member: &str,
 ) -> Job {
-    let BackupObservation { name, namespace, uid, .. } = observed;
+    let BackupObservation {
+        name,
+        namespace,
+        uid,
+        ..
+    } = observed;
     let platform = &context.platform;
     let cluster = cluster.map(|((object, spec), origin)| {
         let name = object.metadata.name.as_deref().unwrap_or_default();
@@ -264,8 +305,17 @@ fn build_job(
         Some((cluster, _)) => cluster.job_pod_settings(),
         None => observed.status.pods.clone().unwrap_or_default(),
     };
-    let owner = JobOwner { kind: "MetaStoreBackup", name, uid, namespace };
-    let builder = JobBuilder { owner, pods: &pods, platform };
+    let owner = JobOwner {
+        kind: "MetaStoreBackup",
+        name,
+        uid,
+        namespace,
+    };
+    let builder = JobBuilder {
+        owner,
+        pods: &pods,
+        platform,
+    };
 
     let job = job_name(name, purpose);
     match cluster.filter(|_| purpose == JobPurpose::Backup) {
@@ -294,7 +344,10 @@ fn select_source_member(
         .min_by_key(|member| (member.role == MemberRole::Leader, member.name.clone()));
     let cluster_id = status.and_then(|status| status.cluster_id.clone());
     let (Some(member), Some(cluster_id)) = (member, cluster_id) else {
-        return Err((reasons::QUORUM_LOST, format!("no member of {name} is ready")));
+        return Err((
+            reasons::QUORUM_LOST,
+            format!("no member of {name} is ready"),
+        ));
     };
     Ok(BackupSource {
         member: member.name.clone(),

@@ -33,16 +33,18 @@ const CA_VALIDITY_DAYS: i64 = 3650;
 const CA_RENEW_BEFORE: Duration = Duration::from_secs(365 * 86400);
 /// Delay between the steps of a CA rotation, if the spec has no valid value.
 const ROTATION_DELAY: Duration = Duration::from_secs(86400);
-/// Delay between CA rotation steps if only members, and no clients, need the new trust bundle. Kubelets sync a changed
-/// Secret within two minutes.
+/// Delay between CA rotation steps if only members, and no clients, need the new trust bundle.
+/// Kubelets sync a changed Secret within two minutes.
 const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
 /// Annotation that cert-manager sets on its Secrets.
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
-/// Annotation on the CA Secret: the spec's `rotation` value when the CA was last created or rotated.
+/// Annotation on the CA Secret: the spec's `rotation` value when the CA was last created or
+/// rotated.
 const ROTATION_ANNOTATION: &str = "metastore.io/ca-rotation";
 /// Annotation on the CA Secret: the time of the last rotation step.
 const ROTATION_STEP_ANNOTATION: &str = "metastore.io/ca-rotation-step-at";
-/// Certificates are backdated by this much to tolerate clock skew between the operator and the nodes.
+/// Certificates are backdated by this much to tolerate clock skew between the operator and the
+/// nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(86400);
 
 /// A leaf certificate that a cluster needs.
@@ -53,13 +55,15 @@ pub struct LeafCertificate {
     pub dns_names: Vec<String>,
     /// Whether the certificate is also valid for server authentication.
     pub is_server: bool,
-    /// The Secret of the built-in CA that signs the certificate. `None` if cert-manager or the user provides it.
+    /// The Secret of the built-in CA that signs the certificate. `None` if cert-manager or the
+    /// user provides it.
     pub ca: Option<String>,
 }
 
 impl LeafCertificate {
-    /// Whether the certificate must be issued: it is missing, is not valid from `now` to `renewal_horizon`, lacks a
-    /// required SAN, or was signed by another CA. Losing the CA's Secret does not by itself cause reissuing.
+    /// Whether the certificate must be issued: it is missing, is not valid from `now` to
+    /// `renewal_horizon`, lacks a required SAN, or was signed by another CA. Losing the CA's
+    /// Secret does not by itself cause reissuing.
     pub fn needs_issuing(
         &self,
         secret: Option<&Secret>,
@@ -82,7 +86,8 @@ impl LeafCertificate {
     }
 }
 
-/// Returns `spec.tls.issuer.operatorCA`. If it is unset, the operator signs no server or client certificates.
+/// Returns `spec.tls.issuer.operatorCA`. If it is unset, the operator signs no server or client
+/// certificates.
 fn ca_spec<'a>(cluster: &Cluster<'a>) -> Option<&'a OperatorCa> {
     let issuer = cluster.spec.tls.issuer.as_ref()?;
     issuer.operator_ca.as_ref()
@@ -112,8 +117,9 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<LeafCertificate> {
             secret: secrets.peer,
             dns_names: peer_alt_names(cluster),
             is_server: true,
-            // Peers get their own CA: a cert-manager issuer could let other namespaces obtain a certificate for a
-            // member's host name, and peer traffic must not depend on the issuer's availability.
+            // Peers get their own CA: a cert-manager issuer could let other namespaces obtain a
+            // certificate for a member's host name, and peer traffic must not depend on
+            // the issuer's availability.
             ca: issuer
                 .is_none_or(|issuer| issuer.secrets.is_none())
                 .then(|| names::peer_ca_secret(cluster.name)),
@@ -128,8 +134,10 @@ pub(crate) async fn observe(
     cluster: &Cluster<'_>,
     now: Timestamp,
 ) -> kube::Result<CertificatesObservation> {
-    let mut observed =
-        CertificatesObservation { is_ready: true, ..CertificatesObservation::default() };
+    let mut observed = CertificatesObservation {
+        is_ready: true,
+        ..CertificatesObservation::default()
+    };
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
     let renewal_horizon = now.checked_add(to_signed(renew_before(cluster)));
     let renewal_horizon = renewal_horizon.unwrap_or(Timestamp::MAX);
@@ -156,12 +164,15 @@ pub(crate) async fn observe(
             }
         }
         let cert = secret.as_ref().and_then(IssuedCertificate::read);
-        // Require at least one SAN rather than specific names: user-provided certificates may use their own naming
-        // scheme for members.
+        // Require at least one SAN rather than specific names: user-provided certificates may use
+        // their own naming scheme for members.
         match cert.filter(|cert| leaf.dns_names.is_empty() || !cert.names.is_empty()) {
             Some(IssuedCertificate { not_after, .. }) => {
-                observed.next_expiry =
-                    Some(observed.next_expiry.map_or(not_after, |next| next.min(not_after)));
+                observed.next_expiry = Some(
+                    observed
+                        .next_expiry
+                        .map_or(not_after, |next| next.min(not_after)),
+                );
             }
             None => {
                 observed.is_ready = false;
@@ -190,7 +201,8 @@ fn ca_secret_names(leaves: &[LeafCertificate]) -> BTreeSet<&String> {
     names.collect()
 }
 
-/// Whether the Secret has another owner. cert-manager's Secrets are adopted when the spec switches to the built-in CA.
+/// Whether the Secret has another owner. cert-manager's Secrets are adopted when the spec switches
+/// to the built-in CA.
 fn has_other_owner(secret: &Secret, cluster: &Cluster<'_>) -> bool {
     secret.data.as_ref().is_some_and(|data| !data.is_empty())
         && !is_managed(secret, cluster.name)
@@ -202,8 +214,8 @@ fn leaf_lifetime(cluster: &Cluster<'_>) -> Duration {
     tls.duration.or(Duration::from_secs(90 * 86400))
 }
 
-/// How long before expiry a certificate is renewed. Capped at two thirds of its lifetime; otherwise a new certificate could
-/// be due immediately and be reissued forever.
+/// How long before expiry a certificate is renewed. Capped at two thirds of its lifetime; otherwise
+/// a new certificate could be due immediately and be reissued forever.
 pub fn renew_before(cluster: &Cluster<'_>) -> Duration {
     let tls = &cluster.spec.tls;
     let desired = tls.renew_before.or(Duration::from_secs(30 * 86400));
@@ -234,7 +246,11 @@ impl IssuedCertificate {
         let names = parsed.subject_alternative_name().ok()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let (not_before, not_after) = validity(&parsed)?;
-        Some(Self { not_before, not_after, names: names.filter_map(san_text).collect() })
+        Some(Self {
+            not_before,
+            not_after,
+            names: names.filter_map(san_text).collect(),
+        })
     }
 }
 
@@ -252,7 +268,8 @@ fn san_text(name: &GeneralName<'_>) -> Option<String> {
 
 /// Normalizes a subject alternative name, since an IP address has several spellings.
 fn normalize_name(name: &str) -> String {
-    name.parse::<IpAddr>().map_or_else(|_| name.to_owned(), |address| address.to_string())
+    name.parse::<IpAddr>()
+        .map_or_else(|_| name.to_owned(), |address| address.to_string())
 }
 
 /// Reissues the certificates in the `stale` Secrets, and creates or rotates their CAs as needed.
@@ -307,7 +324,10 @@ async fn reconcile_ca(
         let existing = api.get_opt(&leaf.secret).await?;
         let existing_key_pair = existing.as_ref().filter(|_| !ca.has_signing_key());
         let existing_key_pair = existing_key_pair.and_then(|existing| {
-            Some((secret_string(existing, "tls.crt")?, secret_string(existing, "tls.key")?))
+            Some((
+                secret_string(existing, "tls.crt")?,
+                secret_string(existing, "tls.key")?,
+            ))
         });
         let (certificate, key) = match existing_key_pair {
             Some(existing_key_pair) => existing_key_pair,
@@ -315,14 +335,22 @@ async fn reconcile_ca(
         };
         let mut secret = secret_object(
             cluster.metadata(&leaf.secret),
-            &[("tls.crt", certificate), ("tls.key", key), ("ca.crt", ca.trust_bundle())],
+            &[
+                ("tls.crt", certificate),
+                ("tls.key", key),
+                ("ca.crt", ca.trust_bundle()),
+            ],
         );
         // The type of a Secret is immutable, and cert-manager uses a different one.
         if let Some(kind) = existing.and_then(|existing| existing.type_) {
             secret.type_ = Some(kind);
         }
         crate::kubernetes::apply(client, &secret).await?;
-        tracing::info!(secret = leaf.secret, namespace = cluster.namespace, "certificate signed");
+        tracing::info!(
+            secret = leaf.secret,
+            namespace = cluster.namespace,
+            "certificate signed"
+        );
     }
     Ok(())
 }
@@ -333,11 +361,16 @@ pub fn secret_object(metadata: ObjectMeta, entries: &[(&str, String)]) -> Secret
         .iter()
         .map(|(key, text)| ((*key).to_owned(), ByteString(text.as_bytes().to_vec())))
         .collect();
-    Secret { metadata, type_: Some("Opaque".into()), data: Some(data), ..Default::default() }
+    Secret {
+        metadata,
+        type_: Some("Opaque".into()),
+        data: Some(data),
+        ..Default::default()
+    }
 }
 
-/// Loads the CA for these certificates, or creates it. If another operator replica creates it first, this call fails
-/// and we use that replica's CA next time.
+/// Loads the CA for these certificates, or creates it. If another operator replica creates it
+/// first, this call fails and we use that replica's CA next time.
 async fn load_or_create_ca(
     api: &Api<Secret>,
     cluster: &Cluster<'_>,
@@ -359,13 +392,22 @@ async fn load_or_create_ca(
             let (certificate, key) = new_ca(cluster)?;
             let entries = match trust_bundle {
                 None => vec![("ca.crt", certificate), ("ca.key", key)],
-                // As in any rotation, members must trust the new CA before it signs any certificate.
+                // As in any rotation, members must trust the new CA before it signs any
+                // certificate.
                 Some(bundle) => {
-                    vec![("ca.crt", bundle), ("next.crt", certificate), ("next.key", key)]
+                    vec![
+                        ("ca.crt", bundle),
+                        ("next.crt", certificate),
+                        ("next.key", key),
+                    ]
                 }
             };
             let mut metadata = cluster.retained_metadata(name);
-            annotate(&mut metadata, ROTATION_ANNOTATION, &desired_rotation(cluster).to_string());
+            annotate(
+                &mut metadata,
+                ROTATION_ANNOTATION,
+                &desired_rotation(cluster).to_string(),
+            );
             annotate(&mut metadata, ROTATION_STEP_ANNOTATION, &now.to_string());
             let secret = secret_object(metadata, &entries);
             api.create(&PostParams::default(), &secret).await?
@@ -375,8 +417,8 @@ async fn load_or_create_ca(
     Ok((secret, ca))
 }
 
-/// Returns the CA bundle currently stored with these certificates, which may come from our CA, from cert-manager, or
-/// from a CA whose Secret is lost. `None` if there are no certificates yet.
+/// Returns the CA bundle currently stored with these certificates, which may come from our CA, from
+/// cert-manager, or from a CA whose Secret is lost. `None` if there are no certificates yet.
 async fn current_trust_bundle(
     api: &Api<Secret>,
     leaves: &[&LeafCertificate],
@@ -394,11 +436,12 @@ fn desired_rotation(cluster: &Cluster<'_>) -> i64 {
     ca_spec(cluster).map_or(0, |spec| spec.rotation)
 }
 
-/// A cluster's built-in CA, as stored in its Secret. It is rotated in steps, so that clients and members trust each
-/// other's certificates throughout.
+/// A cluster's built-in CA, as stored in its Secret. It is rotated in steps, so that clients and
+/// members trust each other's certificates throughout.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CertificateAuthority {
-    /// Certificate and key of the signing CA. The key is empty if this is an external CA that `next` will replace.
+    /// Certificate and key of the signing CA. The key is empty if this is an external CA that
+    /// `next` will replace.
     pub current: (String, String),
     /// The next CA, which is already trusted but not signing yet.
     pub next: Option<(String, String)>,
@@ -425,7 +468,8 @@ impl CertificateAuthority {
     /// Reads the CA from its Secret.
     ///
     /// # Errors
-    /// Fails if `ca.crt` is missing, or if there is neither a `ca.key` nor a next CA. Restore or delete the Secret.
+    /// Fails if `ca.crt` is missing, or if there is neither a `ca.key` nor a next CA. Restore or
+    /// delete the Secret.
     pub fn read(secret: &Secret) -> anyhow::Result<Self> {
         let text = |key: &str| secret_string(secret, key);
         let required =
@@ -448,7 +492,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// Builds a patch conditional on `resource_version`, so that concurrent rotation steps cannot overwrite a CA key.
+    /// Builds a patch conditional on `resource_version`, so that concurrent rotation steps cannot
+    /// overwrite a CA key.
     pub fn patch(&self, resource_version: Option<&str>, now: Timestamp) -> Value {
         let rotation = self.rotation.to_string();
         let annotations = string_map([
@@ -465,11 +510,21 @@ impl CertificateAuthority {
         if let Some((certificate, key)) = self.next.clone() {
             entries.extend([("next.crt", certificate), ("next.key", key)]);
         }
-        entries.extend(self.previous.clone().map(|certificate| ("previous.crt", certificate)));
+        entries.extend(
+            self.previous
+                .clone()
+                .map(|certificate| ("previous.crt", certificate)),
+        );
         let optional = ["next.crt", "next.key", "previous.crt"].map(|key| (key, String::new()));
         // The type of a Secret is immutable, so the patch leaves it out.
-        let secret = |metadata, entries| Secret { type_: None, ..secret_object(metadata, entries) };
-        patch_with_deletions(&secret(metadata, &entries), &secret(ObjectMeta::default(), &optional))
+        let secret = |metadata, entries| Secret {
+            type_: None,
+            ..secret_object(metadata, entries)
+        };
+        patch_with_deletions(
+            &secret(metadata, &entries),
+            &secret(ObjectMeta::default(), &optional),
+        )
     }
 
     /// The next step of the rotation, if one is due.
@@ -479,8 +534,9 @@ impl CertificateAuthority {
             _ => PEER_ROTATION_DELAY,
         };
         let pause = to_signed(pause);
-        let is_delay_over =
-            self.last_step_at.is_none_or(|last_step_at| now.duration_since(last_step_at) >= pause);
+        let is_delay_over = self
+            .last_step_at
+            .is_none_or(|last_step_at| now.duration_since(last_step_at) >= pause);
         match (&self.next, &self.previous) {
             (Some(_), _) => is_delay_over.then_some(RotationStep::SignWithNew),
             (None, Some(_)) => is_delay_over.then_some(RotationStep::DistrustOld),
@@ -518,8 +574,8 @@ impl CertificateAuthority {
         Ok(after)
     }
 
-    /// Starts a rotation to a new CA if `trust_bundle` no longer contains this CA, as when cert-manager has reissued
-    /// the certificates. Returns `None` if this CA is still trusted.
+    /// Starts a rotation to a new CA if `trust_bundle` no longer contains this CA, as when
+    /// cert-manager has reissued the certificates. Returns `None` if this CA is still trusted.
     ///
     /// # Errors
     /// Fails if a new key or certificate cannot be generated. Retry in the next reconciliation.
@@ -550,7 +606,8 @@ impl CertificateAuthority {
         all.into_iter().flatten().map(String::as_str).collect()
     }
 
-    /// Whether the operator has the current CA's key. If not, it only issues missing certificates, using the next CA.
+    /// Whether the operator has the current CA's key. If not, it only issues missing certificates,
+    /// using the next CA.
     pub fn has_signing_key(&self) -> bool {
         !self.current.1.is_empty()
     }
@@ -562,10 +619,14 @@ impl CertificateAuthority {
     pub fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
         let next = self.next.as_ref().filter(|_| !self.has_signing_key());
         let (certificate, key) = next.unwrap_or(&self.current);
-        Ok(Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?)
+        Ok(Issuer::from_ca_cert_pem(
+            certificate,
+            KeyPair::from_pem(key)?,
+        )?)
     }
 
-    /// Whether the Secret's certificate was signed by the current CA and its trust bundle is up to date.
+    /// Whether the Secret's certificate was signed by the current CA and its trust bundle is up to
+    /// date.
     pub fn is_leaf_current(&self, secret: &Secret) -> bool {
         let Some(data) = &secret.data else {
             return false;
@@ -629,8 +690,12 @@ pub fn new_ca(cluster: &Cluster<'_>) -> anyhow::Result<(String, String)> {
     ];
     let now = OffsetDateTime::now_utc();
     // Include a timestamp: the old and new CAs need distinct names while both are trusted.
-    let name =
-        format!("{}.{} MetaStore CA {}", cluster.name, cluster.namespace, now.unix_timestamp());
+    let name = format!(
+        "{}.{} MetaStore CA {}",
+        cluster.name,
+        cluster.namespace,
+        now.unix_timestamp()
+    );
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.not_before = now - CLOCK_SKEW;
     parameters.not_after = now + time::Duration::days(CA_VALIDITY_DAYS);
@@ -650,22 +715,30 @@ pub fn sign(
     let mut parameters = CertificateParams::new(leaf.dns_names.clone())?;
     parameters.use_authority_key_identifier_extension = true;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    // Server certificates need client auth too, because members also dial each other and themselves.
+    // Server certificates need client auth too, because members also dial each other and
+    // themselves.
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if leaf.is_server {
-        parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         parameters
-            .subject_alt_names
-            .push(rcgen::SanType::IpAddress(std::net::Ipv4Addr::LOCALHOST.into()));
+            .extended_key_usages
+            .push(ExtendedKeyUsagePurpose::ServerAuth);
+        parameters.subject_alt_names.push(rcgen::SanType::IpAddress(
+            std::net::Ipv4Addr::LOCALHOST.into(),
+        ));
     }
-    // With client certificate auth, the common name is the user name. Do not use `root`, or the certificate would grant
-    // root access without root's password.
-    parameters.distinguished_name.push(DnType::CommonName, "metastore");
+    // With client certificate auth, the common name is the user name. Do not use `root`, or the
+    // certificate would grant root access without root's password.
+    parameters
+        .distinguished_name
+        .push(DnType::CommonName, "metastore");
     let now = OffsetDateTime::now_utc();
     parameters.not_before = now - CLOCK_SKEW;
     parameters.not_after = now + duration;
     let key = KeyPair::generate()?;
-    Ok((parameters.signed_by(&key, issuer)?.pem(), key.serialize_pem()))
+    Ok((
+        parameters.signed_by(&key, issuer)?.pem(),
+        key.serialize_pem(),
+    ))
 }
 
 /// Reads the operator's client certificate from the client Secret.
@@ -673,7 +746,8 @@ pub(crate) async fn client_files(
     client: &Client,
     cluster: &Cluster<'_>,
 ) -> kube::Result<Option<TlsFiles>> {
-    // Check the issuer, not the TLS mode: after TLS is disabled, members keep serving TLS until they restart.
+    // Check the issuer, not the TLS mode: after TLS is disabled, members keep serving TLS until
+    // they restart.
     if cluster.spec.tls.issuer.is_none() {
         return Ok(None);
     }
@@ -682,6 +756,14 @@ pub(crate) async fn client_files(
         return Ok(None);
     };
     let data = secret.data.unwrap_or_default();
-    let file = |key: &str| data.get(key).map(|value| value.0.clone()).unwrap_or_default();
-    Ok(Some(TlsFiles { ca: file("ca.crt"), certificate: file("tls.crt"), key: file("tls.key") }))
+    let file = |key: &str| {
+        data.get(key)
+            .map(|value| value.0.clone())
+            .unwrap_or_default()
+    };
+    Ok(Some(TlsFiles {
+        ca: file("ca.crt"),
+        certificate: file("tls.crt"),
+        key: file("tls.key"),
+    }))
 }

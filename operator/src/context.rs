@@ -37,7 +37,8 @@ pub struct Context {
     pub(crate) long_calls: LongCalls,
     pub(crate) alarm_polls: AlarmPolls,
     pub(crate) capabilities: ArcSwap<Capabilities>,
-    /// The members' client port. Always [`metastore_operator_api::names::CLIENT_PORT`], except in tests.
+    /// The members' client port. Always [`metastore_operator_api::names::CLIENT_PORT`], except in
+    /// tests.
     pub(crate) client_port: u16,
 }
 
@@ -64,7 +65,10 @@ impl Context {
                 // A store has no status, and the archiver's conditions do not show this error.
                 let (kind, error) = (MetaStoreBackupStore::kind(&()), invalid.error);
                 tracing::warn!(%kind, namespace, name, error, "cannot decode an object");
-                Err(BackupUnavailable::StoreUndecodable { name: name.to_owned(), error })
+                Err(BackupUnavailable::StoreUndecodable {
+                    name: name.to_owned(),
+                    error,
+                })
             }
         })
     }
@@ -80,16 +84,23 @@ impl Context {
         self.uids.lock().remove(cluster);
     }
 
-    /// Drops the state of an earlier cluster with this name, in case it was recreated between reconciliations.
+    /// Drops the state of an earlier cluster with this name, in case it was recreated between
+    /// reconciliations.
     pub(crate) fn reset_if_recreated(&self, cluster: &ClusterName, uid: &str) {
-        if self.uids.lock().get(cluster).is_some_and(|known| known == uid) {
+        if self
+            .uids
+            .lock()
+            .get(cluster)
+            .is_some_and(|known| known == uid)
+        {
             return;
         }
         self.forget(cluster);
         self.uids.lock().insert(cluster.clone(), uid.to_owned());
     }
 
-    /// Returns which optional APIs (cert-manager and the Prometheus Operator) are currently installed.
+    /// Returns which optional APIs (cert-manager and the Prometheus Operator) are currently
+    /// installed.
     pub(crate) fn capabilities(&self) -> Capabilities {
         **self.capabilities.load()
     }

@@ -1,4 +1,5 @@
-//! What all controllers share: one object, however broken, affects no other, and a failing watch shows.
+//! What all controllers share: one object, however broken, affects no other, and a failing watch
+//! shows.
 
 use std::fmt::Debug;
 use std::panic::AssertUnwindSafe;
@@ -28,7 +29,8 @@ const ERROR_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
 /// Requeue interval of an undecodable object, whose deletion only a requeue reveals.
 const UNDECODABLE_INTERVAL: Duration = Duration::from_secs(60);
-/// A reconciliation is cancelled after this long. That is safe, because the operator may crash at any point.
+/// A reconciliation is cancelled after this long. That is safe, because the operator may crash at
+/// any point.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(180);
 /// With its own field manager, a report leaves the rest of the status alone.
 const UNDECODABLE_FIELD_MANAGER: &str = "metastore-operator-decoder";
@@ -81,15 +83,20 @@ pub(crate) fn run<K: Kind>(
     let reconcile = move |object: Arc<DeserializeGuard<K>>, context: Arc<Context>| async move {
         Ok::<_, ReconcileError>(reconcile_if_decoded(&object, &context, reconcile).await?)
     };
-    let results = controller.shutdown_on_signal().run(reconcile, error_policy, context.clone());
+    let results = controller
+        .shutdown_on_signal()
+        .run(reconcile, error_policy, context.clone());
 
     let (context, namespace) = (context.clone(), namespace.map(str::to_owned));
     let handle = move |result| {
         match result {
-            // kube does not reconcile deleted objects. This error, from the next requeue, reveals a deletion.
+            // kube does not reconcile deleted objects. This error, from the next requeue, reveals a
+            // deletion.
             Err(ControllerError::ObjectNotFound(object)) => {
                 let name = (object.namespace.unwrap_or_default(), object.name);
-                context.telemetry.record_decoding(&K::kind(&()), &name, true);
+                context
+                    .telemetry
+                    .record_decoding(&K::kind(&()), &name, true);
                 if is_cluster::<K>() {
                     context.forget(&name);
                 }
@@ -103,7 +110,9 @@ pub(crate) fn run<K: Kind>(
         std::future::ready(())
     };
     // The store wakes only one waiter, and the controller is another, so both must share a task.
-    futures::future::join(sync, results.for_each(handle)).map(|_| ()).boxed()
+    futures::future::join(sync, results.for_each(handle))
+        .map(|_| ())
+        .boxed()
 }
 
 fn is_cluster<K: Kind>() -> bool {
@@ -120,7 +129,9 @@ async fn reconcile_if_decoded<K: Kind>(
     }
 
     let name = (object.namespace().unwrap_or_default(), object.name_any());
-    context.telemetry.record_decoding(&K::kind(&()), &name, object.0.is_ok());
+    context
+        .telemetry
+        .record_decoding(&K::kind(&()), &name, object.0.is_ok());
     let decoded = match &object.0 {
         Ok(decoded) => decoded,
         Err(invalid) => {
@@ -145,10 +156,16 @@ pub(crate) enum Aborted {
 pub fn contain<'a>(
     reconcile: impl Future<Output = anyhow::Result<Requeue>> + Send + 'a,
 ) -> BoxFuture<'a, anyhow::Result<Requeue>> {
-    let attempt =
-        tokio::time::timeout(RECONCILE_TIMEOUT, AssertUnwindSafe(reconcile).catch_unwind());
+    let attempt = tokio::time::timeout(
+        RECONCILE_TIMEOUT,
+        AssertUnwindSafe(reconcile).catch_unwind(),
+    );
     attempt
-        .map(|outcome| outcome.map_err(|_| Aborted::TimedOut)?.map_err(|_| Aborted::Panicked)?)
+        .map(|outcome| {
+            outcome
+                .map_err(|_| Aborted::TimedOut)?
+                .map_err(|_| Aborted::Panicked)?
+        })
         .boxed()
 }
 
@@ -157,26 +174,40 @@ async fn report_undecodable<K: Kind>(
     error: &str,
     context: &Context,
 ) -> kube::Result<()> {
-    let (kind, name) = (K::kind(&()), (object.namespace().unwrap_or_default(), object.name_any()));
+    let (kind, name) = (
+        K::kind(&()),
+        (object.namespace().unwrap_or_default(), object.name_any()),
+    );
     tracing::warn!(%kind, namespace = name.0, name = name.1, error, "cannot decode an object");
 
     // With a fixed time, repeating the report changes nothing, and so triggers no reconciliation.
-    let time = object.creation_timestamp().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+    let time = object
+        .creation_timestamp()
+        .map_or(Timestamp::UNIX_EPOCH, |time| time.0);
     let generation = object.meta().generation.unwrap_or(0);
-    let others: &[&str] = if is_cluster::<K>() { &CLUSTER_CONDITIONS } else { &[] };
+    let others: &[&str] = if is_cluster::<K>() {
+        &CLUSTER_CONDITIONS
+    } else {
+        &[]
+    };
     let conditions = undecodable_conditions(others, error, generation, time);
 
     let mut status = json!({"observedGeneration": generation, "conditions": conditions});
     if is_cluster::<K>() {
         status["phase"] = json!(Phase::Rejected);
         context.forget(&name);
-        context.telemetry.record_conditions(&name.0, &name.1, &conditions);
+        context
+            .telemetry
+            .record_conditions(&name.0, &name.1, &conditions);
     }
 
     let body = json!({"apiVersion": K::api_version(&()), "kind": kind, "status": status});
     let api: Api<DeserializeGuard<K>> = context.api(&name.0);
     let parameters = PatchParams::apply(UNDECODABLE_FIELD_MANAGER).force();
-    ignore_not_found(api.patch_status(&name.1, &parameters, &Patch::Apply(body)).await)
+    ignore_not_found(
+        api.patch_status(&name.1, &parameters, &Patch::Apply(body))
+            .await,
+    )
 }
 
 fn error_policy<K: Resource>(object: Arc<K>, error: &ReconcileError, _: Arc<Context>) -> Requeue {

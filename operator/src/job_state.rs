@@ -10,11 +10,13 @@ use metastore_operator_core::{JobPurpose, JobReport, JobState};
 use crate::kubernetes::ignore_not_found;
 use crate::waiting::{detailed_waiting_reason, is_setup_reason, last_warning};
 
-/// Returns the state of a Job, including the report in its latest termination message. A Job that belongs to another
-/// owner, such as a deleted object with the same name, counts as running until it is garbage-collected.
+/// Returns the state of a Job, including the report in its latest termination message. A Job that
+/// belongs to another owner, such as a deleted object with the same name, counts as running until
+/// it is garbage-collected.
 ///
 /// # Errors
-/// Returns the `kube::Error` if the Job or its Pods cannot be read; retry later. A missing Job is not an error.
+/// Returns the `kube::Error` if the Job or its Pods cannot be read; retry later. A missing Job is
+/// not an error.
 pub async fn job_state(
     client: &Client,
     namespace: &str,
@@ -43,7 +45,11 @@ pub(crate) async fn read_job_state(
     let Some(job) = api.get_opt(name).await? else {
         return Ok(JobState::Missing);
     };
-    if !job.owner_references().iter().any(|reference| reference.uid == owner_uid) {
+    if !job
+        .owner_references()
+        .iter()
+        .any(|reference| reference.uid == owner_uid)
+    {
         return Ok(JobState::Running);
     }
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
@@ -58,16 +64,25 @@ pub(crate) async fn read_job_state(
     let is_complete = condition("Complete").is_some() || status.succeeded.unwrap_or(0) > 0;
     if is_complete || pods.iter().any(|pod| is_kept_running_by_sidecar(pod, true)) {
         let text = last_message(&pods, true).unwrap_or_else(no_message);
-        return Ok(JobState::Succeeded(read_report(&text).unwrap_or(JobReport::Lost(text))));
+        return Ok(JobState::Succeeded(
+            read_report(&text).unwrap_or(JobReport::Lost(text)),
+        ));
     }
     let failure = condition("Failed");
-    if failure.is_some() || pods.iter().any(|pod| is_kept_running_by_sidecar(pod, false)) {
-        // Fall back to the Job's condition, because Kubernetes deletes the Pods of a Job that exceeds its deadline.
+    if failure.is_some()
+        || pods
+            .iter()
+            .any(|pod| is_kept_running_by_sidecar(pod, false))
+    {
+        // Fall back to the Job's condition, because Kubernetes deletes the Pods of a Job that
+        // exceeds its deadline.
         let cause = failure.and_then(|condition| condition.message.clone());
         let text = last_message(&pods, false).or(cause);
         return Ok(JobState::Failed(text.unwrap_or_else(no_message)));
     }
-    let newest = pods.iter().max_by_key(|pod| pod.creation_timestamp().map(|time| time.0));
+    let newest = pods
+        .iter()
+        .max_by_key(|pod| pod.creation_timestamp().map(|time| time.0));
     let cause = match newest {
         Some(pod) => detailed_waiting_reason(client, pod).await,
         None => last_warning(client, &job).await,
@@ -76,21 +91,30 @@ pub(crate) async fn read_job_state(
     Ok(cause.map_or(JobState::Running, JobState::Waiting))
 }
 
-/// Returns the agent container's terminated state, if it has exited. The Pod may also have injected sidecars.
+/// Returns the agent container's terminated state, if it has exited. The Pod may also have injected
+/// sidecars.
 fn agent_termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
     let mut containers = pod.status.as_ref()?.container_statuses.iter().flatten();
     let agent = containers.find(|container| container.name == names::AGENT_CONTAINER)?;
     agent.state.as_ref()?.terminated.as_ref()
 }
 
-/// Whether the agent (the Job's main container) has exited with the given outcome while a sidecar keeps the Pod
-/// running. The sidecars of older service meshes never exit, so the Job would never finish.
+/// Whether the agent (the Job's main container) has exited with the given outcome while a sidecar
+/// keeps the Pod running. The sidecars of older service meshes never exit, so the Job would never
+/// finish.
 fn is_kept_running_by_sidecar(pod: &Pod, has_succeeded: bool) -> bool {
-    // Don't rely on the Pod's phase: every Pod stays Running briefly after its last container exits.
-    let mut containers =
-        pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
-    let sidecar_is_running = containers
-        .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
+    // Don't rely on the Pod's phase: every Pod stays Running briefly after its last container
+    // exits.
+    let mut containers = pod
+        .status
+        .iter()
+        .flat_map(|status| status.container_statuses.iter().flatten());
+    let sidecar_is_running = containers.any(|container| {
+        container
+            .state
+            .as_ref()
+            .is_some_and(|state| state.running.is_some())
+    });
     let termination = agent_termination(pod).filter(|_| sidecar_is_running);
     termination.is_some_and(|termination| (termination.exit_code == 0) == has_succeeded)
 }
@@ -105,8 +129,8 @@ fn last_message(pods: &[Pod], succeeded: bool) -> Option<String> {
     messages.max().map(|(_, message)| message)
 }
 
-/// Deletes a Job that is still active only because of a sidecar. Otherwise it would hold its scratch volume until its
-/// deadline.
+/// Deletes a Job that is still active only because of a sidecar. Otherwise it would hold its
+/// scratch volume until its deadline.
 pub(crate) async fn delete_lingering_job(
     client: &Client,
     namespace: &str,

@@ -21,26 +21,44 @@ const APPLIED_HASH_ANNOTATION: &str = "metastore.io/applied-hash";
 
 /// Returns the dynamic API for an object's kind and namespace.
 fn dynamic_api(client: &Client, object: &Value) -> Api<DynamicObject> {
-    let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
-    let (group, version) = text("/apiVersion").split_once('/').unwrap_or(("", text("/apiVersion")));
+    let text = |path: &str| {
+        object
+            .pointer(path)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
+    let (group, version) = text("/apiVersion")
+        .split_once('/')
+        .unwrap_or(("", text("/apiVersion")));
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, text("/kind")));
     Api::namespaced_with(client.clone(), text("/metadata/namespace"), &resource)
 }
 
 fn name_of(object: &Value) -> &str {
-    object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default()
+    object
+        .pointer("/metadata/name")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }
 
 /// Formats an object as `Kind/name`.
 pub(crate) fn display_name(object: &Value) -> String {
-    format!("{}/{}", object["kind"].as_str().unwrap_or_default(), name_of(object))
+    format!(
+        "{}/{}",
+        object["kind"].as_str().unwrap_or_default(),
+        name_of(object)
+    )
 }
 
 /// Writes the object with server-side apply. Fields that we don't set are left to their managers.
 pub(crate) async fn apply(client: &Client, object: &impl Serialize) -> kube::Result<DynamicObject> {
     let object = &to_json(object);
     dynamic_api(client, object)
-        .patch(name_of(object), &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(object))
+        .patch(
+            name_of(object),
+            &PatchParams::apply(FIELD_MANAGER).force(),
+            &Patch::Apply(object),
+        )
         .await
 }
 
@@ -49,7 +67,9 @@ pub(crate) async fn dry_run_error(client: &Client, object: &impl Serialize) -> O
     let object = &to_json(object);
     let parameters = PatchParams::apply(FIELD_MANAGER).dry_run();
     let api = dynamic_api(client, object);
-    let result = api.patch(name_of(object), &parameters, &Patch::Apply(object)).await;
+    let result = api
+        .patch(name_of(object), &parameters, &Patch::Apply(object))
+        .await;
     result.err().map(|error| error_text(&error))
 }
 
@@ -63,7 +83,11 @@ pub(crate) fn error_text(error: &kube::Error) -> String {
 
 pub(crate) async fn delete(client: &Client, object: &Value) -> kube::Result<()> {
     let parameters = DeleteParams::default();
-    ignore_not_found(dynamic_api(client, object).delete(name_of(object), &parameters).await)
+    ignore_not_found(
+        dynamic_api(client, object)
+            .delete(name_of(object), &parameters)
+            .await,
+    )
 }
 
 /// How a live object compares with the desired one.
@@ -90,12 +114,16 @@ pub(crate) fn is_managed<K: ResourceExt>(object: &K, cluster: &str) -> bool {
 
 /// Fetches the live object and compares it with the desired one.
 pub(crate) async fn object_state(client: &Client, desired: &Value) -> kube::Result<ObjectState> {
-    let Some(live) = dynamic_api(client, desired).get_opt(name_of(desired)).await? else {
+    let Some(live) = dynamic_api(client, desired)
+        .get_opt(name_of(desired))
+        .await?
+    else {
         return Ok(ObjectState::Missing);
     };
     let is_terminating = live.metadata.deletion_timestamp.is_some();
     let live = serde_json::to_value(&live).map_err(kube::Error::SerdeError)?;
-    // Names can collide across clusters: the clusters `a` and `a-peer` both need a Service named `a-peer`.
+    // Names can collide across clusters: the clusters `a` and `a-peer` both need a Service named
+    // `a-peer`.
     let label_matches = |key: &&str| {
         let path = format!("/metadata/labels/{}", key.replace('/', "~1"));
         live.pointer(&path) == desired.pointer(&path)
@@ -112,8 +140,9 @@ pub(crate) async fn object_state(client: &Client, desired: &Value) -> kube::Resu
     })
 }
 
-/// Annotates the object with its hash. Drift detection ignores extra fields in the live object, so it would miss a
-/// field that is dropped from the desired object. The changed hash triggers the apply that removes that field.
+/// Annotates the object with its hash. Drift detection ignores extra fields in the live object, so
+/// it would miss a field that is dropped from the desired object. The changed hash triggers the
+/// apply that removes that field.
 pub(crate) fn with_applied_hash(mut object: Value) -> Value {
     object["metadata"]["annotations"][APPLIED_HASH_ANNOTATION] = short_hash(&object).into();
     object
@@ -122,11 +151,15 @@ pub(crate) fn with_applied_hash(mut object: Value) -> Value {
 /// Returns a short hash, in hexadecimal.
 pub(crate) fn short_hash(value: &Value) -> String {
     let digest = Sha256::digest(value.to_string().as_bytes());
-    digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    digest
+        .iter()
+        .take(8)
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
-/// Whether `live` matches `desired`, which must come from [`with_applied_hash`]. Pod templates are compared by hash
-/// only: the API server normalizes quantities and drops empty lists.
+/// Whether `live` matches `desired`, which must come from [`with_applied_hash`]. Pod templates are
+/// compared by hash only: the API server normalizes quantities and drops empty lists.
 pub(crate) fn is_up_to_date(live: &Value, desired: &Value) -> bool {
     let mut desired = desired.clone();
     if let Some(template) = desired.pointer_mut("/spec/template") {
@@ -143,7 +176,10 @@ pub fn is_superset(live: &Value, desired: &Value) -> bool {
             .all(|(key, desired)| live.get(key).is_some_and(|live| is_superset(live, desired))),
         (Value::Array(live), Value::Array(desired)) => {
             live.len() == desired.len()
-                && live.iter().zip(desired).all(|(live, desired)| is_superset(live, desired))
+                && live
+                    .iter()
+                    .zip(desired)
+                    .all(|(live, desired)| is_superset(live, desired))
         }
         _ => live == desired,
     }
@@ -154,9 +190,12 @@ pub(crate) async fn merge<K>(api: &Api<K>, name: &str, patch: &impl Serialize) -
 where
     K: Clone + DeserializeOwned + Debug,
 {
-    let parameters =
-        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-    api.patch(name, &parameters, &Patch::Merge(to_json(patch))).await
+    let parameters = PatchParams {
+        field_manager: Some(FIELD_MANAGER.to_owned()),
+        ..PatchParams::default()
+    };
+    api.patch(name, &parameters, &Patch::Merge(to_json(patch)))
+        .await
 }
 
 pub(crate) async fn merge_metadata<K>(
@@ -167,7 +206,16 @@ pub(crate) async fn merge_metadata<K>(
 where
     K: Clone + DeserializeOwned + Debug,
 {
-    merge(api, name, &DynamicObject { types: None, metadata, data: Map::new().into() }).await
+    merge(
+        api,
+        name,
+        &DynamicObject {
+            types: None,
+            metadata,
+            data: Map::new().into(),
+        },
+    )
+    .await
 }
 
 pub(crate) async fn merge_annotations<K>(
@@ -178,11 +226,19 @@ pub(crate) async fn merge_annotations<K>(
 where
     K: Clone + DeserializeOwned + Debug,
 {
-    merge_metadata(api, name, ObjectMeta { annotations: Some(annotations), ..Default::default() })
-        .await
+    merge_metadata(
+        api,
+        name,
+        ObjectMeta {
+            annotations: Some(annotations),
+            ..Default::default()
+        },
+    )
+    .await
 }
 
-/// Returns a merge patch that sets the fields of `desired`, and deletes the fields found only in `stale`.
+/// Returns a merge patch that sets the fields of `desired`, and deletes the fields found only in
+/// `stale`.
 pub(crate) fn patch_with_deletions<K: Serialize>(desired: &K, stale: &K) -> Value {
     fn add_nulls(patch: &mut Value, stale: &Value) {
         let (Some(patch), Some(stale)) = (patch.as_object_mut(), stale.as_object()) else {
@@ -227,7 +283,10 @@ where
         data: Value::from_iter([("status", to_json(status))]),
     };
     let parameters = PatchParams::apply(FIELD_MANAGER).force();
-    ignore_not_found(api.patch_status(name, &parameters, &Patch::Apply(&body)).await)
+    ignore_not_found(
+        api.patch_status(name, &parameters, &Patch::Apply(&body))
+            .await,
+    )
 }
 
 /// Treats 404 Not Found as success.
@@ -241,8 +300,8 @@ pub(crate) fn ignore_not_found<T>(result: kube::Result<T>) -> kube::Result<()> {
 
 /// Lists the custom resources that can be decoded. Their own controller reports the others.
 ///
-/// A missing CRD counts as an empty list. During an uninstall, the operator may still have to finalize
-/// a MetaStoreCluster after the CRDs of backups and tasks have been deleted.
+/// A missing CRD counts as an empty list. During an uninstall, the operator may still have to
+/// finalize a MetaStoreCluster after the CRDs of backups and tasks have been deleted.
 pub(crate) async fn list_decodable<K>(
     api: &Api<DeserializeGuard<K>>,
     parameters: &ListParams,
@@ -252,7 +311,10 @@ where
 {
     match api.list(parameters).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
-        listed => Ok(listed?.into_iter().filter_map(|object| object.0.ok()).collect()),
+        listed => Ok(listed?
+            .into_iter()
+            .filter_map(|object| object.0.ok())
+            .collect()),
     }
 }
 
@@ -298,16 +360,23 @@ pub(crate) fn secret_string(secret: &Secret, key: &str) -> Option<String> {
 /// Returns the label selector for the objects that the operator created for a cluster.
 pub(crate) fn child_selector(cluster: &str) -> String {
     let (managed_by, cluster_label) = (names::MANAGED_BY_LABEL, names::CLUSTER_LABEL);
-    format!("{managed_by}={},{cluster_label}={cluster}", names::MANAGED_BY)
+    format!(
+        "{managed_by}={},{cluster_label}={cluster}",
+        names::MANAGED_BY
+    )
 }
 
 /// Restricts a watch to objects that the operator manages.
 pub(crate) fn child_watch_config() -> watcher::Config {
-    watcher::Config::default().labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY))
+    watcher::Config::default().labels(&format!(
+        "{}={}",
+        names::MANAGED_BY_LABEL,
+        names::MANAGED_BY
+    ))
 }
 
-/// Formats an error chain for a status or an Event. Kubernetes API errors are reduced to their message, and a cause
-/// is omitted if an outer error already quotes it.
+/// Formats an error chain for a status or an Event. Kubernetes API errors are reduced to their
+/// message, and a cause is omitted if an outer error already quotes it.
 pub fn format_error_chain(error: &anyhow::Error) -> String {
     let mut parts: Vec<String> = Vec::new();
     for cause in error.chain() {

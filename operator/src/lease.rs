@@ -1,6 +1,7 @@
 //! Leader election among operator replicas, based on a Lease.
 //!
-//! The leader uses a monotonic clock, and stops acting well before another replica can acquire the Lease.
+//! The leader uses a monotonic clock, and stops acting well before another replica can acquire the
+//! Lease.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +16,8 @@ const LEASE_NAME: &str = "metastore-operator";
 /// Another replica may acquire the Lease if it is not renewed within this time.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 const RENEW_INTERVAL: Duration = Duration::from_secs(4);
-/// The leader stops acting this long after its last renewal, so that its requests finish before the Lease expires.
+/// The leader stops acting this long after its last renewal, so that its requests finish before the
+/// Lease expires.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Whether this replica is the leader.
@@ -28,20 +30,27 @@ pub(crate) struct Leadership {
 
 impl Leadership {
     pub(crate) fn new(is_election_enabled: bool) -> Self {
-        Self { renewed_at: Arc::default(), is_election_enabled }
+        Self {
+            renewed_at: Arc::default(),
+            is_election_enabled,
+        }
     }
 
-    /// Whether this replica is the leader and has renewed the Lease within `RENEW_DEADLINE`. Always true if leader
-    /// election is disabled.
+    /// Whether this replica is the leader and has renewed the Lease within `RENEW_DEADLINE`. Always
+    /// true if leader election is disabled.
     pub(crate) fn is_held(&self) -> bool {
         !self.is_election_enabled
-            || self.renewed_at.lock().is_some_and(|at| at.elapsed() < RENEW_DEADLINE)
+            || self
+                .renewed_at
+                .lock()
+                .is_some_and(|at| at.elapsed() < RENEW_DEADLINE)
     }
 }
 
 /// Acquires the Lease and keeps renewing it. Never returns.
 pub(crate) async fn run_leader_election(api: Api<Lease>, identity: String, leadership: Leadership) {
-    // The Lease's resource version and when we first saw it. Expiry uses the local clock, to tolerate clock skew.
+    // The Lease's resource version and when we first saw it. Expiry uses the local clock, to
+    // tolerate clock skew.
     let mut last_observed: Option<(String, Instant)> = None;
     loop {
         let sent_at = Instant::now();
@@ -72,7 +81,11 @@ pub(crate) async fn release(api: &Api<Lease>, identity: &str) -> kube::Result<()
         Some(holder) if holder.as_deref() == Some(identity) => *holder = None,
         _ => return Ok(()),
     }
-    false_on_conflict(api.replace(LEASE_NAME, &PostParams::default(), &lease).await).map(|_| ())
+    false_on_conflict(
+        api.replace(LEASE_NAME, &PostParams::default(), &lease)
+            .await,
+    )
+    .map(|_| ())
 }
 
 /// Tries once to acquire or renew the Lease. Returns `false` if another replica holds it.
@@ -92,7 +105,10 @@ async fn try_acquire_or_renew(
     };
     let Some(mut lease) = api.get_opt(LEASE_NAME).await? else {
         let lease = Lease {
-            metadata: ObjectMeta { name: Some(LEASE_NAME.to_owned()), ..ObjectMeta::default() },
+            metadata: ObjectMeta {
+                name: Some(LEASE_NAME.to_owned()),
+                ..ObjectMeta::default()
+            },
             spec: Some(spec(0)),
         };
         return false_on_conflict(api.create(&PostParams::default(), &lease).await);
@@ -119,7 +135,10 @@ async fn try_acquire_or_renew(
         lease.spec = Some(spec(transitions + 1));
     }
     // The object carries its resource version, so a concurrent update causes a conflict.
-    false_on_conflict(api.replace(LEASE_NAME, &PostParams::default(), &lease).await)
+    false_on_conflict(
+        api.replace(LEASE_NAME, &PostParams::default(), &lease)
+            .await,
+    )
 }
 
 fn false_on_conflict(result: kube::Result<Lease>) -> kube::Result<bool> {

@@ -4,7 +4,8 @@
 //! watch ──► observe ──► decide (metastore-operator-core) ──► apply ──► status
 //! ```
 //!
-//! This crate talks to the Kubernetes API, members and object stores. It makes no decisions about clusters.
+//! This crate talks to the Kubernetes API, members and object stores. It makes no decisions about
+//! clusters.
 
 pub mod agent;
 mod alarm_poll;

@@ -10,19 +10,21 @@ use tokio::time::Instant;
 
 /// How long a reconciliation waits for the response before moving on. Most requests are faster.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// The result of a finished request is discarded if it is not polled for this long. Otherwise a later request with the
-/// same name would receive the stale result.
+/// The result of a finished request is discarded if it is not polled for this long. Otherwise a
+/// later request with the same name would receive the stale result.
 const RESULT_TTL: Duration = Duration::from_secs(60);
 
 /// The phase and result message of a finished request.
 pub(crate) type Outcome = anyhow::Result<(JobPhase, String)>;
 
-/// In-flight requests by name, with their last poll time. A request is sent once and may span many reconciliations.
+/// In-flight requests by name, with their last poll time. A request is sent once and may span many
+/// reconciliations.
 #[derive(Default)]
 pub struct LongCalls(Mutex<BTreeMap<String, (JoinSet<Outcome>, Instant)>>);
 
 impl LongCalls {
-    /// Sends the request unless it is already in flight. Returns its result, or `None` if it must be polled again.
+    /// Sends the request unless it is already in flight. Returns its result, or `None` if it must
+    /// be polled again.
     pub async fn poll(
         &self,
         name: String,

@@ -15,7 +15,10 @@ fn main() -> ExitCode {
     // Use one crypto provider for the whole process. This only fails if one is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     manager::init_logging(settings.log_format);
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let runtime = match tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+    {
         Ok(runtime) => runtime,
         Err(error) => {
             tracing::error!(%error, "failed to start the async runtime");
@@ -25,7 +28,11 @@ fn main() -> ExitCode {
     let outcome = runtime.block_on(async {
         match &settings.command {
             Some(Command::Agent { operation }) => agent::run(*operation).await,
-            Some(Command::Plan { namespace, name, spec }) => {
+            Some(Command::Plan {
+                namespace,
+                name,
+                spec,
+            }) => {
                 let client = kube::Client::try_default().await?;
                 manager::plan(client, &settings, namespace, name, spec.as_deref()).await
             }

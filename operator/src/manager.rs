@@ -37,14 +37,16 @@ use crate::settings::{LogFormat, Settings};
 use crate::telemetry::Telemetry;
 use crate::{backups, controller, schedules, table, users};
 
-/// Timeout for Kubernetes API requests. Without it, a hung request would block reconciliation of its cluster.
+/// Timeout for Kubernetes API requests. Without it, a hung request would block reconciliation of
+/// its cluster.
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for Lease requests, which must complete before the renew deadline.
 const LEASE_API_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to rediscover optional APIs, since cert-manager may be installed after the operator.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How many clusters are reconciled at once. Clusters whose members time out must leave room for the others.
+/// How many clusters are reconciled at once. Clusters whose members time out must leave room for
+/// the others.
 const CONCURRENT_RECONCILES: u16 = 32;
 
 /// Sets up logging to standard error.
@@ -52,7 +54,9 @@ pub fn init_logging(format: LogFormat) {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| {
         tracing_subscriber::EnvFilter::new("info,kube_runtime=warn,tower=warn")
     });
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr);
     match format {
         LogFormat::Json => builder.json().flatten_event(true).init(),
         LogFormat::Text => builder.init(),
@@ -63,8 +67,8 @@ pub fn init_logging(format: LogFormat) {
 ///
 /// # Errors
 ///
-/// Fails if the Kubernetes API is unreachable, the CRDs are missing or outdated, or the listen address cannot be
-/// bound. All are fatal: log the error and exit.
+/// Fails if the Kubernetes API is unreachable, the CRDs are missing or outdated, or the listen
+/// address cannot be bound. All are fatal: log the error and exit.
 pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let config = Config::infer().await.context(
         "cannot reach the Kubernetes API: there is neither a kubeconfig nor a service account",
@@ -89,7 +93,11 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     };
     let renewal_task = leases.clone().map(|api| {
         let leadership = context.leadership.clone();
-        tokio::spawn(lease::run_leader_election(api, replica_name(settings), leadership))
+        tokio::spawn(lease::run_leader_election(
+            api,
+            replica_name(settings),
+            leadership,
+        ))
     });
     let mut controllers: Vec<BoxFuture<'static, ()>> = Vec::new();
     if settings.namespaces.is_empty() {
@@ -112,7 +120,8 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     futures::future::join_all(controllers).await;
     if let (Some(api), Some(renewal_task)) = (leases, renewal_task) {
         renewal_task.abort();
-        // The controllers have stopped. Release the Lease, so that another replica need not wait for it to expire.
+        // The controllers have stopped. Release the Lease, so that another replica need not wait
+        // for it to expire.
         if let Err(error) = lease::release(&api, &replica_name(settings)).await {
             tracing::warn!(%error, "cannot release the Lease");
         }
@@ -161,16 +170,24 @@ pub async fn make_context(
     })
 }
 
-/// Returns the operator's proxy variables. Outside Kubernetes, they say nothing about the Pods' network.
+/// Returns the operator's proxy variables. Outside Kubernetes, they say nothing about the Pods'
+/// network.
 fn proxy_environment() -> StringMap {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     if variable("KUBERNETES_SERVICE_HOST").is_none() {
         return StringMap::new();
     }
 
-    let entry =
-        |name: &str| Some((name.to_owned(), variable(name).or(variable(&name.to_lowercase()))?));
-    ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].into_iter().filter_map(entry).collect()
+    let entry = |name: &str| {
+        Some((
+            name.to_owned(),
+            variable(name).or(variable(&name.to_lowercase()))?,
+        ))
+    };
+    ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"]
+        .into_iter()
+        .filter_map(entry)
+        .collect()
 }
 
 fn replica_name(settings: &Settings) -> String {
@@ -183,7 +200,8 @@ fn replica_name(settings: &Settings) -> String {
 /// Checks the CRDs at startup, to give one clear error instead of endless watch failures.
 ///
 /// # Errors
-/// Fails if the CRDs are missing or outdated (install them), or if the API server is unreachable (retry).
+/// Fails if the CRDs are missing or outdated (install them), or if the API server is unreachable
+/// (retry).
 pub async fn check_crds(namespaces: &[String], client: &Client) -> anyhow::Result<()> {
     if namespaces.is_empty() {
         require_crds(client, None).await?;
@@ -204,7 +222,8 @@ async fn require_crds(client: &Client, namespace: Option<&str>) -> anyhow::Resul
             "the metastore.io/v1alpha1 CRDs are not installed: install the chart \
              metastore-operator with crds.enabled, or run `kubectl apply --server-side -f crds/`"
         )),
-        // The namespace may have been deleted, along with our Role. Keep managing the other namespaces.
+        // The namespace may have been deleted, along with our Role. Keep managing the other
+        // namespaces.
         Err(kube::Error::Api(status)) => {
             tracing::warn!(
                 namespace,
@@ -217,7 +236,8 @@ async fn require_crds(client: &Client, namespace: Option<&str>) -> anyhow::Resul
     }
 }
 
-/// The API server prunes fields that a CRD lacks, so an outdated CRD would silently drop parts of a spec.
+/// The API server prunes fields that a CRD lacks, so an outdated CRD would silently drop parts of a
+/// spec.
 async fn reject_outdated_crds(client: &Client) -> anyhow::Result<()> {
     let api: Api<CustomResourceDefinition> = Api::all(client.clone());
     for expected in metastore_operator_api::definitions() {
@@ -270,8 +290,9 @@ pub fn missing_field(
     }
 }
 
-/// Discovers whether cert-manager and the Prometheus Operator are installed. If a discovery request fails, the value
-/// from `previous` is kept, because the failure does not mean that the API was removed.
+/// Discovers whether cert-manager and the Prometheus Operator are installed. If a discovery request
+/// fails, the value from `previous` is kept, because the failure does not mean that the API was
+/// removed.
 pub async fn capabilities(client: &Client, previous: Capabilities) -> Capabilities {
     let is_api_served =
         async |api: &str, previous: bool| match client.list_api_group_resources(api).await {
@@ -311,7 +332,10 @@ async fn serve_health(listener: tokio::net::TcpListener, telemetry: Arc<Telemetr
             "/healthz",
             get(move || async move { respond(liveness.liveness_problem().map(str::to_owned)) }),
         )
-        .route("/readyz", get(move || async move { respond(readiness.readiness_problem()) }))
+        .route(
+            "/readyz",
+            get(move || async move { respond(readiness.readiness_problem()) }),
+        )
         .route("/metrics", get(move || async move { telemetry.text() }));
     if let Err(error) = axum::serve(listener, router).await {
         tracing::error!(%error, "the health and metrics server failed");
@@ -352,17 +376,37 @@ fn clusters_controller(
         .concurrency(CONCURRENT_RECONCILES);
 
     let controller = Controller::new(scoped_api(client, namespace), all())
-        .watches(scoped_api::<StatefulSet>(client, namespace), child_watch_config(), owning_cluster)
-        .watches(scoped_api::<Pod>(client, namespace), child_watch_config(), owning_cluster)
-        .watches(scoped_api::<Job>(client, namespace), child_watch_config(), owning_cluster)
-        .watches(scoped_api::<DeserializeGuard<MetaStoreTask>>(client, namespace), all(), |task| {
-            let task = task.0.ok()?;
-            Some(ClusterRef::new(&task.spec.cluster_ref.name).within(&task.namespace()?))
-        })
-        .watches(scoped_api::<DeserializeGuard<MetaStoreUser>>(client, namespace), all(), |user| {
-            let user = user.0.ok()?;
-            Some(ClusterRef::new(&user.spec.cluster_ref.name).within(&user.namespace()?))
-        })
+        .watches(
+            scoped_api::<StatefulSet>(client, namespace),
+            child_watch_config(),
+            owning_cluster,
+        )
+        .watches(
+            scoped_api::<Pod>(client, namespace),
+            child_watch_config(),
+            owning_cluster,
+        )
+        .watches(
+            scoped_api::<Job>(client, namespace),
+            child_watch_config(),
+            owning_cluster,
+        )
+        .watches(
+            scoped_api::<DeserializeGuard<MetaStoreTask>>(client, namespace),
+            all(),
+            |task| {
+                let task = task.0.ok()?;
+                Some(ClusterRef::new(&task.spec.cluster_ref.name).within(&task.namespace()?))
+            },
+        )
+        .watches(
+            scoped_api::<DeserializeGuard<MetaStoreUser>>(client, namespace),
+            all(),
+            |user| {
+                let user = user.0.ok()?;
+                Some(ClusterRef::new(&user.spec.cluster_ref.name).within(&user.namespace()?))
+            },
+        )
         .reconcile_on(alarms.map(|(namespace, name)| ClusterRef::new(&name).within(&namespace)))
         .with_config(config);
     controller::run(controller, context, namespace, |cluster, context| {
@@ -370,11 +414,13 @@ fn clusters_controller(
     })
 }
 
-/// Prints the next action for a cluster, and why. `change` is an optional merge patch of the spec to preview.
+/// Prints the next action for a cluster, and why. `change` is an optional merge patch of the spec
+/// to preview.
 ///
 /// # Errors
 ///
-/// Fails if the API server is unreachable (retry), or if the cluster is missing or the patch invalid (fix the input).
+/// Fails if the API server is unreachable (retry), or if the cluster is missing or the patch
+/// invalid (fix the input).
 pub async fn plan(
     client: Client,
     settings: &Settings,
@@ -393,11 +439,19 @@ pub async fn plan(
         let patch = Patch::Merge(serde_json::Map::from_iter([("spec".to_owned(), change)]));
         // In a dry run, the API server validates the change and fills in the defaults.
         let dry_run_params = PatchParams::default().dry_run().validation_strict();
-        object = api.patch(name, &dry_run_params, &patch).await.map_err(|error| {
-            // The error for an unknown field starts by quoting the whole object. Strip that.
-            let text = error_text(&error);
-            anyhow!("{}", text.rsplit("strict decoding error: ").next().unwrap_or(&text))
-        })?;
+        object = api
+            .patch(name, &dry_run_params, &patch)
+            .await
+            .map_err(|error| {
+                // The error for an unknown field starts by quoting the whole object. Strip that.
+                let text = error_text(&error);
+                anyhow!(
+                    "{}",
+                    text.rsplit("strict decoding error: ")
+                        .next()
+                        .unwrap_or(&text)
+                )
+            })?;
     }
     context.nodes.load(context.client.clone()).await;
     let now = Timestamp::now();
@@ -407,7 +461,8 @@ pub async fn plan(
         println!("Dry run: the plan and status below assume the new spec. Nothing was changed.");
     }
     println!("Next: {} ({}).", decision.action, decision.why);
-    // Applying the shared objects is the first step of most spec changes, so also show the action that follows it.
+    // Applying the shared objects is the first step of most spec changes, so also show the action
+    // that follows it.
     if decision.action == Action::ApplySharedObjects {
         observed.observation.stale_objects.clear();
         let next_decision = decide(&effective.spec, &observed.observation, now);

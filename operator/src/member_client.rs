@@ -1,4 +1,5 @@
-//! A client for the members' etcd API. Unary calls have a deadline, and errors say whether a retry is safe.
+//! A client for the members' etcd API. Unary calls have a deadline, and errors say whether a retry
+//! is safe.
 
 mod users;
 
@@ -33,8 +34,8 @@ use tower::ServiceExt;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for membership and auth changes, which need a quorum.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for compaction, defragmentation, hashing and cutover. It is long because these operations continue after the
-/// client disconnects, so a retry would duplicate the work.
+/// Timeout for compaction, defragmentation, hashing and cutover. It is long because these
+/// operations continue after the client disconnects, so a retry would duplicate the work.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// HTTP/2 keepalive interval, to detect connections to dead nodes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -58,8 +59,8 @@ impl CallError {
         matches!(self, Self::Rejected(text) if text.contains(expected.text()))
     }
 
-    /// Whether a login failed because the password is wrong, or because the user has none. As in etcd, the second
-    /// error has the code `Unknown`.
+    /// Whether a login failed because the password is wrong, or because the user has none. As in
+    /// etcd, the second error has the code `Unknown`.
     pub(crate) fn is_password_rejected(&self) -> bool {
         self.is(EtcdError::AuthFailed)
             || matches!(self, Self::UnknownOutcome(text) if text.contains(NO_PASSWORD_USER))
@@ -74,20 +75,29 @@ impl From<Status> for CallError {
                 Self::UnknownOutcome(text)
             }
             Code::Unavailable | Code::ResourceExhausted => Self::Transient(text),
-            // An aborted migration cutover also counts as rejected. Retrying it would pause client writes again, so the
-            // user must request the retry with a new MetaStoreTask.
+            // An aborted migration cutover also counts as rejected. Retrying it would pause client
+            // writes again, so the user must request the retry with a new
+            // MetaStoreTask.
             _ => Self::Rejected(text),
         }
     }
 }
 
 fn storage_state(errors: &[String]) -> StorageState {
-    let find = |prefix| errors.iter().find(|error| error.starts_with(prefix)).cloned();
+    let find = |prefix| {
+        errors
+            .iter()
+            .find(|error| error.starts_with(prefix))
+            .cloned()
+    };
     let corrupt = find(CORRUPT).map(StorageState::Corrupt);
-    corrupt.or_else(|| find(REPAIRING).map(StorageState::Repairing)).unwrap_or(StorageState::Intact)
+    corrupt
+        .or_else(|| find(REPAIRING).map(StorageState::Repairing))
+        .unwrap_or(StorageState::Intact)
 }
 
-/// Parses an entry of `Status.errors` such as `memberID:7 alarm:NOSPACE`. The server omits `memberID:` if the ID is 0.
+/// Parses an entry of `Status.errors` such as `memberID:7 alarm:NOSPACE`. The server omits
+/// `memberID:` if the ID is 0.
 fn parse_alarm(error: &str) -> Option<Alarm> {
     let (member, kind) = error.split_once("alarm:")?;
     let member_id = match member.trim() {
@@ -122,7 +132,8 @@ impl TlsFiles {
     }
 }
 
-/// A hash of all keys. Two hashes are comparable only at the same revision and the same compact revision.
+/// A hash of all keys. Two hashes are comparable only at the same revision and the same compact
+/// revision.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct KvHash {
     pub(crate) hash: u32,
@@ -141,10 +152,12 @@ impl MemberClient {
     /// Creates a client that connects lazily. The server certificate must be valid for `host`.
     ///
     /// # Errors
-    /// Returns [`CallError::Rejected`] if the address, host name or certificates are invalid. Fix them before retrying.
+    /// Returns [`CallError::Rejected`] if the address, host name or certificates are invalid. Fix
+    /// them before retrying.
     pub fn new(address: &str, host: &str, tls: Option<&TlsFiles>) -> Result<Self, CallError> {
         let invalid = |error: &dyn fmt::Display| CallError::Rejected(format!("{address}: {error}"));
-        // Use our own TLS connector, because tonic rejects some certificates that etcd clients accept.
+        // Use our own TLS connector, because tonic rejects some certificates that etcd clients
+        // accept.
         let http_url = address.replacen("https://", "http://", 1);
         let endpoint = Endpoint::from_shared(http_url)
             .map_err(|error| invalid(&error))?
@@ -168,13 +181,19 @@ impl MemberClient {
                 }))
             }
         };
-        Ok(Self { channel, token: None })
+        Ok(Self {
+            channel,
+            token: None,
+        })
     }
 
     /// Returns a client that shares this connection and uses the given auth token.
     #[must_use]
     pub fn with_token(&self, token: Option<String>) -> Self {
-        Self { channel: self.channel.clone(), token }
+        Self {
+            channel: self.channel.clone(),
+            token,
+        }
     }
 
     fn request<T>(&self, message: T, timeout: Duration) -> Request<T> {
@@ -185,8 +204,10 @@ impl MemberClient {
 
     fn request_with_token<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some(token) =
-            self.token.as_deref().and_then(|token| MetadataValue::try_from(token).ok())
+        if let Some(token) = self
+            .token
+            .as_deref()
+            .and_then(|token| MetadataValue::try_from(token).ok())
         {
             request.metadata_mut().insert("token", token);
         }
@@ -203,8 +224,13 @@ impl MemberClient {
 
     pub(crate) async fn status(&self) -> Result<(ProbeResponse, StorageState), CallError> {
         let started = Instant::now();
-        let request =
-            self.request(pb::StatusRequest { member: 0, with_quota_usage: true }, PROBE_TIMEOUT);
+        let request = self.request(
+            pb::StatusRequest {
+                member: 0,
+                with_quota_usage: true,
+            },
+            PROBE_TIMEOUT,
+        );
         let response = with_timeout(PROBE_TIMEOUT, self.maintenance().status(request)).await?;
         let header = response.header.unwrap_or_default();
         let storage = storage_state(&response.errors);
@@ -224,25 +250,41 @@ impl MemberClient {
             db_quota_bytes: response.db_size_quota,
             quota_used_bytes: response.quota_used_bytes,
             is_mirroring: response.is_mirroring,
-            alarms: response.errors.iter().map(String::as_str).filter_map(parse_alarm).collect(),
+            alarms: response
+                .errors
+                .iter()
+                .map(String::as_str)
+                .filter_map(parse_alarm)
+                .collect(),
         };
         Ok((response, storage))
     }
 
-    /// Queries another member's storage state through this member. `None` if that member does not respond.
+    /// Queries another member's storage state through this member. `None` if that member does not
+    /// respond.
     pub(crate) async fn peer_storage_state(&self, member: u64) -> Option<StorageState> {
-        let request =
-            self.request(pb::StatusRequest { member, ..Default::default() }, PROBE_TIMEOUT);
-        let status = with_timeout(PROBE_TIMEOUT, self.maintenance().status(request)).await.ok()?;
+        let request = self.request(
+            pb::StatusRequest {
+                member,
+                ..Default::default()
+            },
+            PROBE_TIMEOUT,
+        );
+        let status = with_timeout(PROBE_TIMEOUT, self.maintenance().status(request))
+            .await
+            .ok()?;
         // A server that does not support the `member` field returns its own status.
         (status.header?.member_id == member).then(|| storage_state(&status.errors))
     }
 
-    /// Returns the mirror status, or `None` if the cluster never mirrored etcd. Only the leader has full details.
+    /// Returns the mirror status, or `None` if the cluster never mirrored etcd. Only the leader has
+    /// full details.
     pub(crate) async fn mirror_status(&self) -> Result<Option<MirrorStatus>, CallError> {
         let request = self.request(MirrorStatusRequest::default(), PROBE_TIMEOUT);
         let response = with_timeout(PROBE_TIMEOUT, self.mirror().mirror_status(request)).await?;
-        let Some(phase) = mirror_phase(&response.stage) else { return Ok(None) };
+        let Some(phase) = mirror_phase(&response.stage) else {
+            return Ok(None);
+        };
         let revision = response.header.unwrap_or_default().revision;
         let lag = response.source_revision - revision;
         Ok(Some(MirrorStatus {
@@ -256,12 +298,14 @@ impl MemberClient {
         }))
     }
 
-    /// Completes a live migration: this cluster stops mirroring the source etcd and becomes authoritative. Returns how
-    /// long client writes were paused.
+    /// Completes a live migration: this cluster stops mirroring the source etcd and becomes
+    /// authoritative. Returns how long client writes were paused.
     pub(crate) async fn cut_over(&self, task: &CutoverTask) -> Result<Duration, CallError> {
         let max_pause = task.max_pause.or(Duration::from_secs(2));
         let message = CutoverRequest {
-            max_pause_milliseconds: u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX).max(1),
+            max_pause_milliseconds: u64::try_from(max_pause.as_millis())
+                .unwrap_or(u64::MAX)
+                .max(1),
             accept_data_loss: task.accept_data_loss,
             accept_direct_writers: task.accept_direct_writers,
         };
@@ -282,8 +326,10 @@ impl MemberClient {
     }
 
     pub(crate) async fn add_learner(&self, peer_url: &str) -> Result<(), CallError> {
-        let message =
-            pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: true };
+        let message = pb::MemberAddRequest {
+            peer_ur_ls: vec![peer_url.to_owned()],
+            is_learner: true,
+        };
         let request = self.request(message, CHANGE_TIMEOUT);
         with_timeout(CHANGE_TIMEOUT, self.cluster().member_add(request)).await?;
         Ok(())
@@ -302,7 +348,10 @@ impl MemberClient {
     }
 
     pub(crate) async fn update_peer_url(&self, id: u64, peer_url: &str) -> Result<(), CallError> {
-        let message = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
+        let message = pb::MemberUpdateRequest {
+            id,
+            peer_ur_ls: vec![peer_url.to_owned()],
+        };
         let request = self.request(message, CHANGE_TIMEOUT);
         with_timeout(CHANGE_TIMEOUT, self.cluster().member_update(request)).await?;
         Ok(())
@@ -310,8 +359,13 @@ impl MemberClient {
 
     /// Transfers leadership. This member must be the leader.
     pub(crate) async fn move_leader(&self, to: u64) -> Result<(), CallError> {
-        let request = self
-            .request(pb::MoveLeaderRequest { target_id: to, ..Default::default() }, CHANGE_TIMEOUT);
+        let request = self.request(
+            pb::MoveLeaderRequest {
+                target_id: to,
+                ..Default::default()
+            },
+            CHANGE_TIMEOUT,
+        );
         with_timeout(CHANGE_TIMEOUT, self.maintenance().move_leader(request)).await?;
         Ok(())
     }
@@ -324,7 +378,10 @@ impl MemberClient {
 
     /// Compacts the history up to a revision. Succeeds if it is already compacted.
     pub(crate) async fn compact(&self, revision: i64) -> Result<(), CallError> {
-        let message = pb::CompactionRequest { revision, physical: true };
+        let message = pb::CompactionRequest {
+            revision,
+            physical: true,
+        };
         let request = self.request(message, MAINTENANCE_TIMEOUT);
         let mut client = KvClient::new(self.channel.clone());
         match with_timeout(MAINTENANCE_TIMEOUT, client.compact(request)).await {
@@ -351,7 +408,10 @@ impl MemberClient {
                     Ok(pb::AlarmType::Corrupt) => AlarmKind::Corrupt,
                     _ => return None,
                 };
-                Some(Alarm { member_id: alarm.member_id, kind })
+                Some(Alarm {
+                    member_id: alarm.member_id,
+                    kind,
+                })
             })
             .collect())
     }
@@ -380,7 +440,11 @@ impl MemberClient {
             0 => response.header.unwrap_or_default().revision,
             revision => revision,
         };
-        Ok(KvHash { hash: response.hash, revision, compact_revision: response.compact_revision })
+        Ok(KvHash {
+            hash: response.hash,
+            revision,
+            compact_revision: response.compact_revision,
+        })
     }
 
     pub(crate) async fn snapshot(
@@ -398,10 +462,13 @@ impl MemberClient {
     /// Authenticates and returns a token, or `None` if authentication is disabled.
     ///
     /// # Errors
-    /// Returns [`CallError::Rejected`] for bad credentials, and another variant if the member is unavailable.
+    /// Returns [`CallError::Rejected`] for bad credentials, and another variant if the member is
+    /// unavailable.
     pub async fn log_in(&self, name: &str, password: &str) -> Result<Option<String>, CallError> {
-        let message =
-            pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+        let message = pb::AuthenticateRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        };
         let request = self.request(message, CHANGE_TIMEOUT);
         match with_timeout(CHANGE_TIMEOUT, self.auth().authenticate(request)).await {
             Ok(response) => Ok(Some(response.token)),
@@ -422,7 +489,8 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Creates root and the operator's user with these passwords, then enables authentication. Idempotent.
+    /// Creates root and the operator's user with these passwords, then enables authentication.
+    /// Idempotent.
     ///
     /// # Errors
     /// Returns the [`CallError`] of the first step that fails. It is safe to call this again.
@@ -431,12 +499,15 @@ impl MemberClient {
         root_password: &str,
         operator_password: &str,
     ) -> Result<(), CallError> {
-        let role = pb::AuthRoleAddRequest { name: "root".into() };
+        let role = pb::AuthRoleAddRequest {
+            name: "root".into(),
+        };
         let request = self.request(role, CHANGE_TIMEOUT);
         ignore_already_exists(with_timeout(CHANGE_TIMEOUT, self.auth().role_add(request)).await)?;
         let user = names::OPERATOR_USER;
         self.ensure_admin_user(user, operator_password).await?;
-        // Continue as the operator's user, because changing root's password invalidates root's tokens.
+        // Continue as the operator's user, because changing root's password invalidates root's
+        // tokens.
         let client = self.with_token(self.log_in(user, operator_password).await?);
         client.ensure_admin_user("root", root_password).await?;
         let request = client.request(pb::AuthEnableRequest {}, CHANGE_TIMEOUT);
@@ -455,7 +526,8 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Creates a user with the root role. If the user already exists, as after a retry or restore, resets its password.
+    /// Creates a user with the root role. If the user already exists, as after a retry or restore,
+    /// resets its password.
     async fn ensure_admin_user(&self, name: &str, password: &str) -> Result<(), CallError> {
         if ignore_already_exists(self.add_user(name, password).await)? {
             self.set_password(name, password).await?;
@@ -464,7 +536,10 @@ impl MemberClient {
     }
 
     async fn grant_role(&self, user: &str, role: &str) -> Result<(), CallError> {
-        let grant = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
+        let grant = pb::AuthUserGrantRoleRequest {
+            user: user.to_owned(),
+            role: role.to_owned(),
+        };
         let request = self.request(grant, CHANGE_TIMEOUT);
         with_timeout(CHANGE_TIMEOUT, self.auth().user_grant_role(request)).await?;
         Ok(())
@@ -507,13 +582,16 @@ fn to_listed_member(member: pb::Member) -> ListedMember {
     }
 }
 
-/// Enforces the deadline on the client side too, since a hung server ignores the one in the request.
+/// Enforces the deadline on the client side too, since a hung server ignores the one in the
+/// request.
 async fn with_timeout<T>(
     timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, CallError> {
     match tokio::time::timeout(timeout, call).await {
         Ok(response) => Ok(response?.into_inner()),
-        Err(_) => Err(CallError::UnknownOutcome(format!("no response within {timeout:?}"))),
+        Err(_) => Err(CallError::UnknownOutcome(format!(
+            "no response within {timeout:?}"
+        ))),
     }
 }

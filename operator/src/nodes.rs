@@ -70,7 +70,11 @@ impl Nodes {
 fn events(client: Client) -> impl Stream<Item = watcher::Result<watcher::Event<Node>>> + Send {
     watcher(Api::<Node>::all(client), watcher::Config::default()).modify(|node| {
         let ObjectMeta { name, labels, .. } = std::mem::take(&mut node.metadata);
-        node.metadata = ObjectMeta { name, labels, ..ObjectMeta::default() };
+        node.metadata = ObjectMeta {
+            name,
+            labels,
+            ..ObjectMeta::default()
+        };
         node.status = None;
     })
 }

@@ -1,4 +1,5 @@
-//! Observes a cluster. Only Kubernetes API errors are failures; an unresponsive member is simply recorded as such.
+//! Observes a cluster. Only Kubernetes API errors are failures; an unresponsive member is simply
+//! recorded as such.
 
 mod backups;
 mod calls;
@@ -43,10 +44,12 @@ pub(crate) const FINALIZER: &str = "metastore.io/delete-data";
 /// The observed state of a cluster, with the clients and credentials needed to act on it.
 pub(crate) struct ClusterView {
     pub(crate) observation: Observation,
-    /// A client for each member that has an IP address, by member name. The clients carry a token if auth is enabled.
+    /// A client for each member that has an IP address, by member name. The clients carry a token
+    /// if auth is enabled.
     pub(crate) clients: BTreeMap<String, MemberClient>,
     pub(crate) passwords: Passwords,
-    /// StatefulSets without an owner reference, which would not be garbage-collected with the cluster.
+    /// StatefulSets without an owner reference, which would not be garbage-collected with the
+    /// cluster.
     pub(crate) orphaned_stateful_sets: Vec<String>,
     /// The backup from which the first member restores its data.
     pub(crate) restore: Option<SeedRestore>,
@@ -56,15 +59,17 @@ pub(crate) struct ClusterView {
     pub(crate) claim_patches: Vec<(String, serde_json::Value)>,
 }
 
-/// A cluster's child objects. They are read first, because the [`metastore_operator_core::EffectiveSpec`] (the spec
-/// that the operator actually applies) depends on them.
+/// A cluster's child objects. They are read first, because the
+/// [`metastore_operator_core::EffectiveSpec`] (the spec that the operator actually applies) depends
+/// on them.
 pub(crate) struct Children {
     sets: Vec<StatefulSet>,
     pods: BTreeMap<String, Pod>,
     claims: BTreeMap<String, PersistentVolumeClaim>,
     maps: BTreeMap<String, ConfigMap>,
     persisted: Option<PersistedState>,
-    /// Members whose PVCs have lost their labels. Only populated if the identity ConfigMap is missing.
+    /// Members whose PVCs have lost their labels. Only populated if the identity ConfigMap is
+    /// missing.
     unlabelled_members: Vec<String>,
 }
 
@@ -79,7 +84,8 @@ impl Children {
         let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
-        // List StatefulSets before fetching the member list, so that a new member is not mistaken for a removed one.
+        // List StatefulSets before fetching the member list, so that a new member is not mistaken
+        // for a removed one.
         let sets = sets.list(&selector).await?.items;
         let name = names::identity(cluster);
         let (pods, claims, config_maps, persisted) = tokio::try_join!(
@@ -114,10 +120,18 @@ impl Children {
             !volumes::is_retired(object)
                 && (has_stateful_set || object.metadata.deletion_timestamp.is_none())
         };
-        let tags = self.pods.values().filter_map(|object| members::observe_pod(object).image_tag);
+        let tags = self
+            .pods
+            .values()
+            .filter_map(|object| members::observe_pod(object).image_tag);
         SpecContext {
             persisted: self.persisted.clone(),
-            claims: self.claims.values().filter(is_used).map(volumes::observe_claim).collect(),
+            claims: self
+                .claims
+                .values()
+                .filter(is_used)
+                .map(volumes::observe_claim)
+                .collect(),
             image_tags: tags.collect(),
         }
     }
@@ -137,10 +151,18 @@ pub(crate) async fn observe(
     now: Timestamp,
 ) -> kube::Result<ClusterView> {
     let client = &context.client;
-    let Children { sets, pods, claims, maps: config_maps, persisted, unlabelled_members } =
-        children;
-    let mut members: Vec<_> =
-        sets.iter().map(|set| members::member(cluster, set, pods, claims, config_maps)).collect();
+    let Children {
+        sets,
+        pods,
+        claims,
+        maps: config_maps,
+        persisted,
+        unlabelled_members,
+    } = children;
+    let mut members: Vec<_> = sets
+        .iter()
+        .map(|set| members::member(cluster, set, pods, claims, config_maps))
+        .collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     members::add_waiting_reasons(client, children, &mut members).await;
     let nodes = context.nodes.observe();
@@ -199,7 +221,9 @@ pub(crate) async fn observe(
         has_root_password: passwords.desired_root.is_some(),
         has_cert_manager: context.capabilities().cert_manager,
         bootstrap_artifact: bootstrap_restore.as_ref().map(|restore| {
-            let artifact = restore.as_ref().map(|restore| restore.source.display_name());
+            let artifact = restore
+                .as_ref()
+                .map(|restore| restore.source.display_name());
             artifact.map_err(Clone::clone)
         }),
 
@@ -216,7 +240,9 @@ pub(crate) async fn observe(
         members,
         ..Observation::default()
     };
-    let record = persisted.as_ref().and_then(|persisted| persisted.restore.as_ref());
+    let record = persisted
+        .as_ref()
+        .and_then(|persisted| persisted.restore.as_ref());
     let in_place = record.map(|record| SeedRestore {
         source: record.source.clone(),
         bump_revision: DEFAULT_BUMP_REVISION,
@@ -228,7 +254,8 @@ pub(crate) async fn observe(
         members::mark_outdated_restores(&mut observation.members, sets, restore);
     }
 
-    // StatefulSets lose their owner reference when the MetaStoreCluster is deleted with `--cascade=orphan`.
+    // StatefulSets lose their owner reference when the MetaStoreCluster is deleted with
+    // `--cascade=orphan`.
     let orphaned_stateful_sets = sets.iter().filter(|set| set.owner_references().is_empty());
     let orphaned_stateful_sets: Vec<_> =
         orphaned_stateful_sets.map(ResourceExt::name_any).collect();
@@ -238,10 +265,17 @@ pub(crate) async fn observe(
     stale.extend(orphans.map(|name| format!("StatefulSet/{name} (orphaned)")));
     let claim_patch = |member: &MemberObservation| {
         let claim = claims.get(&names::claim(&member.name))?;
-        Some((claim.name_any(), claim_metadata_patch(cluster, &member.name, &claim.metadata)?))
+        Some((
+            claim.name_any(),
+            claim_metadata_patch(cluster, &member.name, &claim.metadata)?,
+        ))
     };
     let claim_patches: Vec<_> = observation.members.iter().filter_map(claim_patch).collect();
-    stale.extend(claim_patches.iter().map(|(name, _)| format!("PersistentVolumeClaim/{name}")));
+    stale.extend(
+        claim_patches
+            .iter()
+            .map(|(name, _)| format!("PersistentVolumeClaim/{name}")),
+    );
 
     observation.stale_objects = stale;
     observation.missing_objects = missing;
@@ -257,15 +291,19 @@ pub(crate) async fn observe(
     })
 }
 
-/// Serializes the spec with its version resolved, so that a newer operator knows which version the members ran.
+/// Serializes the spec with its version resolved, so that a newer operator knows which version the
+/// members ran.
 fn serialized_spec(cluster: &Cluster<'_>) -> kube::Result<String> {
     let version = Some(cluster.server_version().to_owned());
-    let spec = ClusterSpec { version, ..cluster.spec.clone() };
+    let spec = ClusterSpec {
+        version,
+        ..cluster.spec.clone()
+    };
     serde_json::to_string(&spec).map_err(kube::Error::SerdeError)
 }
 
-/// Re-serializes the last known good spec, so that it can be compared as text with the current spec. An older operator
-/// may have written it with fewer fields.
+/// Re-serializes the last known good spec, so that it can be compared as text with the current
+/// spec. An older operator may have written it with fewer fields.
 fn normalize_good_spec(mut persisted: PersistedState) -> PersistedState {
     let rewrite = |text: String| {
         let spec: ClusterSpec = serde_json::from_str(&text).ok()?;

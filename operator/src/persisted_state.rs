@@ -1,5 +1,5 @@
-//! Parses and serializes the identity ConfigMap (`<cluster>-identity`). It holds the state that must
-//! survive an operator restart, such as the cluster ID and the member replacement in progress.
+//! Parses and serializes the identity ConfigMap (`<cluster>-identity`). It holds the state that
+//! must survive an operator restart, such as the cluster ID and the member replacement in progress.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,9 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
         })?
         .unwrap_or_default(),
         survivor: text("survivor"),
-        reclaim_started_at: parse(map, "reclaimStartedAt", |time| Ok(time.parse::<Timestamp>()?))?,
+        reclaim_started_at: parse(map, "reclaimStartedAt", |time| {
+            Ok(time.parse::<Timestamp>()?)
+        })?,
 
         compacted_revision: json(map, "compactedRevision")?,
         live_data_percent: json(map, "liveDataPercent")?,
@@ -38,7 +40,11 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
         started_tasks: json(map, "startedTasks")?,
         succeeded_tasks: json(map, "succeededTasks")?,
         rebalance_attempts: json(map, "rebalanceAttempts")?,
-        restored_from: map.data.as_ref().and_then(|data| data.get("restoredFrom")).cloned(),
+        restored_from: map
+            .data
+            .as_ref()
+            .and_then(|data| data.get("restoredFrom"))
+            .cloned(),
         predecessors: json(map, "predecessors")?,
         good_spec_uid: text("goodSpecUID").unwrap_or_default(),
         good_spec: text("goodSpec"),
@@ -49,7 +55,11 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
 }
 
 fn value<'a>(map: &'a ConfigMap, key: &str) -> Option<&'a str> {
-    map.data.as_ref()?.get(key).map(String::as_str).filter(|text| !text.is_empty())
+    map.data
+        .as_ref()?
+        .get(key)
+        .map(String::as_str)
+        .filter(|text| !text.is_empty())
 }
 
 fn parse<T>(
@@ -57,10 +67,12 @@ fn parse<T>(
     key: &str,
     parser: impl FnOnce(&str) -> anyhow::Result<T>,
 ) -> anyhow::Result<Option<T>> {
-    value(map, key)
-        .map(parser)
-        .transpose()
-        .with_context(|| format!("malformed value of `{key}` in the ConfigMap {}", map.name_any()))
+    value(map, key).map(parser).transpose().with_context(|| {
+        format!(
+            "malformed value of `{key}` in the ConfigMap {}",
+            map.name_any()
+        )
+    })
 }
 
 fn json<T: Default + DeserializeOwned>(map: &ConfigMap, key: &str) -> anyhow::Result<T> {
@@ -68,12 +80,16 @@ fn json<T: Default + DeserializeOwned>(map: &ConfigMap, key: &str) -> anyhow::Re
 }
 
 fn parse_replacement(line: &str) -> anyhow::Result<(String, Timestamp)> {
-    let (name, time) = line.split_once(' ').context("expected a member name and a time")?;
+    let (name, time) = line
+        .split_once(' ')
+        .context("expected a member name and a time")?;
     Ok((name.to_owned(), time.parse()?))
 }
 
 fn json_unless_default<T: Default + PartialEq + Serialize>(value: &T) -> Option<String> {
-    serde_json::to_string(value).ok().filter(|_| *value != T::default())
+    serde_json::to_string(value)
+        .ok()
+        .filter(|_| *value != T::default())
 }
 
 /// Serializes the state as ConfigMap data.
@@ -103,16 +119,24 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         bad_template,
         restore,
     } = persisted;
-    let mut data =
-        BTreeMap::from([("seed".to_owned(), seed.clone()), ("token".to_owned(), token.clone())]);
+    let mut data = BTreeMap::from([
+        ("seed".to_owned(), seed.clone()),
+        ("token".to_owned(), token.clone()),
+    ]);
     let optional = [
         ("clusterID", cluster_id.map(|id| format!("{id:x}"))),
         ("pendingMember", pending_member.clone()),
         ("memberToReplace", member_to_replace.clone()),
         ("relocating", json_unless_default(is_relocating)),
-        ("relocationAbandonedAt", json_unless_default(relocation_abandoned_at)),
+        (
+            "relocationAbandonedAt",
+            json_unless_default(relocation_abandoned_at),
+        ),
         ("survivor", survivor.clone()),
-        ("reclaimStartedAt", reclaim_started_at.map(|time| time.to_string())),
+        (
+            "reclaimStartedAt",
+            reclaim_started_at.map(|time| time.to_string()),
+        ),
         ("compactedRevision", json_unless_default(compacted_revision)),
         ("liveDataPercent", json_unless_default(live_data_percent)),
         ("plannedCompaction", json_unless_default(planned_compaction)),
@@ -121,7 +145,10 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         ("rebalanceAttempts", json_unless_default(rebalance_attempts)),
         ("restoredFrom", restored_from.clone()),
         ("predecessors", json_unless_default(predecessors)),
-        ("goodSpecUID", Some(good_spec_uid.clone()).filter(|uid| !uid.is_empty())),
+        (
+            "goodSpecUID",
+            Some(good_spec_uid.clone()).filter(|uid| !uid.is_empty()),
+        ),
         ("goodSpec", good_spec.clone()),
         ("goodTemplate", good_template.clone()),
         ("badTemplate", json_unless_default(bad_template)),
@@ -133,8 +160,10 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         }
     }
     if !replacements.is_empty() {
-        let lines: Vec<_> =
-            replacements.iter().map(|(name, time)| format!("{name} {time}")).collect();
+        let lines: Vec<_> = replacements
+            .iter()
+            .map(|(name, time)| format!("{name} {time}"))
+            .collect();
         data.insert("replacements".to_owned(), lines.join("\n"));
     }
     data

@@ -6,5 +6,7 @@ pub(crate) const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 pub(crate) const NAME_SUFFIX_LENGTH: usize = 5;
 
 pub(crate) fn random_string(length: usize) -> String {
-    (0..length).map(|_| ALPHABET[rand::random_range(0..ALPHABET.len())] as char).collect()
+    (0..length)
+        .map(|_| ALPHABET[rand::random_range(0..ALPHABET.len())] as char)
+        .collect()
 }

@@ -43,13 +43,17 @@ pub(crate) async fn reconcile(
 
     let started = std::time::Instant::now();
     let outcome = contain(reconcile_once(object, context)).await;
-    context.telemetry.record_reconcile(&name, started.elapsed(), outcome.is_ok());
+    context
+        .telemetry
+        .record_reconcile(&name, started.elapsed(), outcome.is_ok());
 
     match outcome {
         Err(error) if error.is::<Aborted>() => {
             let previous = object.status.clone().unwrap_or_default();
-            Err(report_observation_failure(context, &name, &previous, error, Timestamp::now())
-                .await)
+            Err(
+                report_observation_failure(context, &name, &previous, error, Timestamp::now())
+                    .await,
+            )
         }
         outcome => outcome,
     }
@@ -58,7 +62,8 @@ pub(crate) async fn reconcile(
 /// Reconciles a cluster once. The caller must hold the leader election Lease.
 ///
 /// # Errors
-/// Fails if the cluster cannot be observed, or if the action or the status update fails. The controller retries.
+/// Fails if the cluster cannot be observed, or if the action or the status update fails. The
+/// controller retries.
 pub async fn reconcile_once(
     object: &MetaStoreCluster,
     context: &Context,
@@ -81,12 +86,13 @@ pub async fn reconcile_once(
         Ok(assignment) => assignment,
         Err(error) => {
             return Err(
-                report_observation_failure(context, &key, &previous, error.into(), now).await
+                report_observation_failure(context, &key, &previous, error.into(), now).await,
             );
         }
     };
-    if let Some(other) =
-        assignment.as_ref().filter(|current| current.holder != context.installation)
+    if let Some(other) = assignment
+        .as_ref()
+        .filter(|current| current.holder != context.installation)
     {
         tracing::warn!(
             namespace,
@@ -103,14 +109,24 @@ pub async fn reconcile_once(
             return Err(report_observation_failure(context, &key, &previous, error, now).await);
         }
     };
-    let duplicate_operator =
-        assignment.as_ref().and_then(|assignment| assignment.duplicate_operator(now));
+    let duplicate_operator = assignment
+        .as_ref()
+        .and_then(|assignment| assignment.duplicate_operator(now));
     observed.observation.duplicate_operator = duplicate_operator.map(ToOwned::to_owned);
     observed.observation.backed_off = context.backoff.lock().next_pass(&key);
     let may_roll =
-        context.rollouts.lock().may_roll(&key, &effective.spec, &observed.observation, now);
+        context
+            .rollouts
+            .lock()
+            .may_roll(&key, &effective.spec, &observed.observation, now);
     observed.observation.must_defer_rollout = !may_roll;
-    let cluster = to_cluster(context, &effective, observed.history_store.as_ref(), &key, &uid);
+    let cluster = to_cluster(
+        context,
+        &effective,
+        observed.history_store.as_ref(),
+        &key,
+        &uid,
+    );
     let decision = decide(&effective.spec, &observed.observation, now);
     if !matches!(decision.action, Action::Wait(_)) {
         tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "applying an action");
@@ -125,13 +141,22 @@ pub async fn reconcile_once(
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
     let is_within_rollout_limit =
-        context.rollouts.lock().admit(&key, &observed.observation, &decision.action);
+        context
+            .rollouts
+            .lock()
+            .admit(&key, &observed.observation, &decision.action);
     if !is_within_rollout_limit {
-        // Another cluster has just started a rolling update, so `--max-concurrent-rollouts` is reached. The next
-        // reconciliation reports the delay in this cluster's status.
+        // Another cluster has just started a rolling update, so `--max-concurrent-rollouts` is
+        // reached. The next reconciliation reports the delay in this cluster's status.
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
-    let applier = Applier { context, object: &object, cluster: &cluster, observed: &observed, now };
+    let applier = Applier {
+        context,
+        object: &object,
+        cluster: &cluster,
+        observed: &observed,
+        now,
+    };
     let outcome = applier.apply(&decision.action).await;
     let action = &decision.action;
     match &outcome {
@@ -151,14 +176,24 @@ pub async fn reconcile_once(
     if outcome.is_ok()
         && let Some(note) = bootstrap_restore_result(action, &observed.observation)
     {
-        publish(context, &object, EventType::Normal, reasons::BOOTSTRAPPED, note).await;
+        publish(
+            context,
+            &object,
+            EventType::Normal,
+            reasons::BOOTSTRAPPED,
+            note,
+        )
+        .await;
     }
     let failure = outcome.as_ref().err().map(to_reconcile_failure);
     let status = status_after_action(&decision, &previous, failure.as_ref(), now);
     let is_scraped = has_pod_monitor(&cluster, context.capabilities());
-    context.telemetry.record_cluster(&namespace, &name, &status, is_scraped);
-    // Write the status after the action. The status may differ on every reconciliation, so if it were written first, an
-    // operator that crashes after each write would never reach the action.
+    context
+        .telemetry
+        .record_cluster(&namespace, &name, &status, is_scraped);
+    // Write the status after the action. The status may differ on every reconciliation, so if it
+    // were written first, an operator that crashes after each write would never reach the
+    // action.
     let should_write_status = match StatusChange::between(&previous, &status) {
         StatusChange::Unchanged => false,
         StatusChange::CountersOnly => should_write_counters(&object.metadata, now),
@@ -169,7 +204,11 @@ pub async fn reconcile_once(
         // Publish after the status update, so that a failed write does not duplicate the Events.
         for StorageEvent { reason, note } in storage_events(&observed.observation, &status) {
             let is_repaired = reason == reasons::STORAGE_REPAIRED;
-            let kind = if is_repaired { EventType::Normal } else { EventType::Warning };
+            let kind = if is_repaired {
+                EventType::Normal
+            } else {
+                EventType::Warning
+            };
             publish(context, &object, kind, reason, &note).await;
         }
     }
@@ -205,11 +244,16 @@ fn poll_for_alarms(
 ) {
     let mut members = observed.observation.members.iter();
     let voter = members.find_map(|member| {
-        let response = member.probe.response().filter(|response| !response.is_learner)?;
+        let response = member
+            .probe
+            .response()
+            .filter(|response| !response.is_learner)?;
         Some((observed.clients.get(&member.name)?, response))
     });
     if let Some((client, response)) = voter {
-        context.alarm_polls.start(cluster, client, response, duration);
+        context
+            .alarm_polls
+            .start(cluster, client, response, duration);
     }
 }
 
@@ -232,7 +276,8 @@ fn to_cluster<'a>(
     }
 }
 
-/// Observes a cluster and determines the spec to apply, which after a rollback is the last known good spec.
+/// Observes a cluster and determines the spec to apply, which after a rollback is the last known
+/// good spec.
 pub(crate) async fn observe_cluster(
     context: &Context,
     object: &MetaStoreCluster,
@@ -244,7 +289,10 @@ pub(crate) async fn observe_cluster(
     let spec_context = children.spec_context();
     // A rollback does not affect `history`.
     let history_store = match &object.spec.history {
-        Some(history) => context.backup_store(&name.0, &history.store_ref.name).await?.ok(),
+        Some(history) => context
+            .backup_store(&name.0, &history.store_ref.name)
+            .await?
+            .ok(),
         None => None,
     };
 
@@ -272,7 +320,9 @@ async fn report_observation_failure(
 ) -> anyhow::Error {
     let error = error.context("observing the cluster");
     let status = status_after_failed_observation(previous, &to_reconcile_failure(&error), now);
-    context.telemetry.record_conditions(namespace, name, &status.conditions);
+    context
+        .telemetry
+        .record_conditions(namespace, name, &status.conditions);
 
     // The status update will probably fail too. The original error is the more useful one.
     if status != *previous {
@@ -290,7 +340,9 @@ async fn report_action(
 ) {
     let action = &decision.action;
     let action_name: &'static str = action.into();
-    context.telemetry.record_action(action_name, error.is_none());
+    context
+        .telemetry
+        .record_action(action_name, error.is_none());
     let is_routine = matches!(
         action,
         Action::Wait(_)
@@ -305,20 +357,34 @@ async fn report_action(
     }
     let (kind, note) = match error {
         None => (EventType::Normal, decision.why.clone()),
-        Some(error) => {
-            (EventType::Warning, format!("{}: {}", decision.why, format_error_chain(error)))
-        }
+        Some(error) => (
+            EventType::Warning,
+            format!("{}: {}", decision.why, format_error_chain(error)),
+        ),
     };
     publish(context, object, kind, action_name, &note).await;
 }
 
-/// Returns the restore container's result if this action completes the first member's bootstrap. The result is
-/// published as an Event because it is lost when the Pod is replaced.
+/// Returns the restore container's result if this action completes the first member's bootstrap.
+/// The result is published as an Event because it is lost when the Pod is replaced.
 fn bootstrap_restore_result<'a>(action: &Action, observed: &'a Observation) -> Option<&'a str> {
-    let Action::SetStartMode { name, start: StartMode::Run, .. } = action else {
+    let Action::SetStartMode {
+        name,
+        start: StartMode::Run,
+        ..
+    } = action
+    else {
         return None;
     };
-    Some(&observed.member(name)?.pod.as_ref()?.restore_result.as_ref()?.message)
+    Some(
+        &observed
+            .member(name)?
+            .pod
+            .as_ref()?
+            .restore_result
+            .as_ref()?
+            .message,
+    )
 }
 
 async fn publish(
@@ -329,22 +395,29 @@ async fn publish(
     note: &str,
 ) {
     // Kubernetes rejects notes longer than 1 KiB.
-    let end = (0..=1024).rfind(|&index| note.is_char_boundary(index)).unwrap_or(0);
+    let end = (0..=1024)
+        .rfind(|&index| note.is_char_boundary(index))
+        .unwrap_or(0);
     let event = Event {
         type_: kind,
         reason: reason.to_owned(),
         note: Some(note[..end].to_owned()),
-        // The recorder merges Events with the same action into a series, which keeps the first note.
+        // The recorder merges Events with the same action into a series, which keeps the first
+        // note.
         action: format!("{reason}-{}", short_hash(&note.into())),
         secondary: None,
     };
-    if let Err(error) = context.recorder.publish(&event, &object.object_ref(&())).await {
+    if let Err(error) = context
+        .recorder
+        .publish(&event, &object.object_ref(&()))
+        .await
+    {
         tracing::warn!(%error, "failed to publish an Event");
     }
 }
 
-/// Whether it is time to write a status in which only counters have changed. The time of the last write comes from
-/// `managedFields`, so it survives operator restarts.
+/// Whether it is time to write a status in which only counters have changed. The time of the last
+/// write comes from `managedFields`, so it survives operator restarts.
 pub fn should_write_counters(metadata: &ObjectMeta, now: Timestamp) -> bool {
     let written_at = metadata
         .managed_fields
@@ -358,7 +431,8 @@ pub fn should_write_counters(metadata: &ObjectMeta, now: Timestamp) -> bool {
     written_at.is_none_or(|written_at| now.duration_since(written_at.0) >= STATUS_INTERVAL)
 }
 
-/// Whether an immediate retry would fail too: the API server rejected the request, or a conflicting object exists.
+/// Whether an immediate retry would fail too: the API server rejected the request, or a conflicting
+/// object exists.
 fn is_permanent_failure(action: &Action, error: &anyhow::Error) -> bool {
     match error.chain().find_map(|cause| cause.downcast_ref()) {
         Some(kube::Error::Api(status)) => [400, 422].contains(&status.code) || is_denied(status),
@@ -367,8 +441,8 @@ fn is_permanent_failure(action: &Action, error: &anyhow::Error) -> bool {
     }
 }
 
-/// For up to 30 s after a CRD is installed, admission fails with 403 because it does not know the kind
-/// of an owner yet. That is not a denial.
+/// For up to 30 s after a CRD is installed, admission fails with 403 because it does not know the
+/// kind of an owner yet. That is not a denial.
 fn is_denied(status: &kube::core::Status) -> bool {
     status.code == 403 && !status.message.contains("cannot find RESTMapping")
 }
@@ -378,5 +452,8 @@ fn to_reconcile_failure(error: &anyhow::Error) -> ReconcileFailure {
         Some(kube::Error::Api(status)) if is_denied(status) => Some(status.message.clone()),
         _ => None,
     });
-    ReconcileFailure { message: format_error_chain(error), forbidden }
+    ReconcileFailure {
+        message: format_error_chain(error),
+        forbidden,
+    }
 }

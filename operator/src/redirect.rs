@@ -1,4 +1,5 @@
-//! Redirects the source etcd's Service to a MetaStore cluster during live migration, and restores it on rollback.
+//! Redirects the source etcd's Service to a MetaStore cluster during live migration, and restores
+//! it on rollback.
 
 use std::collections::BTreeMap;
 
@@ -37,15 +38,22 @@ pub(crate) async fn redirect(
     };
     let message = format!("{name} now routes new connections to this cluster");
     let selector = cluster.selector();
-    // Detect an earlier redirect by the selector rather than by our annotation. Reapplying etcd's Helm chart resets the
-    // selector but leaves the annotation in place.
+    // Detect an earlier redirect by the selector rather than by our annotation. Reapplying etcd's
+    // Helm chart resets the selector but leaves the annotation in place.
     if before.selector == selector {
         return Ok((JobPhase::Succeeded, message));
     }
     let annotation = serde_json::to_string(&before).map_err(kube::Error::SerdeError)?;
-    let after =
-        ServiceTarget { selector, ports: before.ports.iter().map(to_member_port).collect() };
-    merge(api, name, &retarget_patch(&service, &before, &after, Some(&annotation))).await?;
+    let after = ServiceTarget {
+        selector,
+        ports: before.ports.iter().map(to_member_port).collect(),
+    };
+    merge(
+        api,
+        name,
+        &retarget_patch(&service, &before, &after, Some(&annotation)),
+    )
+    .await?;
     Ok((JobPhase::Succeeded, message))
 }
 
@@ -68,8 +76,16 @@ pub(crate) async fn revert(api: &Api<Service>, name: &str) -> kube::Result<(JobP
         }
     };
     let current = service.spec.as_ref().and_then(|spec| spec.selector.clone());
-    let current = ServiceTarget { selector: current.unwrap_or_default(), ports: Vec::new() };
-    merge(api, name, &retarget_patch(&service, &current, &original, None)).await?;
+    let current = ServiceTarget {
+        selector: current.unwrap_or_default(),
+        ports: Vec::new(),
+    };
+    merge(
+        api,
+        name,
+        &retarget_patch(&service, &current, &original, None),
+    )
+    .await?;
     Ok((JobPhase::Succeeded, message))
 }
 
@@ -96,10 +112,14 @@ fn redirectable_target(service: &Service) -> Result<ServiceTarget, &'static str>
 
 fn is_client_port(port: &ServicePort) -> bool {
     port.port == i32::from(names::CLIENT_PORT)
-        || port.name.as_ref().is_some_and(|name| name.contains("client"))
+        || port
+            .name
+            .as_ref()
+            .is_some_and(|name| name.contains("client"))
 }
 
-/// Retargets `port` to the members' client port if it serves etcd clients. Other ports are unchanged.
+/// Retargets `port` to the members' client port if it serves etcd clients. Other ports are
+/// unchanged.
 fn to_member_port(port: &ServicePort) -> ServicePort {
     let mut port = port.clone();
     if is_client_port(&port) {

@@ -60,29 +60,46 @@ struct Related {
 
 impl Related {
     async fn read(context: &Context, schedule: &MetaStoreBackupSchedule) -> kube::Result<Self> {
-        let (namespace, all) = (&schedule.namespace().unwrap_or_default(), ListParams::default());
+        let (namespace, all) = (
+            &schedule.namespace().unwrap_or_default(),
+            ListParams::default(),
+        );
         let backups = list_decodable(&context.api(namespace), &all).await?;
         let tasks = list_decodable::<MetaStoreTask>(&context.api(namespace), &all).await?;
         let clusters = list_decodable::<MetaStoreCluster>(&context.api(namespace), &all).await?;
-        let store = context.backup_store(namespace, &schedule.spec.store_ref.name).await?;
+        let store = context
+            .backup_store(namespace, &schedule.spec.store_ref.name)
+            .await?;
 
-        let in_place = tasks.iter().filter(|task| !is_finished(task)).filter_map(|task| {
-            let restore = task.spec.restore_in_place.as_ref()?;
-            Some((&restore.backup_ref, &restore.source))
-        });
-        let bootstraps = clusters.iter().filter(|it| !is_bootstrapped(it)).filter_map(|cluster| {
-            let restore = cluster.spec.bootstrap.restore.as_ref()?;
-            Some((&restore.backup_ref, &restore.source))
-        });
+        let in_place = tasks
+            .iter()
+            .filter(|task| !is_finished(task))
+            .filter_map(|task| {
+                let restore = task.spec.restore_in_place.as_ref()?;
+                Some((&restore.backup_ref, &restore.source))
+            });
+        let bootstraps = clusters
+            .iter()
+            .filter(|it| !is_bootstrapped(it))
+            .filter_map(|cluster| {
+                let restore = cluster.spec.bootstrap.restore.as_ref()?;
+                Some((&restore.backup_ref, &restore.source))
+            });
         let restoring = in_place.chain(bootstraps).filter_map(|(backup, source)| {
             let name = backup.as_ref().map(|backup| backup.name.clone());
             name.or_else(|| source.as_ref()?.artifact.clone())
         });
         let restoring = restoring.collect();
 
-        let cluster =
-            clusters.into_iter().find(|it| it.name_any() == schedule.spec.cluster_ref.name);
-        Ok(Self { cluster, store, backups, restoring })
+        let cluster = clusters
+            .into_iter()
+            .find(|it| it.name_any() == schedule.spec.cluster_ref.name);
+        Ok(Self {
+            cluster,
+            store,
+            backups,
+            restoring,
+        })
     }
 
     fn is_restoring(&self, backup: &MetaStoreBackup) -> bool {
@@ -119,7 +136,11 @@ pub async fn reconcile_schedule_once(
     }
 
     if let Some((name, run_now)) = &decision.new_backup {
-        apply(&context.client, &new_backup(schedule, name, run_now.as_deref(), now)).await?;
+        apply(
+            &context.client,
+            &new_backup(schedule, name, run_now.as_deref(), now),
+        )
+        .await?;
     }
     // Skip no-op writes, which would needlessly wake this controller.
     if schedule.status.as_ref() != Some(&decision.status) {
@@ -141,7 +162,9 @@ pub async fn reconcile_schedule_once(
     {
         delete_lingering_job(&context.client, &namespace, &job).await?;
     }
-    Ok(decision.requeue_after.map_or_else(Requeue::await_change, Requeue::requeue))
+    Ok(decision
+        .requeue_after
+        .map_or_else(Requeue::await_change, Requeue::requeue))
 }
 
 async fn observe(
@@ -149,12 +172,16 @@ async fn observe(
     schedule: &MetaStoreBackupSchedule,
     related: &Related,
 ) -> anyhow::Result<ScheduleObservation> {
-    let (name, namespace) = (schedule.name_any(), schedule.namespace().unwrap_or_default());
+    let (name, namespace) = (
+        schedule.name_any(),
+        schedule.namespace().unwrap_or_default(),
+    );
     let cluster = &schedule.spec.cluster_ref.name;
     let missing = match (&related.cluster, &related.store) {
-        (None, _) => {
-            Some((reasons::CLUSTER_NOT_FOUND, format!("there is no MetaStoreCluster {cluster}")))
-        }
+        (None, _) => Some((
+            reasons::CLUSTER_NOT_FOUND,
+            format!("there is no MetaStoreCluster {cluster}"),
+        )),
         (_, Err(error)) => Some((error.reason(), error.to_string())),
         _ => None,
     };
@@ -171,7 +198,10 @@ async fn observe(
     });
     // A backup that may be gone must not displace another.
     let is_unconfirmed = |backup: &MetaStoreBackup| {
-        backup.status.as_ref().is_some_and(|it| it.unconfirmed && it.phase == JobPhase::Succeeded)
+        backup
+            .status
+            .as_ref()
+            .is_some_and(|it| it.unconfirmed && it.phase == JobPhase::Succeeded)
     };
     let keeps_all = own.clone().any(is_unconfirmed);
     let mut observed = ScheduleObservation {
@@ -182,20 +212,30 @@ async fn observe(
             .collect(),
         generation: schedule.metadata.generation.unwrap_or(0),
         created_at: schedule.creation_timestamp().map(|time| time.0),
-        run_now: schedule.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
+        run_now: schedule
+            .annotations()
+            .get(names::RUN_NOW_ANNOTATION)
+            .cloned(),
         status: schedule.status.clone().unwrap_or_default(),
         backups: own.map(scheduled_backup).collect(),
         missing,
-        restored_cluster_id: restored.and_then(|it| it.cluster_id).map(|id| format!("{id:x}")),
+        restored_cluster_id: restored
+            .and_then(|it| it.cluster_id)
+            .map(|id| format!("{id:x}")),
         prune_job: JobState::Missing,
         name,
     };
 
     if let Some(job) = observed.backup_to_prune_after().map(prune_job_name) {
         let read_report = |text: &str| serde_json::from_str(text).map(JobReport::Prune);
-        observed.prune_job =
-            read_job_state(&context.client, &namespace, &job, &uid_of(schedule), read_report)
-                .await?;
+        observed.prune_job = read_job_state(
+            &context.client,
+            &namespace,
+            &job,
+            &uid_of(schedule),
+            read_report,
+        )
+        .await?;
     }
     Ok(observed)
 }
@@ -211,17 +251,31 @@ async fn start_prune(
     related: &Related,
     job: &str,
 ) -> anyhow::Result<()> {
-    let (Some(object), Ok(store)) = (&related.cluster, &related.store) else { return Ok(()) };
+    let (Some(object), Ok(store)) = (&related.cluster, &related.store) else {
+        return Ok(());
+    };
     let (effective, observed) = observe_cluster(context, object, Timestamp::now()).await?;
     let persisted = observed.observation.persisted.unwrap_or_default();
-    let Some(cluster_id) = persisted.cluster_id else { return Ok(()) };
+    let Some(cluster_id) = persisted.cluster_id else {
+        return Ok(());
+    };
 
-    let (name, namespace) = (&object.name_any(), &schedule.namespace().unwrap_or_default());
+    let (name, namespace) = (
+        &object.name_any(),
+        &schedule.namespace().unwrap_or_default(),
+    );
     let directory = format!("{namespace}/{name}");
     let is_earlier = |path: &&String| {
-        persisted.predecessors.iter().any(|it| path.starts_with(&format!("{directory}/{}/", it.id)))
+        persisted
+            .predecessors
+            .iter()
+            .any(|it| path.starts_with(&format!("{directory}/{}/", it.id)))
     };
-    let referenced = related.backups.iter().filter_map(artifact).chain(&related.restoring);
+    let referenced = related
+        .backups
+        .iter()
+        .filter_map(artifact)
+        .chain(&related.restoring);
     let request = PruneRequest {
         schedule: schedule.name_any(),
         retention: schedule.spec.retention.clone(),
@@ -248,9 +302,17 @@ async fn start_prune(
         uid: &uid_of(schedule),
         namespace,
     };
-    let builder = JobBuilder { owner, pods: &cluster.job_pod_settings(), platform };
+    let builder = JobBuilder {
+        owner,
+        pods: &cluster.job_pod_settings(),
+        platform,
+    };
     let directory = RestoreSource::from_artifact(store.clone(), &directory);
-    apply(&context.client, &builder.prune(job, &directory, to_json(&request))).await?;
+    apply(
+        &context.client,
+        &builder.prune(job, &directory, to_json(&request)),
+    )
+    .await?;
     Ok(())
 }
 
@@ -294,7 +356,11 @@ fn new_backup(
         annotate(&mut object.metadata, names::RUN_NOW_ANNOTATION, run_now);
     }
     if let Some(time) = abandoned_at {
-        annotate(&mut object.metadata, names::ABANDONED_AT_ANNOTATION, &time.to_string());
+        annotate(
+            &mut object.metadata,
+            names::ABANDONED_AT_ANNOTATION,
+            &time.to_string(),
+        );
     }
     object
 }
@@ -303,7 +369,8 @@ fn scheduled_backup(backup: &MetaStoreBackup) -> ScheduledBackup {
     let status = backup.status.clone().unwrap_or_default();
     let is_stored = status.has_condition(conditions::COMPLETE, "True");
     let is_verified = status.has_condition(conditions::VERIFIED, "True");
-    // A backup that could not be compared is retried, and the retries must not displace good backups.
+    // A backup that could not be compared is retried, and the retries must not displace good
+    // backups.
     let is_complete = is_stored && (is_verified || !backup.spec.verify);
     let taken_at = status.finished_at.as_ref().map(|time| time.0);
     let created_at = backup.creation_timestamp().map(|time| time.0);

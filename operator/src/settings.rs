@@ -13,7 +13,11 @@ pub struct Settings {
     #[arg(long, env = "METASTORE_OPERATOR_NAMESPACES", value_delimiter = ',')]
     pub namespaces: Vec<String>,
     /// Server image repository for clusters that do not set `image.repository`.
-    #[arg(long, env = "METASTORE_OPERATOR_SERVER_REPOSITORY", default_value = "metastore")]
+    #[arg(
+        long,
+        env = "METASTORE_OPERATOR_SERVER_REPOSITORY",
+        default_value = "metastore"
+    )]
     pub server_repository: String,
     /// Server version for new clusters that do not set `version`.
     #[arg(long, env = "METASTORE_OPERATOR_SERVER_VERSION", default_value = env!("CARGO_PKG_VERSION"))]
@@ -21,20 +25,30 @@ pub struct Settings {
     /// The operator's own image, for Jobs and restores.
     #[arg(long, env = "METASTORE_OPERATOR_IMAGE", default_value = concat!("metastore-operator:", env!("CARGO_PKG_VERSION")))]
     pub operator_image: String,
-    /// Maximum number of clusters that restart their members at once after an operator upgrade, or 0 for no limit.
-    /// Restarts caused by a spec change do not count.
-    #[arg(long, env = "METASTORE_OPERATOR_MAX_CONCURRENT_ROLLOUTS", default_value_t = 1)]
+    /// Maximum number of clusters that restart their members at once after an operator upgrade, or
+    /// 0 for no limit. Restarts caused by a spec change do not count.
+    #[arg(
+        long,
+        env = "METASTORE_OPERATOR_MAX_CONCURRENT_ROLLOUTS",
+        default_value_t = 1
+    )]
     pub max_concurrent_rollouts: usize,
     /// Do not set user and group IDs on Pods, because OpenShift assigns them per namespace.
     #[arg(long, env = "METASTORE_OPERATOR_OPENSHIFT")]
     pub openshift: bool,
-    /// Labels to add to all PodMonitors so that Prometheus selects them, as JSON: `{"release": "monitoring"}`.
+    /// Labels to add to all PodMonitors so that Prometheus selects them, as JSON: `{"release":
+    /// "monitoring"}`.
     #[arg(long, env = "METASTORE_OPERATOR_POD_MONITOR_LABELS", default_value = "{}", value_parser = parse_labels)]
     pub pod_monitor_labels: StringMap,
     /// Address for health checks and metrics.
-    #[arg(long, env = "METASTORE_OPERATOR_LISTEN", default_value = "0.0.0.0:8080")]
+    #[arg(
+        long,
+        env = "METASTORE_OPERATOR_LISTEN",
+        default_value = "0.0.0.0:8080"
+    )]
     pub listen: SocketAddr,
-    /// Namespace of the leader election Lease. If empty, leader election is disabled; run only one replica.
+    /// Namespace of the leader election Lease. If empty, leader election is disabled; run only one
+    /// replica.
     #[arg(long, env = "METASTORE_OPERATOR_LEASE_NAMESPACE", default_value = "")]
     pub lease_namespace: String,
     /// Name of this replica in the Lease. Default: the host name.

@@ -7,12 +7,18 @@ pub fn format<const N: usize>(
     header: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
+    let rows: Vec<_> = [header.map(str::to_owned)]
+        .into_iter()
+        .chain(rows)
+        .collect();
     let widths: [usize; N] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
     let line = |row: &[String; N]| {
-        let cells: Vec<_> =
-            row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        let cells: Vec<_> = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
         format!("{}\n", cells.join("   ").trim_end())
     };
     rows.iter().map(line).collect()
@@ -20,7 +26,9 @@ pub fn format<const N: usize>(
 
 /// Formats the conditions of an object.
 pub fn conditions(conditions: &[Condition]) -> String {
-    let rows =
-        conditions.iter().cloned().map(|row| [row.type_, row.status, row.reason, row.message]);
+    let rows = conditions
+        .iter()
+        .cloned()
+        .map(|row| [row.type_, row.status, row.reason, row.message]);
     format(["CONDITION", "STATUS", "REASON", "MESSAGE"], rows)
 }

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 /// The operator fails its liveness probe if it has been stuck for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(600);
-/// Every cluster is requeued within a minute. It counts as stalled if none of its reconciliations has
-/// finished for this long.
+/// Every cluster is requeued within a minute. It counts as stalled if none of its reconciliations
+/// has finished for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(300);
 /// A failing watch retries within this time, so a longer pause between errors means that it works.
 const WATCH_RETRY_MAX: Duration = Duration::from_secs(90);
@@ -48,14 +48,19 @@ impl Watch {
     }
 
     fn error_streak(&self) -> Option<(Instant, Instant)> {
-        self.errors.lock().filter(|(_, latest)| latest.elapsed() < WATCH_RETRY_MAX)
+        self.errors
+            .lock()
+            .filter(|(_, latest)| latest.elapsed() < WATCH_RETRY_MAX)
     }
 
     fn failing_for(&self) -> Option<Duration> {
         let streak = self
             .error_streak()
             .filter(|(first, latest)| *latest - *first >= WATCH_ERRORS_TOLERATED);
-        let since = self.unsynced_since.lock().or(streak.map(|(first, _)| first));
+        let since = self
+            .unsynced_since
+            .lock()
+            .or(streak.map(|(first, _)| first));
         since.map(|since| since.elapsed())
     }
 }
@@ -95,11 +100,16 @@ impl Telemetry {
             &["outcome"],
         )?;
         let actions = IntCounterVec::new(
-            Opts::new("metastore_operator_actions_total", "Actions by kind and outcome."),
+            Opts::new(
+                "metastore_operator_actions_total",
+                "Actions by kind and outcome.",
+            ),
             &["action", "outcome"],
         )?;
-        let is_leader =
-            IntGauge::new("metastore_operator_leader", "1 while this operator is the leader.")?;
+        let is_leader = IntGauge::new(
+            "metastore_operator_leader",
+            "1 while this operator is the leader.",
+        )?;
         let cluster_gauge = |name: &str, help: &str, labels: &[&str]| {
             let labels = [&["namespace", names::CLUSTER_METRIC_LABEL], labels].concat();
             let gauge = IntGaugeVec::new(Opts::new(name, help), &labels)?;
@@ -171,8 +181,11 @@ impl Telemetry {
     /// Starts to track the watches of a controller.
     pub fn add_watch(&self, kind: &str) -> Arc<Watch> {
         let unsynced_since = Mutex::new(Some(Instant::now()));
-        let watch =
-            Arc::new(Watch { kind: kind.to_owned(), unsynced_since, errors: Mutex::default() });
+        let watch = Arc::new(Watch {
+            kind: kind.to_owned(),
+            unsynced_since,
+            errors: Mutex::default(),
+        });
         self.watches.lock().push(watch.clone());
         watch
     }
@@ -195,7 +208,10 @@ impl Telemetry {
 
     /// Expects regular reconciliations of a cluster from now on.
     pub fn expect_reconciles(&self, cluster: &ClusterName) {
-        self.reconciled_at.lock().entry(cluster.clone()).or_insert_with(Instant::now);
+        self.reconciled_at
+            .lock()
+            .entry(cluster.clone())
+            .or_insert_with(Instant::now);
     }
 
     pub(crate) fn forget_reconciles(&self, cluster: &ClusterName) {
@@ -220,7 +236,9 @@ impl Telemetry {
 
     /// Counts an action.
     pub fn record_action(&self, action: &str, succeeded: bool) {
-        self.actions.with_label_values(&[action, outcome(succeeded)]).inc();
+        self.actions
+            .with_label_values(&[action, outcome(succeeded)])
+            .inc();
     }
 
     /// Updates a cluster's metrics.
@@ -238,9 +256,18 @@ impl Telemetry {
         }
         let recovery_point = status.backup.as_ref().map(|backup| &backup.recovery_point);
         for (gauge, value) in [
-            (&self.archive_behind, Some(has_reason(reasons::HISTORY_BEHIND).into())),
-            (&self.last_backup, recovery_point.map(|time| time.0.as_second())),
-            (&self.expected_targets, has_pod_monitor.then_some(status.replicas.into())),
+            (
+                &self.archive_behind,
+                Some(has_reason(reasons::HISTORY_BEHIND).into()),
+            ),
+            (
+                &self.last_backup,
+                recovery_point.map(|time| time.0.as_second()),
+            ),
+            (
+                &self.expected_targets,
+                has_pod_monitor.then_some(status.replicas.into()),
+            ),
         ] {
             match value {
                 Some(value) => gauge.with_label_values(&[namespace, cluster]).set(value),
@@ -271,9 +298,15 @@ impl Telemetry {
     pub fn remove_cluster(&self, namespace: &str, cluster: &str) {
         for condition in CLUSTER_CONDITIONS {
             // This only fails if the series does not exist.
-            let _ = self.conditions.remove_label_values(&[namespace, cluster, condition]);
+            let _ = self
+                .conditions
+                .remove_label_values(&[namespace, cluster, condition]);
         }
-        for gauge in [&self.archive_behind, &self.last_backup, &self.expected_targets] {
+        for gauge in [
+            &self.archive_behind,
+            &self.last_backup,
+            &self.expected_targets,
+        ] {
             let _ = gauge.remove_label_values(&[namespace, cluster]);
         }
     }
@@ -295,12 +328,20 @@ impl Telemetry {
     }
 
     fn stalled_clusters(&self, limit: Duration) -> usize {
-        self.reconciled_at.lock().values().filter(|time| time.elapsed() >= limit).count()
+        self.reconciled_at
+            .lock()
+            .values()
+            .filter(|time| time.elapsed() >= limit)
+            .count()
     }
 
     /// Returns why the operator is not ready, if it is not.
     pub fn readiness_problem(&self) -> Option<String> {
-        if let Some(watch) = self.watches.lock().iter().find(|watch| watch.failing_for().is_some())
+        if let Some(watch) = self
+            .watches
+            .lock()
+            .iter()
+            .find(|watch| watch.failing_for().is_some())
         {
             return Some(format!(
                 "a watch of the {} controller is failing or has not synced",
@@ -312,14 +353,17 @@ impl Telemetry {
             .then(|| format!("{stalled} clusters have not been reconciled for five minutes"))
     }
 
-    /// Returns why the operator needs a restart, if it does. A restart does not help if only some of the
-    /// watched namespaces fail, as after one of them was deleted.
+    /// Returns why the operator needs a restart, if it does. A restart does not help if only some
+    /// of the watched namespaces fail, as after one of them was deleted.
     pub fn liveness_problem(&self) -> Option<&'static str> {
         let watches = self.watches.lock();
         let is_stuck =
             |watch: &Arc<Watch>| watch.failing_for().is_some_and(|time| time >= STUCK_AFTER);
         let is_kind_stuck = |watch: &Arc<Watch>| {
-            watches.iter().filter(|other| other.kind == watch.kind).all(is_stuck)
+            watches
+                .iter()
+                .filter(|other| other.kind == watch.kind)
+                .all(is_stuck)
         };
 
         if watches.iter().any(is_kind_stuck) {
@@ -343,10 +387,13 @@ impl Telemetry {
         for watch in watches.iter() {
             let mut same_kind = watches.iter().filter(|other| other.kind == watch.kind);
             let is_healthy = same_kind.all(|other| other.failing_for().is_none());
-            self.watch_healthy.with_label_values(&[&watch.kind]).set(is_healthy.into());
+            self.watch_healthy
+                .with_label_values(&[&watch.kind])
+                .set(is_healthy.into());
         }
         let stalled = self.stalled_clusters(STALLED_AFTER);
-        self.stalled_reconciles.set(i64::try_from(stalled).unwrap_or(i64::MAX));
+        self.stalled_reconciles
+            .set(i64::try_from(stalled).unwrap_or(i64::MAX));
 
         let text = TextEncoder::new().encode_to_string(&self.registry.gather());
         text.unwrap_or_else(|error| format!("# {error}\n"))

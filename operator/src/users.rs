@@ -33,7 +33,8 @@ use crate::random::random_string;
 /// Requeue interval for users whose cluster is missing or not ready.
 const WAIT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A known reason why a user cannot be synced. Errors of other types are reported with the reason `ReconcileFailed`.
+/// A known reason why a user cannot be synced. Errors of other types are reported with the reason
+/// `ReconcileFailed`.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 struct Rejection {
@@ -41,7 +42,8 @@ struct Rejection {
     message: String,
 }
 
-/// A controller that only reports why a MetaStoreUser is pending. The cluster controller creates and updates users.
+/// A controller that only reports why a MetaStoreUser is pending. The cluster controller creates
+/// and updates users.
 pub(crate) fn users_controller(
     context: &Arc<Context>,
     client: &Client,
@@ -76,7 +78,10 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
     if !may_change_users(cluster.spec, observed) || !applier.context.leadership.is_held() {
         return;
     }
-    let id = observed.persisted.as_ref().and_then(|persisted| persisted.cluster_id);
+    let id = observed
+        .persisted
+        .as_ref()
+        .and_then(|persisted| persisted.cluster_id);
     let id = format!("{:x}", id.unwrap_or(0));
     let outcome = match applier.leader() {
         Ok(client) => {
@@ -95,11 +100,12 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
     }
 }
 
-/// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user whose MetaStoreUser was
-/// deleted. `cluster` is the cluster's namespace, name and ID.
+/// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user whose
+/// MetaStoreUser was deleted. `cluster` is the cluster's namespace, name and ID.
 ///
 /// # Errors
-/// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into the status.
+/// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into
+/// the status.
 pub async fn sync_users(
     context: &Context,
     cluster: (&str, &str, &str),
@@ -144,7 +150,12 @@ pub async fn sync_users(
     for role in client.roles().await? {
         let name = role.strip_prefix(USER_ROLE_PREFIX);
         if let Some(name) = name.filter(|name| !managed_names.contains(*name)) {
-            tracing::info!(namespace, cluster = cluster_name, user = name, "removing a user");
+            tracing::info!(
+                namespace,
+                cluster = cluster_name,
+                user = name,
+                "removing a user"
+            );
             client.remove_user(name).await?;
         }
     }
@@ -180,9 +191,13 @@ async fn sync_user(
     let applied = applied.and_then(|status| status.password.as_ref());
     let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
     let is_password_current = applied == Some(&desired);
-    for change in
-        user_changes(&name, &permissions, &user.spec.roles, is_password_current, &observed)
-    {
+    for change in user_changes(
+        &name,
+        &permissions,
+        &user.spec.roles,
+        is_password_current,
+        &observed,
+    ) {
         tracing::info!(user = name, ?change, "changing a user");
         client.change_user(&name, &password, &change).await?;
     }
@@ -211,7 +226,10 @@ async fn get_or_create_secret(
         owner_references: Some(user.owner_ref(&()).into_iter().collect()),
         ..Default::default()
     };
-    let entries = [("username", name.to_owned()), ("password", random_string(PASSWORD_LENGTH))];
+    let entries = [
+        ("username", name.to_owned()),
+        ("password", random_string(PASSWORD_LENGTH)),
+    ];
     let object = secret_object(metadata, &entries);
     Ok(api.create(&PostParams::default(), &object).await?)
 }

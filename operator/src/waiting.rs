@@ -25,10 +25,13 @@ pub(crate) fn waiting_reason(pod: &Pod) -> Option<String> {
     }
     let init_containers = status.init_container_statuses.iter().flatten();
     let containers = status.container_statuses.iter().flatten();
-    init_containers.chain(containers).find_map(container_waiting_reason)
+    init_containers
+        .chain(containers)
+        .find_map(container_waiting_reason)
 }
 
-/// Like [`waiting_reason`], but during container setup also appends the latest warning Event, such as a failed mount.
+/// Like [`waiting_reason`], but during container setup also appends the latest warning Event, such
+/// as a failed mount.
 pub(crate) async fn detailed_waiting_reason(client: &Client, pod: &Pod) -> Option<String> {
     let reason = waiting_reason(pod)?;
     if !is_setup_reason(&reason) {
@@ -40,27 +43,32 @@ pub(crate) async fn detailed_waiting_reason(client: &Client, pod: &Pod) -> Optio
     })
 }
 
-/// Returns why a container is not running. Its last output is more useful than a bare `CrashLoopBackOff`.
+/// Returns why a container is not running. Its last output is more useful than a bare
+/// `CrashLoopBackOff`.
 fn container_waiting_reason(container: &ContainerStatus) -> Option<String> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.clone()?;
     let terminated = container.last_state.as_ref();
     let terminated = terminated.and_then(|state| state.terminated.as_ref());
     // With a reason such as OOMKilled, the last output is unrelated to the cause.
-    let cause =
-        terminated.and_then(|exit| exit.reason.as_deref()).filter(|reason| *reason != "Error");
+    let cause = terminated
+        .and_then(|exit| exit.reason.as_deref())
+        .filter(|reason| *reason != "Error");
     let output = cause.or(terminated.and_then(|exit| exit.message.as_deref()));
     let output = output.filter(|text| !text.is_empty());
     let Some(text) = output.or(waiting.message.as_deref()) else {
         return Some(reason);
     };
     let length = text.chars().count();
-    let tail: String = text.chars().skip(length.saturating_sub(MAX_MESSAGE_CHARS)).collect();
+    let tail: String = text
+        .chars()
+        .skip(length.saturating_sub(MAX_MESSAGE_CHARS))
+        .collect();
     Some(format!("{reason}: {}", tail.trim()))
 }
 
-/// Returns the latest warning Event for an object, such as a ResourceQuota rejecting a Job's Pods. This is best effort:
-/// returns `None` if there is no warning or Events cannot be listed.
+/// Returns the latest warning Event for an object, such as a ResourceQuota rejecting a Job's Pods.
+/// This is best effort: returns `None` if there is no warning or Events cannot be listed.
 pub(crate) async fn last_warning<K>(client: &Client, object: &K) -> Option<String>
 where
     K: kube::Resource,
@@ -71,14 +79,18 @@ where
     let result = api.list(&ListParams::default().fields(&selector)).await;
     let result = result.inspect_err(|error| tracing::debug!(%error, "failed to list Events"));
     let time = |event: &Event| {
-        let last_observed = event.series.as_ref().map(|series| series.last_observed_time.0);
+        let last_observed = event
+            .series
+            .as_ref()
+            .map(|series| series.last_observed_time.0);
         let last = event.deprecated_last_timestamp.as_ref().map(|time| time.0);
         let first = event.event_time.as_ref().map(|time| time.0);
         last_observed.max(last).max(first)
     };
     let events = result.ok()?.items.into_iter();
     // Scheduling failures show in the Pod's own status, so these Events are redundant or outdated.
-    let newest =
-        events.filter(|e| e.reason.as_deref() != Some("FailedScheduling")).max_by_key(time)?;
+    let newest = events
+        .filter(|e| e.reason.as_deref() != Some("FailedScheduling"))
+        .max_by_key(time)?;
     newest.note
 }

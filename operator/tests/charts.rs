@@ -1,8 +1,8 @@
 //! Tests the Helm charts without Kubernetes: `helm lint`, the effect of each value, unknown values,
 //! and their use as dependencies.
 //!
-//! `make test-all` installs helm with `tests/tools/install-kubernetes.sh`. `make e2e SUITE=operator` checks that the
-//! rendered manifests work on a real cluster.
+//! `make test-all` installs helm with `tests/tools/install-kubernetes.sh`. `make e2e
+//! SUITE=operator` checks that the rendered manifests work on a real cluster.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
@@ -36,10 +36,16 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         ("podSecurityContext.runAsUser", json("1000")),
         ("podSecurityContext.runAsGroup", json("1000")),
         ("podSecurityContext.runAsNonRoot", off()),
-        ("podSecurityContext.seccompProfile", json(r#"{"type": "Unconfined"}"#)),
+        (
+            "podSecurityContext.seccompProfile",
+            json(r#"{"type": "Unconfined"}"#),
+        ),
         ("containerSecurityContext.allowPrivilegeEscalation", on()),
         ("containerSecurityContext.readOnlyRootFilesystem", off()),
-        ("containerSecurityContext.capabilities", json(r#"{"drop": []}"#)),
+        (
+            "containerSecurityContext.capabilities",
+            json(r#"{"drop": []}"#),
+        ),
         (
             "extraObjects",
             json(r#"[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "extra"}}]"#),
@@ -83,8 +89,12 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         ),
         ("updateStrategy", json(r#"{"type": "Recreate"}"#)),
         ("fullnameOverride", quoted("other")),
-        // `labels` and `runbookUrl` only affect the output if the PodMonitor or PrometheusRule is also enabled.
-        ("monitoring", json(r#"{"podMonitor": true, "labels": {"release": "prometheus"}}"#)),
+        // `labels` and `runbookUrl` only affect the output if the PodMonitor or PrometheusRule is
+        // also enabled.
+        (
+            "monitoring",
+            json(r#"{"podMonitor": true, "labels": {"release": "prometheus"}}"#),
+        ),
         (
             "monitoring",
             json(r#"{"prometheusRule": true, "runbookUrl": "https://example.com/metastore"}"#),
@@ -117,8 +127,12 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
 }
 
 /// Values that are passed through to Kubernetes, so the schema allows any content.
-const PASSTHROUGH_VALUES: [&str; 4] =
-    ["global", "resources", "podSecurityContext", "containerSecurityContext"];
+const PASSTHROUGH_VALUES: [&str; 4] = [
+    "global",
+    "resources",
+    "podSecurityContext",
+    "containerSecurityContext",
+];
 
 struct Helm(PathBuf);
 
@@ -160,10 +174,11 @@ impl Helm {
         let text = self.run(&arguments, chart)?;
 
         let manifests =
-            text.split("\n---\n").map(|manifest| match manifest.split_once("\nspec:\n") {
-                Some((head, _)) if head.contains("\nkind: CustomResourceDefinition\n") => head,
-                _ => manifest,
-            });
+            text.split("\n---\n")
+                .map(|manifest| match manifest.split_once("\nspec:\n") {
+                    Some((head, _)) if head.contains("\nkind: CustomResourceDefinition\n") => head,
+                    _ => manifest,
+                });
         let text = manifests.collect::<Vec<_>>().join("\n---\n");
 
         // Versions of helm differ in the blank lines between manifests.
@@ -175,11 +190,20 @@ impl Helm {
     fn objects(&self, release: &str, chart: &str, values: &Value) -> Vec<Value> {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, values.to_string()).unwrap();
-        let arguments = ["template", release, "--values", file.path().to_str().unwrap()];
+        let arguments = [
+            "template",
+            release,
+            "--values",
+            file.path().to_str().unwrap(),
+        ];
         let text = self.run(&arguments, chart).unwrap();
 
-        let manifests = text.split("\n---\n").filter(|text| text.contains("\nkind: "));
-        manifests.map(|text| serde_saphyr::from_str(text).unwrap()).collect()
+        let manifests = text
+            .split("\n---\n")
+            .filter(|text| text.contains("\nkind: "));
+        manifests
+            .map(|text| serde_saphyr::from_str(text).unwrap())
+            .collect()
     }
 
     /// Creates an application's chart with optional dependencies, given as chart and alias.
@@ -204,7 +228,8 @@ impl Helm {
         fs::write(directory.path().join("Chart.yaml"), chart.to_string()).unwrap();
         fs::create_dir(directory.path().join("templates")).unwrap();
         let path = directory.path().to_str().unwrap();
-        self.run(&["dependency", "update", "--skip-refresh"], path).unwrap();
+        self.run(&["dependency", "update", "--skip-refresh"], path)
+            .unwrap();
         directory
     }
 }
@@ -212,19 +237,25 @@ impl Helm {
 /// Returns the sorted names of the objects of one kind.
 fn names_of(kind: &str, objects: &[Value]) -> Vec<String> {
     let objects = objects.iter().filter(|object| object["kind"] == kind);
-    let mut names: Vec<_> =
-        objects.map(|object| object["metadata"]["name"].as_str().unwrap().to_owned()).collect();
+    let mut names: Vec<_> = objects
+        .map(|object| object["metadata"]["name"].as_str().unwrap().to_owned())
+        .collect();
     names.sort();
     names
 }
 
 /// Returns the contents of each CRD manifest in `directory`, by file name.
 fn crd_files(directory: &str) -> BTreeMap<PathBuf, String> {
-    let paths = fs::read_dir(root().join(directory)).unwrap().map(|entry| entry.unwrap().path());
+    let paths = fs::read_dir(root().join(directory))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let paths = paths.filter(|path| path.extension().is_some_and(|ext| ext == "yaml"));
     let read = |path: PathBuf| {
         assert!(!path.is_symlink(), "{} is a symlink", path.display());
-        (PathBuf::from(path.file_name().unwrap()), fs::read_to_string(&path).unwrap())
+        (
+            PathBuf::from(path.file_name().unwrap()),
+            fs::read_to_string(&path).unwrap(),
+        )
     };
     paths.map(read).collect()
 }
@@ -267,7 +298,8 @@ fn truncate(diff: &str) -> String {
     text
 }
 
-/// Collects the paths of all non-empty objects if `objects_only` is set, and of all leaf values otherwise.
+/// Collects the paths of all non-empty objects if `objects_only` is set, and of all leaf values
+/// otherwise.
 fn collect_paths(values: &Value, prefix: &str, objects_only: bool, paths: &mut Vec<String>) {
     for (name, value) in values.as_object().into_iter().flatten() {
         let path = format!("{prefix}{name}");
@@ -308,9 +340,14 @@ fn every_chart_value_changes_the_rendered_output() {
         collect_paths(&values(chart), "", false, &mut value_paths);
         let is_covered = |path: &String| {
             let is_under = |name: &str| path == name || path.starts_with(&format!("{name}."));
-            changes.iter().any(|(name, _)| is_under(name) || name.starts_with(&format!("{path}.")))
+            changes
+                .iter()
+                .any(|(name, _)| is_under(name) || name.starts_with(&format!("{path}.")))
         };
-        let missing: Vec<_> = value_paths.iter().filter(|path| !is_covered(path)).collect();
+        let missing: Vec<_> = value_paths
+            .iter()
+            .filter(|path| !is_covered(path))
+            .collect();
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");
         insta::assert_snapshot!(format!("{chart}"), before);
         insta::assert_snapshot!(format!("{chart}, changed"), report);
@@ -340,8 +377,9 @@ fn unknown_values_are_rejected_at_every_level() {
     }
 }
 
-/// `kubectl metastore plan` starts a second process in the operator's container. That process inherits the container's
-/// environment but not its arguments, so every setting that affects the plan must be an environment variable.
+/// `kubectl metastore plan` starts a second process in the operator's container. That process
+/// inherits the container's environment but not its arguments, so every setting that affects the
+/// plan must be an environment variable.
 #[test]
 #[ignore = "needs external tools"]
 fn settings_that_affect_the_plan_are_not_passed_as_arguments() {
@@ -351,7 +389,9 @@ fn settings_that_affect_the_plan_are_not_passed_as_arguments() {
     let change = r#"watch.namespaces=["one"]"#;
     let text = helm.render("metastore-operator", Some(change)).unwrap();
     let (before, _) = text.split_once(" env:").unwrap();
-    let arguments = before.lines().filter_map(|line| line.trim().strip_prefix("- --"));
+    let arguments = before
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- --"));
     let names = arguments.filter_map(|argument| argument.split('=').next());
     let names: Vec<_> = names.collect();
     assert_eq!(names, ["listen", "log-format", "namespaces"]);
@@ -361,7 +401,10 @@ fn settings_that_affect_the_plan_are_not_passed_as_arguments() {
 #[test]
 fn the_chart_has_up_to_date_copies_of_the_crds() {
     let is_fresh = crd_files("charts/metastore-operator/files/crds") == crd_files("crds");
-    assert!(is_fresh, "charts/metastore-operator/files/crds differs from crds: run `make fix`");
+    assert!(
+        is_fresh,
+        "charts/metastore-operator/files/crds differs from crds: run `make fix`"
+    );
 }
 
 #[test]
@@ -372,8 +415,11 @@ fn crds_are_installed_and_kept_unless_turned_off() {
     };
     let policies = |values: Value| -> Vec<Value> {
         let objects = helm.objects("try", "metastore-operator", &json!({"crds": values}));
-        let crds = objects.iter().filter(|object| object["kind"] == "CustomResourceDefinition");
-        crds.map(|crd| crd["metadata"]["annotations"]["helm.sh/resource-policy"].clone()).collect()
+        let crds = objects
+            .iter()
+            .filter(|object| object["kind"] == "CustomResourceDefinition");
+        crds.map(|crd| crd["metadata"]["annotations"]["helm.sh/resource-policy"].clone())
+            .collect()
     };
 
     let count = crd_files("crds").len();
@@ -388,8 +434,10 @@ fn the_cluster_chart_works_as_an_optional_dependency() {
     let Some(helm) = Helm::find() else {
         return;
     };
-    let parent =
-        helm.parent_chart(&[("metastore-cluster", "etcd"), ("metastore-cluster", "lockStore")]);
+    let parent = helm.parent_chart(&[
+        ("metastore-cluster", "etcd"),
+        ("metastore-cluster", "lockStore"),
+    ]);
     let client = r#"{{- with .Subcharts.etcd }}
 kind: ConfigMap
 apiVersion: v1
@@ -399,22 +447,34 @@ metadata: {name: {{ include "metastore-cluster.fullname" . }}}
     let render = |release, values| helm.objects(release, parent.path().to_str().unwrap(), &values);
 
     let on = json!({"enabled": true});
-    let objects = render("shop", json!({"global": {"team": "a"}, "etcd": on, "lockStore": on}));
-    assert_eq!(names_of("MetaStoreCluster", &objects), ["shop-etcd", "shop-lockstore"]);
+    let objects = render(
+        "shop",
+        json!({"global": {"team": "a"}, "etcd": on, "lockStore": on}),
+    );
+    assert_eq!(
+        names_of("MetaStoreCluster", &objects),
+        ["shop-etcd", "shop-lockstore"]
+    );
     assert_eq!(names_of("ConfigMap", &objects), ["shop-etcd"]);
 
     let off = json!({"enabled": false});
     assert!(render("shop", json!({"etcd": off, "lockStore": off})).is_empty());
 
     let values = json!({"etcd": {"fullnameOverride": "a"}, "lockStore": {"nameOverride": "b"}});
-    assert_eq!(names_of("MetaStoreCluster", &render("shop", values)), ["a", "shop-b"]);
+    assert_eq!(
+        names_of("MetaStoreCluster", &render("shop", values)),
+        ["a", "shop-b"]
+    );
 
     // With the longest release name that Helm accepts, the names still fit the CRDs, and differ.
     let schedule = json!({"schedule": "0 3 * * *", "storeRef": {"name": "own"}});
     let values = json!({"backups": {"one": schedule, "two": schedule}});
     let release = "r".repeat(53);
     let objects = render(&release, json!({"etcd": values, "lockStore": values}));
-    for (kind, count, limit) in [("MetaStoreCluster", 2, 46), ("MetaStoreBackupSchedule", 4, 41)] {
+    for (kind, count, limit) in [
+        ("MetaStoreCluster", 2, 46),
+        ("MetaStoreBackupSchedule", 4, 41),
+    ] {
         let mut names = names_of(kind, &objects);
         names.dedup();
         assert_eq!(names.len(), count, "{names:?}");
@@ -431,8 +491,12 @@ fn a_schedule_uses_the_charts_backup_store_by_default() {
     let schedules = json!({"nightly": {"schedule": "0 3 * * *"}});
     let values = json!({"backupStore": {"s3": {"bucket": "backups"}}, "backups": schedules});
     let objects = helm.objects("try", "metastore-cluster", &values);
-    let schedule = objects.iter().find(|object| object["kind"] == "MetaStoreBackupSchedule");
-    let store = schedule.unwrap()["spec"]["storeRef"]["name"].as_str().unwrap();
+    let schedule = objects
+        .iter()
+        .find(|object| object["kind"] == "MetaStoreBackupSchedule");
+    let store = schedule.unwrap()["spec"]["storeRef"]["name"]
+        .as_str()
+        .unwrap();
     assert_eq!(names_of("MetaStoreBackupStore", &objects), [store]);
 
     let error = helm.render("metastore-cluster", Some(&format!("backups={schedules}")));
@@ -455,10 +519,21 @@ fn the_operator_chart_works_as_an_optional_dependency() {
     let objects = render(json!({"global": global, "operator": {"enabled": true}}));
     assert_eq!(names_of("Deployment", &objects), ["platform-operator"]);
     assert_eq!(names_of("ServiceAccount", &objects), ["platform-operator"]);
-    assert_eq!(names_of("CustomResourceDefinition", &objects).len(), crd_files("crds").len());
-    let deployment = objects.iter().find(|object| object["kind"] == "Deployment").unwrap();
-    let image = deployment["spec"]["template"]["spec"]["containers"][0]["image"].as_str().unwrap();
-    assert!(image.starts_with("example.com/metastore-operator:"), "{image}");
+    assert_eq!(
+        names_of("CustomResourceDefinition", &objects).len(),
+        crd_files("crds").len()
+    );
+    let deployment = objects
+        .iter()
+        .find(|object| object["kind"] == "Deployment")
+        .unwrap();
+    let image = deployment["spec"]["template"]["spec"]["containers"][0]["image"]
+        .as_str()
+        .unwrap();
+    assert!(
+        image.starts_with("example.com/metastore-operator:"),
+        "{image}"
+    );
 
     assert!(render(json!({"operator": {"enabled": false}})).is_empty());
 }
@@ -471,13 +546,31 @@ fn charts_fail_to_render_without_their_files() {
     };
     for (file, change, expected) in [
         ("crds", None, "has no CRDs"),
-        ("rules.yaml", Some("monitoring.prometheusRule=true"), "rules.yaml is missing"),
-        ("dashboard.json", Some("monitoring.dashboard=true"), "dashboard.json is missing"),
+        (
+            "rules.yaml",
+            Some("monitoring.prometheusRule=true"),
+            "rules.yaml is missing",
+        ),
+        (
+            "dashboard.json",
+            Some("monitoring.dashboard=true"),
+            "dashboard.json is missing",
+        ),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let (source, copy) =
-            (root().join("charts/metastore-operator"), directory.path().join("chart"));
-        assert!(Command::new("cp").arg("-r").arg(source).arg(&copy).status().unwrap().success());
+        let (source, copy) = (
+            root().join("charts/metastore-operator"),
+            directory.path().join("chart"),
+        );
+        assert!(
+            Command::new("cp")
+                .arg("-r")
+                .arg(source)
+                .arg(&copy)
+                .status()
+                .unwrap()
+                .success()
+        );
         fs::rename(copy.join("files").join(file), directory.path().join(file)).unwrap();
         let error = helm.render(copy.to_str().unwrap(), change).unwrap_err();
         assert!(error.contains(expected), "{error}");
@@ -488,12 +581,19 @@ fn charts_fail_to_render_without_their_files() {
 #[ignore = "needs external tools"]
 fn the_dashboard_matches_grafanas_types() {
     let check = |path: &Path| {
-        Command::new(root().join("tests/tools/check-dashboard.sh")).arg(path).output().unwrap()
+        Command::new(root().join("tests/tools/check-dashboard.sh"))
+            .arg(path)
+            .output()
+            .unwrap()
     };
     let dashboard = root().join("charts/metastore-operator/files/dashboard.json");
     let output = check(&dashboard);
     let printed = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&printed)
+    );
 
     let broken = tempfile::NamedTempFile::new().unwrap();
     let text = fs::read_to_string(dashboard).unwrap();
@@ -508,14 +608,21 @@ fn alerts_link_to_existing_runbooks() {
     let Some(helm) = Helm::find() else {
         return;
     };
-    let rules = helm.render("metastore-operator", Some("monitoring.prometheusRule=true")).unwrap();
+    let rules = helm
+        .render("metastore-operator", Some("monitoring.prometheusRule=true"))
+        .unwrap();
     let page = fs::read_to_string(root().join("docs/runbooks.md")).unwrap();
     let member_rules =
         fs::read_to_string(root().join("charts/metastore-operator/files/rules.yaml")).unwrap();
     let anchors: Vec<_> = page
         .lines()
         .filter_map(|line| line.strip_prefix('#'))
-        .map(|title| title.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-"))
+        .map(|title| {
+            title
+                .trim_start_matches(['#', ' '])
+                .to_lowercase()
+                .replace(' ', "-")
+        })
         .collect();
     let runbooks: Vec<_> = rules
         .lines()
@@ -526,7 +633,9 @@ fn alerts_link_to_existing_runbooks() {
     for runbook in runbooks {
         assert!(anchors.contains(&runbook), "no runbook {runbook}");
     }
-    let alerts = rules.lines().filter_map(|line| line.split_once("- alert: "));
+    let alerts = rules
+        .lines()
+        .filter_map(|line| line.split_once("- alert: "));
     for (_, alert) in alerts {
         // Another test checks the runbooks of member alerts.
         let has_runbook = page.contains(&format!("`{alert}`"))

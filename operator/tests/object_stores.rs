@@ -1,8 +1,8 @@
 //! Runs the backup Jobs' commands against local object store servers.
 //!
-//! Run with `make e2e SUITE=object-stores`. `tests/tools/install-stores.sh` installs the servers: versitygw for S3,
-//! which verifies signatures as AWS does, and Azurite for Azure. Google Cloud Storage is not covered, because
-//! fake-gcs-server does not implement the upload API that we use.
+//! Run with `make e2e SUITE=object-stores`. `tests/tools/install-stores.sh` installs the servers:
+//! versitygw for S3, which verifies signatures as AWS does, and Azurite for Azure. Google Cloud
+//! Storage is not covered, because fake-gcs-server does not implement the upload API that we use.
 
 #![allow(missing_docs)]
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
@@ -75,7 +75,10 @@ impl Server {
 fn install_dir() -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/tools/install-stores.sh");
     let output = Command::new("bash").arg(script).output().unwrap();
-    assert!(output.status.success(), "install-stores.sh failed: run it by hand");
+    assert!(
+        output.status.success(),
+        "install-stores.sh failed: run it by hand"
+    );
     let text = String::from_utf8(output.stdout).unwrap();
     PathBuf::from(text.lines().last().unwrap())
 }
@@ -106,26 +109,40 @@ impl LocalJob<'_> {
             .args(["agent", command])
             .env("METASTORE_AGENT_SETTINGS", settings.to_string())
             .env("METASTORE_TERMINATION_LOG", &message)
-            .env("METASTORE_UTILITY", server_under_test().path().with_file_name("metastoreutl"))
+            .env(
+                "METASTORE_UTILITY",
+                server_under_test().path().with_file_name("metastoreutl"),
+            )
             .envs(self.target.secret.iter().map(|(name, value)| (name, value)))
             .output()
             .unwrap();
         let text = fs::read_to_string(&message).unwrap_or_default();
-        if output.status.success() { Ok(text) } else { Err(text) }
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(text)
+        }
     }
 }
 
-/// Starts a member with small and large values, and returns the member and the hashes of its values.
+/// Starts a member with small and large values, and returns the member and the hashes of its
+/// values.
 async fn populated_member() -> (Member, Vec<String>) {
     let member = Member::start(server_under_test()).await;
     let client = member.client();
     for number in 0..20 {
-        client.put(format!("key/{number:02}"), "small").await.unwrap();
+        client
+            .put(format!("key/{number:02}"), "small")
+            .await
+            .unwrap();
     }
     for number in 0..LARGE_VALUE_COUNT {
         let mut value = vec![0u8; LARGE_VALUE_BYTES];
         rand::fill(&mut value[..]);
-        client.put(format!("large/{number:02}"), value).await.unwrap();
+        client
+            .put(format!("large/{number:02}"), value)
+            .await
+            .unwrap();
     }
     let digests = digests(&client).await;
     (member, digests)
@@ -145,7 +162,8 @@ async fn digests(client: &Client) -> Vec<String> {
     all
 }
 
-/// Creates, verifies, restores and deletes a backup, and checks the errors for bad paths and credentials.
+/// Creates, verifies, restores and deletes a backup, and checks the errors for bad paths and
+/// credentials.
 async fn back_up_and_restore(target: Target, unauthorized: Target) {
     let dir = tempfile::tempdir().unwrap();
     let (member, expected) = populated_member().await;
@@ -160,7 +178,10 @@ async fn back_up_and_restore(target: Target, unauthorized: Target) {
     };
     let report: Value = serde_json::from_str(&job.run("backup").unwrap()).unwrap();
     let size = report["sizeBytes"].as_u64().unwrap();
-    assert!(size > u64::try_from(LARGE_VALUE_COUNT * LARGE_VALUE_BYTES).unwrap(), "{report}");
+    assert!(
+        size > u64::try_from(LARGE_VALUE_COUNT * LARGE_VALUE_BYTES).unwrap(),
+        "{report}"
+    );
     assert!(report["hashKv"].is_u64(), "{report}");
     let message = job.run("verify").unwrap();
     assert!(message.contains("matches the live data"), "{message}");
@@ -241,8 +262,14 @@ async fn backups_in_s3() {
 async fn start_azurite(dir: &Path) -> (Server, u16) {
     let port = free_port();
     let port_text = port.to_string();
-    let arguments =
-        ["--silent", "--skipApiVersionCheck", "--blobPort", &port_text, "--location", "data"];
+    let arguments = [
+        "--silent",
+        "--skipApiVersionCheck",
+        "--blobPort",
+        &port_text,
+        "--location",
+        "data",
+    ];
     let server = Server::start(dir, port, "azurite-blob", &arguments).await;
     create_container(port, "backups").await;
     (server, port)
@@ -272,41 +299,73 @@ async fn two_archivers_share_one_archive_in_azure() {
     let (_server, port) = start_azurite(dir.path()).await;
     let (member, expected) = populated_member().await;
     let command = |arguments: &[&str]| {
-        let mut command =
-            Command::new(server_under_test().path().with_file_name("metastore-history"));
+        let mut command = Command::new(
+            server_under_test()
+                .path()
+                .with_file_name("metastore-history"),
+        );
         command.args(arguments).current_dir(dir.path()).envs([
             ("ETCDCTL_ENDPOINTS", member.endpoint().as_str()),
             ("AZURE_STORAGE_ACCOUNT_NAME", AZURE_ACCOUNT),
             ("AZURE_STORAGE_ACCOUNT_KEY", AZURE_KEY),
-            ("AZURE_STORAGE_ENDPOINT", &format!("http://127.0.0.1:{port}/{AZURE_ACCOUNT}")),
+            (
+                "AZURE_STORAGE_ENDPOINT",
+                &format!("http://127.0.0.1:{port}/{AZURE_ACCOUNT}"),
+            ),
         ]);
         command
     };
     let _archivers = ["first", "second"].map(|name| {
         let log = dir.path().join(format!("{name}.log"));
         let mut archiver = command(&["archive", "--to=az://backups/a", "--interval=200ms"]);
-        archiver.args(["--spool-dir", name]).stderr(fs::File::create(&log).unwrap());
-        Server { process: archiver.spawn().unwrap(), log }
+        archiver
+            .args(["--spool-dir", name])
+            .stderr(fs::File::create(&log).unwrap());
+        Server {
+            process: archiver.spawn().unwrap(),
+            log,
+        }
     });
     let wait_until_archived = async |revision: i64| {
-        eventually(&format!("revision {revision} is archived"), TIMEOUT * 2, || async {
-            let output = command(&["status", "--from=az://backups/a", "-w", "json"]).output();
-            let status: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap_or_default();
-            let timeline = &status["timelines"][0];
-            let is_archived = timeline["revision"] == revision && timeline["snapshots"] != 0;
-            (is_archived && status["gaps"] == 0).then_some(()).ok_or(status.to_string())
-        })
+        eventually(
+            &format!("revision {revision} is archived"),
+            TIMEOUT * 2,
+            || async {
+                let output = command(&["status", "--from=az://backups/a", "-w", "json"]).output();
+                let status: Value =
+                    serde_json::from_slice(&output.unwrap().stdout).unwrap_or_default();
+                let timeline = &status["timelines"][0];
+                let is_archived = timeline["revision"] == revision && timeline["snapshots"] != 0;
+                (is_archived && status["gaps"] == 0)
+                    .then_some(())
+                    .ok_or(status.to_string())
+            },
+        )
         .await;
     };
     let client = member.client();
     wait_until_archived(client.get("any").await.unwrap().1).await;
 
-    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "m".into(), prev_kv: false };
+    let all = pb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "m".into(),
+        prev_kv: false,
+    };
     client.kv.clone().delete_range(all).await.unwrap();
     let revision = client.put("clock", "").await.unwrap();
     wait_until_archived(revision).await;
-    client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
-    let undo = command(&["undo", "prefix=", "--from=az://backups/a", "--yes"]).output().unwrap();
+    client
+        .kv
+        .clone()
+        .compact(pb::CompactionRequest {
+            revision,
+            physical: true,
+        })
+        .await
+        .unwrap();
+    let undo = command(&["undo", "prefix=", "--from=az://backups/a", "--yes"])
+        .output()
+        .unwrap();
     assert!(undo.status.success(), "{undo:?}");
     assert_eq!(digests(&client).await, expected);
 }
@@ -316,8 +375,8 @@ async fn create_container(port: u16, name: &str) {
     let address = format!("127.0.0.1:{port}");
     let date = http_date();
     let path = format!("/{AZURE_ACCOUNT}/{name}");
-    // The string to sign: the verb, eleven empty standard headers, the `x-ms-` headers, the path (with the account
-    // twice, as emulators require) and the query.
+    // The string to sign: the verb, eleven empty standard headers, the `x-ms-` headers, the path
+    // (with the account twice, as emulators require) and the query.
     let text = format!(
         "PUT{}x-ms-date:{date}\nx-ms-version:2021-08-06\n/{AZURE_ACCOUNT}{path}\nrestype:container",
         "\n".repeat(12)
@@ -344,12 +403,17 @@ async fn send_http(address: &str, request: &str) -> String {
 }
 
 fn http_date() -> String {
-    jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
+    jiff::Timestamp::now()
+        .strftime("%a, %d %b %Y %H:%M:%S GMT")
+        .to_string()
 }
 
 fn hmac_sha256(key: &[u8], message: &[u8]) -> Vec<u8> {
     const BLOCK_BYTES: usize = 64;
-    assert!(key.len() <= BLOCK_BYTES, "longer keys would be hashed first");
+    assert!(
+        key.len() <= BLOCK_BYTES,
+        "longer keys would be hashed first"
+    );
     let pad = |byte: u8| -> Vec<u8> {
         let mut block = key.to_vec();
         block.resize(BLOCK_BYTES, 0);
@@ -366,5 +430,7 @@ fn base64(bytes: &[u8]) -> String {
 
 fn decode_base64(text: &str) -> Vec<u8> {
     use base64::Engine as _;
-    base64::engine::general_purpose::STANDARD.decode(text).unwrap()
+    base64::engine::general_purpose::STANDARD
+        .decode(text)
+        .unwrap()
 }

@@ -8,8 +8,8 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder};
 
-/// Initial size of a call's encode and decode buffers. tonic's default of 8 KiB each is more than a small put or get
-/// needs in total. Larger messages grow the buffer.
+/// Initial size of a call's encode and decode buffers. tonic's default of 8 KiB each is more than a
+/// small put or get needs in total. Larger messages grow the buffer.
 const BUFFER_BYTES: usize = 512;
 /// The size at which a stream's encode buffer is flushed to HTTP/2.
 const YIELD_BYTES: usize = 32 * 1024;

@@ -25,7 +25,8 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 /// # Panics
 /// If there is no such message.
 pub fn message(name: &str) -> MessageDescriptor {
-    POOL.get_message_by_name(name).unwrap_or_else(|| panic!("there is no message {name}"))
+    POOL.get_message_by_name(name)
+        .unwrap_or_else(|| panic!("there is no message {name}"))
 }
 
 /// The method with this gRPC path, for example `/etcdserverpb.KV/Put`.
@@ -55,7 +56,11 @@ mod tests {
                     (false, true) => CallType::ServerStream,
                     (true, _) => CallType::BidiStream,
                 };
-                assert_eq!(rpc::find(&path).map(Rpc::call_type), Some(call_type), "{path}");
+                assert_eq!(
+                    rpc::find(&path).map(Rpc::call_type),
+                    Some(call_type),
+                    "{path}"
+                );
             }
         }
     }

@@ -4,8 +4,8 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encoded_len_varint};
 
-/// A `mvccpb.KeyValue` that stays encoded, so that a stored record is copied into a response without being parsed (63
-/// ns instead of 226 ns per key with a 256-byte value).
+/// A `mvccpb.KeyValue` that stays encoded, so that a stored record is copied into a response
+/// without being parsed (63 ns instead of 226 ns per key with a 256-byte value).
 ///
 /// ```
 /// let pair = metastore_proto::KeyValue { key: "a".into(), ..Default::default() };
@@ -78,7 +78,8 @@ impl prost::Message for EncodedKeyValue {
     }
 }
 
-/// Reads one `bytes` field of an encoded `KeyValue` without decoding the others; `None` when absent.
+/// Reads one `bytes` field of an encoded `KeyValue` without decoding the others; `None` when
+/// absent.
 pub fn encoded_field_bytes(mut encoded: &[u8], wanted_tag: u32) -> Option<&[u8]> {
     while encoded.has_remaining() {
         let (tag, wire_type) = decode_key(&mut encoded).ok()?;

@@ -3,12 +3,13 @@
 //! clientv3 and other clients recognise an error by its text, so the text is part of the API.
 //! Source: `api/v3rpc/rpctypes/error.go` of etcd 3.7.
 
-/// Reported in `MirrorStatusResponse.blockers` by a member that has no source cluster to mirror. Do not change the
-/// text: `metastorectl rollback` matches on it.
+/// Reported in `MirrorStatusResponse.blockers` by a member that has no source cluster to mirror. Do
+/// not change the text: `metastorectl rollback` matches on it.
 pub const NO_MIRROR_SOURCE: &str =
     "there is no cluster to mirror: this member was started without --mirror-endpoints";
 
-/// etcd's error for a login as a user who has no password. It is not an [`EtcdError`], and has the code `Unknown`.
+/// etcd's error for a login as a user who has no password. It is not an [`EtcdError`], and has the
+/// code `Unknown`.
 pub const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 

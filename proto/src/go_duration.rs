@@ -1,4 +1,5 @@
-//! Durations in Go's format, such as `1h30m` or `300ms`, as used in etcd's flags, files and responses.
+//! Durations in Go's format, such as `1h30m` or `300ms`, as used in etcd's flags, files and
+//! responses.
 
 use crate::go_numbers::ParseError;
 
@@ -12,7 +13,8 @@ const HOUR: i128 = 60 * MINUTE;
 /// Go's `time.ParseDuration`, in nanoseconds.
 ///
 /// # Errors
-/// [`ParseError::Syntax`] if the text is malformed. As in Go's flag package, an overflow gives the same error.
+/// [`ParseError::Syntax`] if the text is malformed. As in Go's flag package, an overflow gives the
+/// same error.
 pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -27,13 +29,17 @@ pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
     }
     let mut total: i128 = 0;
     while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
+        let end = rest
+            .find(|c: char| !c.is_ascii_digit() && c != '.')
+            .unwrap_or(rest.len());
         let (number, after) = rest.split_at(end);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
             return Err(ParseError::Syntax);
         }
-        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
+        let end = after
+            .find(|c: char| c.is_ascii_digit() || c == '.')
+            .unwrap_or(after.len());
         let (unit, next) = after.split_at(end);
         let unit = match unit {
             "ns" => NANOSECOND,
@@ -44,8 +50,11 @@ pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
             "h" => HOUR,
             _ => return Err(ParseError::Syntax),
         };
-        let whole: u64 =
-            if whole.is_empty() { 0 } else { whole.parse().map_err(|_| ParseError::Syntax)? };
+        let whole: u64 = if whole.is_empty() {
+            0
+        } else {
+            whole.parse().map_err(|_| ParseError::Syntax)?
+        };
         total +=
             i128::from(u64::try_from(i128::from(whole) * unit).map_err(|_| ParseError::Syntax)?);
         let mut scale = unit;
@@ -110,7 +119,16 @@ mod tests {
         ] {
             assert_eq!(parse_duration(text), Ok(nanoseconds), "{text}");
         }
-        for text in ["", "5", "s", "1x", "1.2.3s", "--1s", "99999999999999999999h", "1h 2m"] {
+        for text in [
+            "",
+            "5",
+            "s",
+            "1x",
+            "1.2.3s",
+            "--1s",
+            "99999999999999999999h",
+            "1h 2m",
+        ] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
     }

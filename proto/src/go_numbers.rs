@@ -22,7 +22,8 @@ pub fn parse_boolean(text: &str) -> Result<bool, ParseError> {
     }
 }
 
-/// Go's `strconv.ParseUint(text, 0, 64)`: decimal, or with the prefixes 0x, 0o, 0b and 0. Underscores may separate digits.
+/// Go's `strconv.ParseUint(text, 0, 64)`: decimal, or with the prefixes 0x, 0o, 0b and 0.
+/// Underscores may separate digits.
 ///
 /// # Errors
 /// [`ParseError::Syntax`], or [`ParseError::Range`] on overflow: fix the input.

@@ -1,4 +1,5 @@
-//! Newtypes for Raft terms, log indexes, member ids and lease ids. Wire and disk formats use plain integers.
+//! Newtypes for Raft terms, log indexes, member ids and lease ids. Wire and disk formats use plain
+//! integers.
 
 use std::fmt;
 
@@ -25,7 +26,10 @@ newtype!(
     LogIndex(u64),
     "The index of a Raft log entry. Indexes start at 0 here, but at 1 in etcd's API."
 );
-newtype!(MemberId(u64), "The id of a cluster member. etcd prints it in hexadecimal: use `{:x}`.");
+newtype!(
+    MemberId(u64),
+    "The id of a cluster member. etcd prints it in hexadecimal: use `{:x}`."
+);
 newtype!(MemberId: LowerHex);
 newtype!(LeaseId(i64), "The id of a lease.");
 

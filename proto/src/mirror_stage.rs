@@ -1,4 +1,5 @@
-//! The values of `MirrorStatusResponse.stage`. The field is empty if the cluster has never mirrored another cluster.
+//! The values of `MirrorStatusResponse.stage`. The field is empty if the cluster has never mirrored
+//! another cluster.
 
 /// The source cluster is authoritative.
 pub const MIRRORING: &str = "mirroring";

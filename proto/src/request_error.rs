@@ -11,10 +11,12 @@ pub enum RequestError {
     /// An error without a specific code. Clients get `Unknown` and this text.
     #[error("{0}")]
     Unknown(String),
-    /// The request had no effect and may succeed later or on another member. Clients get `Unavailable` and this text.
+    /// The request had no effect and may succeed later or on another member. Clients get
+    /// `Unavailable` and this text.
     #[error("{0}")]
     Unavailable(String),
-    /// The deadline passed before the request was proposed. etcd returns Go's context error for this.
+    /// The deadline passed before the request was proposed. etcd returns Go's context error for
+    /// this.
     #[error("context deadline exceeded")]
     NotProposed,
 }

@@ -1,7 +1,7 @@
 //! The table of all RPCs that clients may call.
 //!
-//! Metrics, the JSON gateway and the retry policy are derived from it. `server/crates/api/src/routes.rs` adds
-//! the access rules and handler of each RPC.
+//! Metrics, the JSON gateway and the retry policy are derived from it.
+//! `server/crates/api/src/routes.rs` adds the access rules and handler of each RPC.
 
 /// Which sides of a call are streaming.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,9 @@ impl Rpc {
 
     /// The service name and the method name.
     pub fn names(&self) -> (&'static str, &'static str) {
-        self.path[1..].split_once('/').expect("an RPC path has the form /service/method")
+        self.path[1..]
+            .split_once('/')
+            .expect("an RPC path has the form /service/method")
     }
 
     /// Which sides of the call are streaming.

@@ -5,11 +5,13 @@ use std::str::FromStr;
 
 /// The version of etcd whose API and behaviour the server offers, without `v`.
 ///
-/// Clients use it for feature detection: kube-apiserver only sends watch progress requests to 3.5.13 or later. It is
-/// reported by `Status.version`, `/version` and the first line of `--version`.
+/// Clients use it for feature detection: kube-apiserver only sends watch progress requests to
+/// 3.5.13 or later. It is reported by `Status.version`, `/version` and the first line of
+/// `--version`.
 pub const ETCD_VERSION: &str = "3.7.5";
 
-/// The storage version that etcd's tools look for, as `/version` and `Status.storage_version` show it.
+/// The storage version that etcd's tools look for, as `/version` and `Status.storage_version` show
+/// it.
 pub const STORAGE_VERSION: &str = "3.7.0";
 
 /// The version of MetaStore itself.
@@ -66,7 +68,11 @@ impl Version {
 
     /// `major.minor.0`.
     pub const fn new(major: i64, minor: i64) -> Self {
-        Self { major, minor, patch: 0 }
+        Self {
+            major,
+            minor,
+            patch: 0,
+        }
     }
 
     /// Returns this version with patch 0, as in a cluster version.
@@ -119,6 +125,10 @@ impl FromStr for Version {
         let text = text.split('-').next().unwrap_or_default();
         let mut parts = text.splitn(3, '.').map(str::parse::<i64>);
         let mut next = || parts.next().and_then(Result::ok).ok_or(());
-        Ok(Self { major: next()?, minor: next()?, patch: next()? })
+        Ok(Self {
+            major: next()?,
+            minor: next()?,
+            patch: next()?,
+        })
     }
 }

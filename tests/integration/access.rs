@@ -47,28 +47,53 @@ pub async fn call(
         request = request.header("token", token);
     }
 
-    let response = client.channel.clone().oneshot(request.body(body).unwrap()).await;
+    let response = client
+        .channel
+        .clone()
+        .oneshot(request.body(body).unwrap())
+        .await;
     let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
     let mut responses = Responses::new(response.map(ResponseBody::streaming));
-    responses.next_message().await.unwrap_or_else(|| Ok(Bytes::new()))
+    responses
+        .next_message()
+        .await
+        .unwrap_or_else(|| Ok(Bytes::new()))
 }
 
 /// Adds the users `root` and `nobody`, who has no role, and enables authentication.
 pub async fn enable_authentication(client: &Client) {
     for name in ["root", "nobody"] {
         let (name, password) = (name.into(), PASSWORD.into());
-        let user = pb::AuthUserAddRequest { name, password, ..Default::default() };
-        call(client, &rpc::USER_ADD, None, one_message(&user)).await.unwrap();
+        let user = pb::AuthUserAddRequest {
+            name,
+            password,
+            ..Default::default()
+        };
+        call(client, &rpc::USER_ADD, None, one_message(&user))
+            .await
+            .unwrap();
     }
 
-    let role = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-    call(client, &rpc::USER_GRANT_ROLE, None, one_message(&role)).await.unwrap();
-    call(client, &rpc::AUTH_ENABLE, None, one_message(&())).await.unwrap();
+    let role = pb::AuthUserGrantRoleRequest {
+        user: "root".into(),
+        role: "root".into(),
+    };
+    call(client, &rpc::USER_GRANT_ROLE, None, one_message(&role))
+        .await
+        .unwrap();
+    call(client, &rpc::AUTH_ENABLE, None, one_message(&()))
+        .await
+        .unwrap();
 }
 
 pub async fn log_in(client: &Client, name: &str) -> String {
-    let login = pb::AuthenticateRequest { name: name.into(), password: PASSWORD.into() };
-    let response = call(client, &rpc::AUTHENTICATE, None, one_message(&login)).await.unwrap();
+    let login = pb::AuthenticateRequest {
+        name: name.into(),
+        password: PASSWORD.into(),
+    };
+    let response = call(client, &rpc::AUTHENTICATE, None, one_message(&login))
+        .await
+        .unwrap();
     pb::AuthenticateResponse::decode(response).unwrap().token
 }
 
@@ -76,13 +101,20 @@ async fn store_secrets(client: &Client) {
     grant(client, LEASE, 3600).await;
     for name in ["known", SECRET_NAME] {
         let (key, value) = (format!("secret/{name}").into(), SECRET_VALUE.into());
-        let put = pb::PutRequest { key, value, lease: LEASE, ..Default::default() };
+        let put = pb::PutRequest {
+            key,
+            value,
+            lease: LEASE,
+            ..Default::default()
+        };
         client.kv.clone().put(put).await.unwrap();
     }
 }
 
 fn reveals_secret(response: &str) -> bool {
-    [SECRET_VALUE, SECRET_VALUE_BASE64, SECRET_NAME].iter().any(|secret| response.contains(secret))
+    [SECRET_VALUE, SECRET_VALUE_BASE64, SECRET_NAME]
+        .iter()
+        .any(|secret| response.contains(secret))
 }
 
 /// A CA, and a client port that requires its certificates.
@@ -95,7 +127,11 @@ pub struct MutualTls {
 impl MutualTls {
     pub fn new() -> Self {
         let address = format!("127.0.0.1:{}", free_port());
-        Self { directory: tempfile::tempdir().unwrap(), ca: TestCa::new("test CA"), address }
+        Self {
+            directory: tempfile::tempdir().unwrap(),
+            ca: TestCa::new("test CA"),
+            address,
+        }
     }
 
     fn issue(&self, name: &str) -> CertPair {
@@ -105,7 +141,11 @@ impl MutualTls {
     /// Adds the port to a member, which keeps its plaintext port.
     pub fn add_to(&self, builder: MemberBuilder) -> MemberBuilder {
         let (server, ca) = (self.issue("server"), self.directory.path().join("ca.pem"));
-        let urls = format!("http://{},https://{}", builder.client_address(), self.address);
+        let urls = format!(
+            "http://{},https://{}",
+            builder.client_address(),
+            self.address
+        );
         builder.flags(&[
             format!("--listen-client-urls={urls}"),
             format!("--cert-file={}", server.cert.display()),
@@ -142,7 +182,10 @@ pub async fn send(address: &str, tls: Option<&Arc<ClientConfig>>, request: &Http
             let mut config = ClientConfig::clone(config);
             config.alpn_protocols = vec![b"http/1.1".to_vec()];
             let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-            match connector.connect("127.0.0.1".try_into().unwrap(), stream).await {
+            match connector
+                .connect("127.0.0.1".try_into().unwrap(), stream)
+                .await
+            {
                 Ok(stream) => exchange(stream, &bytes).await,
                 Err(_) => Vec::new(),
             }
@@ -182,13 +225,28 @@ async fn by_default_a_foreign_page_can_neither_read_nor_write() {
                 "GET" => rebound.header("Accept-Language", "en"),
                 _ => rebound.header("Origin", "http://evil.example:2379"),
             };
-            assert_eq!(rebound.send(&address).await.status, 421, "{}", request.target);
+            assert_eq!(
+                rebound.send(&address).await.status,
+                421,
+                "{}",
+                request.target
+            );
         }
 
         // An <object> or a frame sends no Origin.
-        for (name, value) in [("Sec-Fetch-Site", "cross-site"), ("Upgrade-Insecure-Requests", "1")]
-        {
-            assert_eq!(reads[0].clone().header(name, value).send(&address).await.status, 403);
+        for (name, value) in [
+            ("Sec-Fetch-Site", "cross-site"),
+            ("Upgrade-Insecure-Requests", "1"),
+        ] {
+            assert_eq!(
+                reads[0]
+                    .clone()
+                    .header(name, value)
+                    .send(&address)
+                    .await
+                    .status,
+                403
+            );
             let link = HttpRequest::new("GET", "/ui/").header(name, value);
             assert_eq!(link.send(&address).await.status, 200);
         }
@@ -207,7 +265,10 @@ async fn wildcards_let_every_page_in_as_etcd_does() {
     with_test_timeout(async {
         let member = start_with_secrets(&["--cors=*", "--host-whitelist=*"]).await;
         let request = range_request().header("Origin", "http://a.example");
-        let response = request.header("Host", "b.example").send(&member.address()).await;
+        let response = request
+            .header("Host", "b.example")
+            .send(&member.address())
+            .await;
         assert!(reveals_secret(&response.text()));
         assert_eq!(response.header("access-control-allow-origin"), Some("*"));
     })
@@ -218,24 +279,38 @@ async fn wildcards_let_every_page_in_as_etcd_does() {
 async fn only_the_web_ui_can_use_a_browsers_certificate() {
     with_test_timeout(async {
         let tls = MutualTls::new();
-        let member =
-            tls.add_to(MemberBuilder::new(Binary::MetaStore)).flag("--cors=*").start().await;
+        let member = tls
+            .add_to(MemberBuilder::new(Binary::MetaStore))
+            .flag("--cors=*")
+            .start()
+            .await;
         store_secrets(&member.client()).await;
         enable_authentication(&member.client()).await;
         let (root, nobody) = (tls.config("root"), tls.config("nobody"));
         let from_ui = range_request().header("Origin", &format!("https://{}", tls.address));
 
-        assert!(reveals_secret(&send(&tls.address, Some(&root), &from_ui).await));
-        assert!(send(&tls.address, Some(&nobody), &from_ui).await.contains("permission denied"));
+        assert!(reveals_secret(
+            &send(&tls.address, Some(&root), &from_ui).await
+        ));
+        assert!(
+            send(&tls.address, Some(&nobody), &from_ui)
+                .await
+                .contains("permission denied")
+        );
         let token = log_in(&member.client(), "root").await;
         let logged_in = from_ui.header("Authorization", &token);
-        assert!(reveals_secret(&send(&tls.address, Some(&nobody), &logged_in).await));
+        assert!(reveals_secret(
+            &send(&tls.address, Some(&nobody), &logged_in).await
+        ));
 
         let foreign = |request: HttpRequest| request.header("Origin", "https://evil.example");
         for (request, error) in [
             (range_request(), "CommonName of client"),
             (foreign(range_request()), "CommonName of client"),
-            (foreign(HttpRequest::new("GET", "/kv/secret/known")), "user name is empty"),
+            (
+                foreign(HttpRequest::new("GET", "/kv/secret/known")),
+                "user name is empty",
+            ),
         ] {
             let response = send(&tls.address, Some(&root), &request).await;
             assert!(response.contains(error), "{response}");
@@ -256,8 +331,13 @@ async fn an_anonymous_put_cannot_raise_the_nospace_alarm() {
         assert_eq!(error.message(), "etcdserver: user name is empty");
 
         let token = log_in(&client, "root").await;
-        let put = pb::PutRequest { key: "key".into(), ..Default::default() };
-        call(&client, &rpc::PUT, Some(&token), one_message(&put)).await.unwrap();
+        let put = pb::PutRequest {
+            key: "key".into(),
+            ..Default::default()
+        };
+        call(&client, &rpc::PUT, Some(&token), one_message(&put))
+            .await
+            .unwrap();
     })
     .await;
 }

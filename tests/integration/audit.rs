@@ -43,10 +43,14 @@ impl<'a> AuditLog<'a> {
 
         let lines = eventually("the marker is logged", Duration::from_secs(30), || async {
             let log = self.member.log();
-            let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            let lines = log
+                .lines()
+                .filter_map(|line| serde_json::from_str::<Value>(line).ok());
             let lines = lines.filter(|line| line["msg"] == "audit").skip(self.read);
             let mut lines: Vec<_> = lines.collect();
-            let is_complete = lines.pop().is_some_and(|line| line["http"] == "POST /marker");
+            let is_complete = lines
+                .pop()
+                .is_some_and(|line| line["http"] == "POST /marker");
             is_complete.then_some(lines).ok_or_else(String::new)
         })
         .await;
@@ -62,14 +66,24 @@ impl<'a> AuditLog<'a> {
             for (name, value) in expected.as_object().unwrap() {
                 assert_eq!(line[name], *value, "{name} in {line}");
             }
-            assert!(line["remote"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
-            assert!(line["duration_ms"].is_number() && line["ts"].is_string(), "{line}");
+            assert!(
+                line["remote"].as_str().unwrap().starts_with("127.0.0.1:"),
+                "{line}"
+            );
+            assert!(
+                line["duration_ms"].is_number() && line["ts"].is_string(),
+                "{line}"
+            );
         }
     }
 }
 
 fn put(key: &'static str) -> tonic::body::Body {
-    one_message(&pb::PutRequest { key: key.into(), value: VALUE.into(), ..Default::default() })
+    one_message(&pb::PutRequest {
+        key: key.into(),
+        value: VALUE.into(),
+        ..Default::default()
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -170,12 +184,24 @@ async fn a_transaction_shows_the_branch_that_ran_however_large_its_values_are() 
         client.put("a", VALUE).await.unwrap();
         let mut log = AuditLog::skipping_earlier_lines(&member).await;
 
-        let operation = |request| pb::RequestOp { request: Some(request) };
+        let operation = |request| pb::RequestOp {
+            request: Some(request),
+        };
         let large = vec![0; 100_000].into();
-        let large = pb::PutRequest { key: b"\xff"[..].into(), value: large, ..Default::default() };
-        let deletion = pb::DeleteRangeRequest { key: "a".into(), ..Default::default() };
+        let large = pb::PutRequest {
+            key: b"\xff"[..].into(),
+            value: large,
+            ..Default::default()
+        };
+        let deletion = pb::DeleteRangeRequest {
+            key: "a".into(),
+            ..Default::default()
+        };
         let txn = pb::TxnRequest {
-            compare: vec![pb::Compare { key: "a".into(), ..Default::default() }],
+            compare: vec![pb::Compare {
+                key: "a".into(),
+                ..Default::default()
+            }],
             failure: vec![
                 operation(pb::request_op::Request::RequestPut(large)),
                 operation(pb::request_op::Request::RequestDeleteRange(deletion)),
@@ -190,7 +216,11 @@ async fn a_transaction_shows_the_branch_that_ran_however_large_its_values_are() 
             {"op": "put", "key": "\u{fffd}", "key_base64": "/w=="},
             {"op": "delete", "key": "a", "deleted": 1},
         ]);
-        log.expect(&[json!({"keys": keys}), json!({"keys": [{"op": "get", "key": "a"}]})]).await;
+        log.expect(&[
+            json!({"keys": keys}),
+            json!({"keys": [{"op": "get", "key": "a"}]}),
+        ])
+        .await;
     })
     .await;
 }
@@ -204,15 +234,26 @@ async fn a_client_cannot_choose_what_its_line_says() {
 
         // A field with the wrong wire type is ignored, and the last value of a field wins.
         let name = |name: String| name.encode_to_vec();
-        let parts =
-            [vec![8, 0], name("decoy".into()), name("x".repeat(20_000)), name("role".into())];
+        let parts = [
+            vec![8, 0],
+            name("decoy".into()),
+            name("x".repeat(20_000)),
+            name("role".into()),
+        ];
         let body = http_body_util::Full::new(metastore_grpc::frame::framed(&parts.concat()));
-        call(&client, &rpc::ROLE_ADD, None, tonic::body::Body::new(body)).await.unwrap();
+        call(&client, &rpc::ROLE_ADD, None, tonic::body::Body::new(body))
+            .await
+            .unwrap();
 
-        let unlock = UnlockRequest { key: "any key".into() };
-        call(&client, &rpc::UNLOCK, None, one_message(&unlock)).await.unwrap();
+        let unlock = UnlockRequest {
+            key: "any key".into(),
+        };
+        call(&client, &rpc::UNLOCK, None, one_message(&unlock))
+            .await
+            .unwrap();
         let deleted = json!({"keys": [{"op": "delete", "key": "any key"}]});
-        log.expect(&[json!({"request": {"name": "role"}}), deleted]).await;
+        log.expect(&[json!({"request": {"name": "role"}}), deleted])
+            .await;
     })
     .await;
 }
@@ -233,8 +274,12 @@ async fn anonymous_clients_can_neither_flood_the_log_nor_hide_other_denials() {
         }
 
         let token = log_in(&client, "nobody").await;
-        let leader = metastore_proto::v3electionpb::LeaderRequest { name: "election".into() };
-        call(&client, &rpc::OBSERVE, Some(&token), one_message(&leader)).await.unwrap();
+        let leader = metastore_proto::v3electionpb::LeaderRequest {
+            name: "election".into(),
+        };
+        call(&client, &rpc::OBSERVE, Some(&token), one_message(&leader))
+            .await
+            .unwrap();
         wait_for_log(&member, &["nobody", "Observe", "PermissionDenied"]).await;
     })
     .await;
@@ -250,7 +295,10 @@ async fn a_write_is_logged_even_if_its_client_gives_up() {
         let member = &cluster.members[0];
 
         let client = Client::with_timeout(&member.endpoint(), Duration::from_secs(2));
-        let request = pb::DeleteRangeRequest { key: "abandoned".into(), ..Default::default() };
+        let request = pb::DeleteRangeRequest {
+            key: "abandoned".into(),
+            ..Default::default()
+        };
         client.kv.clone().delete_range(request).await.unwrap_err();
         wait_for_log(member, &[r#""msg":"audit""#, "abandoned", "Canceled"]).await;
     })
@@ -263,19 +311,34 @@ async fn a_stalled_output_drops_lines_and_reports_it() {
     with_test_timeout(async {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("pipe");
-        assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
-        let pipe = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+        assert!(
+            Command::new("mkfifo")
+                .arg(&path)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let pipe = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .unwrap();
         let outputs = format!("--log-outputs=stderr,{}", path.display());
         let member = start_with_flags(Binary::MetaStore, &["--audit-level=writes", &outputs]).await;
 
         // Each of these characters is logged as six.
-        let txn = put_txn((0..128).map(|number| format!("{number}{}", "\x01".repeat(1000))), 0);
+        let txn = put_txn(
+            (0..128).map(|number| format!("{number}{}", "\x01".repeat(1000))),
+            0,
+        );
         while member.metric(DROPPED) == 0.0 {
             member.client().kv.txn(txn.clone()).await.unwrap();
         }
 
         let read = tokio::task::spawn_blocking(move || {
-            BufReader::new(&pipe).lines().any(|line| line.unwrap().contains("dropped log lines"))
+            BufReader::new(&pipe)
+                .lines()
+                .any(|line| line.unwrap().contains("dropped log lines"))
         });
         assert!(read.await.unwrap());
     })
@@ -299,8 +362,17 @@ async fn the_guide_finds_who_deleted_a_prefix() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("a.log"), member.log()).unwrap();
         let guide = include_str!("../../docs/audit-log.md");
-        let command = guide.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
-        let output = Command::new("sh").args(["-c", command]).current_dir(&directory).output();
+        let command = guide
+            .split("```sh\n")
+            .nth(1)
+            .unwrap()
+            .split("```")
+            .next()
+            .unwrap();
+        let output = Command::new("sh")
+            .args(["-c", command])
+            .current_dir(&directory)
+            .output();
         let line: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
         assert_eq!(line["certificate"], "mallory");
     })

@@ -1,5 +1,5 @@
-//! Users, roles and tokens. Sends the same requests to etcd 3.7.5 and to MetaStore: as root, as users with and without
-//! permission, without a token, and with an invalid one.
+//! Users, roles and tokens. Sends the same requests to etcd 3.7.5 and to MetaStore: as root, as
+//! users with and without permission, without a token, and with an invalid one.
 //!
 //! `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd.
 
@@ -41,19 +41,24 @@ impl Stores {
     async fn start(flags: &[&str]) -> Self {
         let builders = [Binary::Etcd, server_under_test()].map(|binary| {
             let builder = MemberBuilder::new(binary).flag(FAST_BCRYPT);
-            flags.iter().fold(builder, |builder, flag| builder.flag(*flag))
+            flags
+                .iter()
+                .fold(builder, |builder, flag| builder.flag(*flag))
         });
         let members = start_members(builders).await;
         Self {
-            sessions: members.iter().map(|member| Session::new(&member.endpoint())).collect(),
+            sessions: members
+                .iter()
+                .map(|member| Session::new(&member.endpoint()))
+                .collect(),
             _members: members,
             _dir: None,
         }
     }
 
-    /// Starts servers that require client certificates, with a client for each common name. In a script (see
-    /// `session.rs`), the caller `cn-NAME` uses the certificate for NAME, and other callers use the certificate for
-    /// `names[0]`.
+    /// Starts servers that require client certificates, with a client for each common name. In a
+    /// script (see `session.rs`), the caller `cn-NAME` uses the certificate for NAME, and other
+    /// callers use the certificate for `names[0]`.
     async fn start_with_certificates(names: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let issuer = TestCa::new("test CA");
@@ -80,14 +85,21 @@ impl Stores {
         let sessions = members.iter().map(|member| {
             let session = |name: &str| Session::tls(&member.address(), configs[name].clone());
             let mut first = session(names[0]);
-            first.by_certificate =
-                names.iter().map(|name| ((*name).to_owned(), session(name))).collect();
+            first.by_certificate = names
+                .iter()
+                .map(|name| ((*name).to_owned(), session(name)))
+                .collect();
             first
         });
-        Self { sessions: sessions.collect(), _members: members, _dir: Some(dir) }
+        Self {
+            sessions: sessions.collect(),
+            _members: members,
+            _dir: Some(dir),
+        }
     }
 
-    /// Runs each `caller: command` line on all stores. The responses must match, and end with the text after `=>`, if any.
+    /// Runs each `caller: command` line on all stores. The responses must match, and end with the
+    /// text after `=>`, if any.
     async fn run(&mut self, script: &str) {
         let mut problems = String::new();
         for line in script.lines().map(str::trim) {
@@ -106,16 +118,18 @@ impl Stores {
                 eprintln!("slow: {line}: {responses:?}");
             }
             if responses[0] != responses[1] || !responses[0].ends_with(suffix) {
-                problems +=
-                    &format!("{line}\n   etcd: {}\n   ours: {}\n", responses[0], responses[1]);
+                problems += &format!(
+                    "{line}\n   etcd: {}\n   ours: {}\n",
+                    responses[0], responses[1]
+                );
             }
         }
         assert!(problems.is_empty(), "unexpected responses:\n{problems}");
     }
 }
 
-/// Enables auth with three users: root; alice, who can read `r`..`s`, write `w`..`x` and do both on `b`..`c`; and bob,
-/// who has no permissions.
+/// Enables auth with three users: root; alice, who can read `r`..`s`, write `w`..`x` and do both on
+/// `b`..`c`; and bob, who has no permissions.
 const AUTH_SETUP: &str = "
     none: user-add root rootpw
     none: user-grant root root
@@ -388,7 +402,10 @@ async fn tokens_and_auth_changes_apply_on_all_members() {
             let mut session = Session::new(&other.endpoint());
             session.tokens.clone_from(&login.tokens);
             assert_eq!(session.run("alice: get r1").await, "ok [r1=v] 1");
-            assert_eq!(session.run("alice: get-serializable secret").await, PERMISSION_DENIED);
+            assert_eq!(
+                session.run("alice: get-serializable secret").await,
+                PERMISSION_DENIED
+            );
         }
     }
     // A permission revoked through one member is revoked on all.
@@ -411,19 +428,27 @@ async fn tokens_and_auth_changes_apply_on_all_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_transfers_the_users() {
-    let flags = [FAST_BCRYPT, "--snapshot-count=50", "--snapshot-catchup-entries=10"];
+    let flags = [
+        FAST_BCRYPT,
+        "--snapshot-count=50",
+        "--snapshot-catchup-entries=10",
+    ];
     let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
     let leader = cluster.leader().await;
     let lagging = (leader + 1) % 3;
     let mut leader_session = Session::new(&cluster.members[leader].endpoint());
-    // Create the users, then change them while one member is down, so that it gets the changes from a snapshot.
+    // Create the users, then change them while one member is down, so that it gets the changes from
+    // a snapshot.
     enable_auth(&mut leader_session).await;
     cluster.members[lagging].kill();
     leader_session.run("root: user-passwd alice new").await;
     leader_session.run("root: user-add carol carolpw").await;
     leader_session.run("root: user-grant carol role").await;
     for number in 0..200 {
-        assert_eq!(leader_session.run(&format!("root: put b{number} v")).await, "ok");
+        assert_eq!(
+            leader_session.run(&format!("root: put b{number} v")).await,
+            "ok"
+        );
     }
     cluster.members[lagging].restart().await;
     let session = Session::new(&cluster.members[lagging].endpoint());
@@ -458,7 +483,14 @@ async fn passwords_and_tokens_are_never_logged() {
     session.run("root: user-passwd alice very-new-pw").await;
     session.run("alice: get r1").await;
     let log = member.log();
-    let mut secrets = vec!["rootpw", "alicepw", "bobpw", "very-wrong-pw", "very-new-pw", "$2a$"];
+    let mut secrets = vec![
+        "rootpw",
+        "alicepw",
+        "bobpw",
+        "very-wrong-pw",
+        "very-new-pw",
+        "$2a$",
+    ];
     let tokens: Vec<String> = session.tokens.values().cloned().collect();
     // etcd logs every applied request, and an Authenticate request contains the new token.
     if server_under_test() == Binary::MetaStore {
@@ -482,10 +514,12 @@ fn write_key(dir: &std::path::Path, method: &str) -> String {
             .unwrap()
             .to_string(),
         "ES256" => rcgen::KeyPair::generate().unwrap().serialize_pem(),
-        "ES384" => {
-            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap().serialize_pem()
-        }
-        "EdDSA" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap().serialize_pem(),
+        "ES384" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)
+            .unwrap()
+            .serialize_pem(),
+        "EdDSA" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519)
+            .unwrap()
+            .serialize_pem(),
         _ => String::from("secret"),
     };
     let path = dir.join(method);
@@ -503,7 +537,11 @@ async fn jwts_are_interchangeable_with_etcd() {
         let mut stores = Stores::start(&[&flag]).await;
         stores.run(AUTH_SETUP).await;
         // Each store accepts the other's tokens.
-        let tokens: Vec<_> = stores.sessions.iter().map(|session| session.tokens.clone()).collect();
+        let tokens: Vec<_> = stores
+            .sessions
+            .iter()
+            .map(|session| session.tokens.clone())
+            .collect();
         for (session, tokens) in stores.sessions.iter_mut().zip(tokens.iter().rev()) {
             session.tokens.clone_from(tokens);
         }
@@ -549,7 +587,10 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
     let public = dir.path().join("public");
     let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(&private).unwrap()).unwrap();
     std::fs::write(&public, key.public_key_pem()).unwrap();
-    let verify_flag = format!("--auth-token=jwt,sign-method=EdDSA,pub-key={}", public.display());
+    let verify_flag = format!(
+        "--auth-token=jwt,sign-method=EdDSA,pub-key={}",
+        public.display()
+    );
     let sign_flag = format!("--auth-token=jwt,sign-method=EdDSA,priv-key={private}");
     let mut signing_stores = Stores::start(&[&sign_flag]).await;
     signing_stores.run(AUTH_SETUP).await;
@@ -569,5 +610,8 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
             ",
         )
         .await;
-    assert_eq!(verifying_stores.sessions[1].run("alice: get r1").await, "ok [r1=v] 1");
+    assert_eq!(
+        verifying_stores.sessions[1].run("alice: get r1").await,
+        "ok [r1=v] 1"
+    );
 }

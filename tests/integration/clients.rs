@@ -1,5 +1,5 @@
-//! Tests with etcd's own clients. Each etcdctl command must print the same for MetaStore as for etcd. A Go
-//! clientv3 program runs against one and three members.
+//! Tests with etcd's own clients. Each etcdctl command must print the same for MetaStore as for
+//! etcd. A Go clientv3 program runs against one and three members.
 //!
 //! `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd.
 
@@ -29,7 +29,12 @@ fn run(mut command: Command, input: &str, timeout: Duration) -> String {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(input.as_bytes())
+        .unwrap();
     let out = read_in_background(child.stdout.take().unwrap());
     let err = read_in_background(child.stderr.take().unwrap());
     let status = wait_or_kill(&mut child, timeout);
@@ -74,7 +79,11 @@ impl Etcdctl {
         let peer = member.builder().peer_url();
         substitutions.push((peer.trim_start_matches("http://").to_owned(), "PEER".into()));
         substitutions.push((member.address(), "ENDPOINT".into()));
-        Self { endpoints: member.endpoint(), substitutions, lease: "0".into() }
+        Self {
+            endpoints: member.endpoint(),
+            substitutions,
+            lease: "0".into(),
+        }
     }
 
     /// Runs one command; `{lease}` is the last granted lease.
@@ -85,7 +94,9 @@ impl Etcdctl {
         }
         let output = run(command, input, COMMAND_TIMEOUT);
         if line.starts_with("lease grant")
-            && let Some(id) = output.strip_prefix("lease ").and_then(|rest| rest.split(' ').next())
+            && let Some(id) = output
+                .strip_prefix("lease ")
+                .and_then(|rest| rest.split(' ').next())
         {
             self.lease = id.to_owned();
         }
@@ -94,7 +105,9 @@ impl Etcdctl {
 
     fn normalize(&self, output: &str) -> String {
         // Drop the client's own log lines, which contain timestamps and addresses.
-        let lines = output.lines().filter(|line| !line.starts_with("{\"level\":"));
+        let lines = output
+            .lines()
+            .filter(|line| !line.starts_with("{\"level\":"));
         let mut text: String = lines.map(|line| format!("{line}\n")).collect();
         for (value, name) in &self.substitutions {
             text = text.replace(value, name);
@@ -173,9 +186,18 @@ const COMMANDS: &[(&str, &str)] = &[
     ("get --prefix  --min-mod-rev=4 -w json", ""),
     ("get missing -w json", ""),
     ("get --prefix a --stream", ""),
-    ("txn", "value(\"a\") = \"from the input\"\n\nput c yes\nget a\n\nput c no\n\n"),
-    ("txn", "mod(\"a\") > \"100\"\n\nput c yes\n\nput d no\nget c\n\n"),
-    ("txn -w json", "ver(\"a\") > \"0\"\n\ndel a --prev-kv\nget --prefix c\n\n\n\n"),
+    (
+        "txn",
+        "value(\"a\") = \"from the input\"\n\nput c yes\nget a\n\nput c no\n\n",
+    ),
+    (
+        "txn",
+        "mod(\"a\") > \"100\"\n\nput c yes\n\nput d no\nget c\n\n",
+    ),
+    (
+        "txn -w json",
+        "ver(\"a\") > \"0\"\n\ndel a --prev-kv\nget --prefix c\n\n\n\n",
+    ),
     ("txn", "\n\nput x 1\nput x 2\n\n\n"),
     ("del c --prev-kv", ""),
     ("del missing", ""),
@@ -184,7 +206,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("put p/1 1", ""),
     ("put p/2 2", ""),
     ("del p/1 p/3 -w fields", ""),
-    // Compare the hashes before granting a lease: each server picks its own lease IDs, which affect the hash.
+    // Compare the hashes before granting a lease: each server picks its own lease IDs, which
+    // affect the hash.
     ("endpoint hashkv", ""),
     ("endpoint hashkv --rev=5 -w json", ""),
     ("lease grant 100", ""),
@@ -231,7 +254,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("lock name echo{space}held", ""),
     ("get --prefix name --count-only -w fields", ""),
     ("unknown-command", ""),
-    // This command must be last. Once a downgrade is enabled, a timer can lower the cluster version at any time.
+    // This command must be last. Once a downgrade is enabled, a timer can lower the cluster
+    // version at any time.
     ("downgrade enable 3.6.0", ""),
 ];
 
@@ -240,7 +264,10 @@ async fn assert_same_output(oracle: Member, member: Member, commands: &[(&str, &
     let mut member_etcdctl = Etcdctl::new(&member).await;
     let mut report = String::new();
     for (line, input) in commands {
-        let (expected, actual) = (oracle_etcdctl.run(line, input), member_etcdctl.run(line, input));
+        let (expected, actual) = (
+            oracle_etcdctl.run(line, input),
+            member_etcdctl.run(line, input),
+        );
         let comparable = |text: &str| match line.split(' ').next() {
             Some("endpoint") if line.contains("status") => normalize_status(text),
             // etcd returns a lease's keys in Go map order.
@@ -257,7 +284,10 @@ async fn assert_same_output(oracle: Member, member: Member, commands: &[(&str, &
             _ => text.to_owned(),
         };
         if comparable(&expected) != comparable(&actual) {
-            let _ = writeln!(report, "\n== etcdctl {line}\netcd: {expected}\ngot:  {actual}");
+            let _ = writeln!(
+                report,
+                "\n== etcdctl {line}\netcd: {expected}\ngot:  {actual}"
+            );
         }
     }
     drop((oracle, member));
@@ -371,7 +401,9 @@ fn normalize_status(text: &str) -> String {
         .filter(|field| !field.contains("downgradeInfo"))
         .map(|field| match field.split_once(':') {
             Some((name, value))
-                if compared.iter().any(|word| name.to_lowercase().contains(word)) =>
+                if compared
+                    .iter()
+                    .any(|word| name.to_lowercase().contains(word)) =>
             {
                 format!("{name}:{value}\n")
             }
@@ -382,7 +414,11 @@ fn normalize_status(text: &str) -> String {
 }
 
 fn spawn_etcdctl(endpoints: &str, arguments: &[&str]) -> RunningCommand {
-    RunningCommand::start(etcdctl(endpoints, arguments).stdin(Stdio::null()).stderr(Stdio::null()))
+    RunningCommand::start(
+        etcdctl(endpoints, arguments)
+            .stdin(Stdio::null())
+            .stderr(Stdio::null()),
+    )
 }
 
 fn run_etcdctl(endpoints: &str, arguments: &[&str]) -> String {
@@ -403,8 +439,14 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     client.put("w/a", "1").await.unwrap();
     let endpoint = member.endpoint();
 
-    let watch = spawn_etcdctl(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
-    assert_eq!([watch.next_line(), watch.next_line(), watch.next_line()], ["PUT", "w/a", "1"]);
+    let watch = spawn_etcdctl(
+        &endpoint,
+        &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"],
+    );
+    assert_eq!(
+        [watch.next_line(), watch.next_line(), watch.next_line()],
+        ["PUT", "w/a", "1"]
+    );
     client.put("w/a", "2").await.unwrap();
     let lines: Vec<_> = (0..5).map(|_| watch.next_line()).collect();
     assert_eq!(lines, ["PUT", "w/a", "1", "w/a", "2"]);
@@ -421,16 +463,29 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     assert!(observer.next_line().starts_with("vote/"));
     assert_eq!(observer.next_line(), "first");
     let second = spawn_etcdctl(&endpoint, &["elect", "vote", "second"]);
-    eventually("two candidates are campaigning", COMMAND_TIMEOUT, || async {
-        let request = metastore_proto::etcdserverpb::RangeRequest {
-            key: "vote/".into(),
-            range_end: "vote0".into(),
-            ..Default::default()
-        };
-        let response = client.kv.clone().range(request).await.map_err(|e| e.to_string())?;
-        let count = response.into_inner().count;
-        if count == 2 { Ok(()) } else { Err(format!("{count} candidates")) }
-    })
+    eventually(
+        "two candidates are campaigning",
+        COMMAND_TIMEOUT,
+        || async {
+            let request = metastore_proto::etcdserverpb::RangeRequest {
+                key: "vote/".into(),
+                range_end: "vote0".into(),
+                ..Default::default()
+            };
+            let response = client
+                .kv
+                .clone()
+                .range(request)
+                .await
+                .map_err(|e| e.to_string())?;
+            let count = response.into_inner().count;
+            if count == 2 {
+                Ok(())
+            } else {
+                Err(format!("{count} candidates"))
+            }
+        },
+    )
     .await;
     // SIGINT makes etcdctl resign, and the second candidate becomes the leader.
     first.interrupt();
@@ -452,7 +507,10 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     assert!(holder.next_line().starts_with("mutex/"));
     let waiter = spawn_etcdctl(&endpoint, &["lock", "mutex"]);
     assert!(
-        waiter.lines.recv_timeout(Duration::from_millis(300)).is_err(),
+        waiter
+            .lines
+            .recv_timeout(Duration::from_millis(300))
+            .is_err(),
         "two clients hold the lock"
     );
     holder.interrupt();
@@ -465,10 +523,16 @@ async fn etcdctl_mirrors_into_another_store() {
     let source = Member::start(server_under_test()).await;
     let target = Member::start(Binary::Etcd).await;
     for number in 0..50 {
-        source.client().put(format!("m/{number:02}"), number.to_string()).await.unwrap();
+        source
+            .client()
+            .put(format!("m/{number:02}"), number.to_string())
+            .await
+            .unwrap();
     }
-    let _mirror =
-        spawn_etcdctl(&source.endpoint(), &["make-mirror", "--prefix", "m/", &target.address()]);
+    let _mirror = spawn_etcdctl(
+        &source.endpoint(),
+        &["make-mirror", "--prefix", "m/", &target.address()],
+    );
     wait_for_value(&target.client(), "m/49", "49", COMMAND_TIMEOUT).await;
     source.client().put("m/00", "changed").await.unwrap();
     wait_for_value(&target.client(), "m/00", "changed", COMMAND_TIMEOUT).await;
@@ -493,13 +557,24 @@ async fn etcdctl_move_leader_and_endpoint_commands_work() {
     let output = run_etcdctl(&endpoints, &["endpoint", "health"]);
     assert_eq!(output.matches("is healthy").count(), 3, "{output}");
     let output = run_etcdctl(&follower, &["endpoint", "status", "--cluster"]);
-    assert_eq!(output.lines().filter(|line| line.contains("3.7.5")).count(), 3, "{output}");
-    assert_eq!(output.matches(", true, false,").count(), 1, "expected one leader: {output}");
+    assert_eq!(
+        output.lines().filter(|line| line.contains("3.7.5")).count(),
+        3,
+        "{output}"
+    );
+    assert_eq!(
+        output.matches(", true, false,").count(),
+        1,
+        "expected one leader: {output}"
+    );
     run_etcdctl(&endpoints, &["put", "a", "1"]);
     cluster.assert_equal_hashes().await;
     let output = run_etcdctl(&follower, &["endpoint", "hashkv", "--cluster"]);
-    let mut hashes: Vec<_> =
-        output.lines().filter_map(|line| line.split(", ").nth(1)).map(str::to_owned).collect();
+    let mut hashes: Vec<_> = output
+        .lines()
+        .filter_map(|line| line.split(", ").nth(1))
+        .map(str::to_owned)
+        .collect();
     hashes.dedup();
     assert_eq!(hashes.len(), 1, "{output}");
 }
@@ -512,18 +587,36 @@ async fn etcdctl_changes_the_membership() {
     let (_, id) = cluster.add_member(true).await;
     let hex_id = format!("{id:x}");
     let output = run_etcdctl(&endpoint, &["member", "list"]);
-    assert_eq!(output.lines().filter(|line| line.ends_with("true")).count(), 1, "{output}");
-    eventually("the learner is promoted", Duration::from_secs(30), || async {
-        let output = run_etcdctl(&endpoint, &["member", "promote", &hex_id]);
-        if output.contains("promoted in cluster") { Ok(()) } else { Err(output) }
-    })
+    assert_eq!(
+        output.lines().filter(|line| line.ends_with("true")).count(),
+        1,
+        "{output}"
+    );
+    eventually(
+        "the learner is promoted",
+        Duration::from_secs(30),
+        || async {
+            let output = run_etcdctl(&endpoint, &["member", "promote", &hex_id]);
+            if output.contains("promoted in cluster") {
+                Ok(())
+            } else {
+                Err(output)
+            }
+        },
+    )
     .await;
     eventually("the member is removed", Duration::from_secs(30), || async {
         let output = run_etcdctl(&endpoint, &["member", "remove", &hex_id]);
-        if output.contains("removed from cluster") { Ok(()) } else { Err(output) }
+        if output.contains("removed from cluster") {
+            Ok(())
+        } else {
+            Err(output)
+        }
     })
     .await;
-    cluster.members[1].wait_for_exit("the member was removed", Duration::from_secs(30)).await;
+    cluster.members[1]
+        .wait_for_exit("the member was removed", Duration::from_secs(30))
+        .await;
     let output = run_etcdctl(&endpoint, &["put", "a", "1"]);
     assert!(output.starts_with("OK"), "{output}");
 }
@@ -535,13 +628,22 @@ async fn etcdctl_check_perf_runs_without_errors() {
     let endpoint = member.endpoint();
     // `check perf` runs for a minute.
     let output = block_in_place(|| {
-        run(etcdctl(&endpoint, &["check", "perf", "--load=s"]), "", Duration::from_secs(120))
+        run(
+            etcdctl(&endpoint, &["check", "perf", "--load=s"]),
+            "",
+            Duration::from_secs(120),
+        )
     });
-    // Ignore etcdctl's performance verdicts, since other tests share the CPU. `make bench` measures performance.
-    assert!(output.contains(": Throughput ") && !output.contains("too many errors"), "{output}");
+    // Ignore etcdctl's performance verdicts, since other tests share the CPU. `make bench` measures
+    // performance.
+    assert!(
+        output.contains(": Throughput ") && !output.contains("too many errors"),
+        "{output}"
+    );
 }
 
-/// Runs a clientv3-check command. If `duration` is nonzero, waits for it to print READY, and calls `on_ready`.
+/// Runs a clientv3-check command. If `duration` is nonzero, waits for it to print READY, and calls
+/// `on_ready`.
 async fn run_go_check(
     endpoints: &str,
     command: &str,
@@ -550,7 +652,13 @@ async fn run_go_check(
 ) {
     let mut process = Command::new(tool("clientv3-check"));
     process
-        .args(["-endpoints", endpoints, "-duration", &format!("{}s", duration.as_secs()), command])
+        .args([
+            "-endpoints",
+            endpoints,
+            "-duration",
+            &format!("{}s", duration.as_secs()),
+            command,
+        ])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
@@ -566,7 +674,10 @@ async fn run_go_check(
     let mut text = String::new();
     let _ = out.read_to_string(&mut text);
     let _ = err.read_to_string(&mut text);
-    assert!(status.ends_with(": 0"), "clientv3-check {command}: {status}: {text}");
+    assert!(
+        status.ends_with(": 0"),
+        "clientv3-check {command}: {status}: {text}"
+    );
     eprintln!("{}", text.trim());
 }
 
@@ -623,7 +734,8 @@ async fn clientv3_works_against_three_members() {
     cluster.assert_equal_hashes().await;
 }
 
-/// Published client libraries for other languages, each with a smoke test of all its services (`tests/integration/clients`).
+/// Published client libraries for other languages, each with a smoke test of all its services
+/// (`tests/integration/clients`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn other_client_libraries_work() {
@@ -654,7 +766,10 @@ async fn other_client_libraries_work() {
 #[ignore = "needs external tools"]
 async fn the_examples_in_other_languages_run_as_written() {
     let member = Member::start(server_under_test()).await;
-    let python = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/python/first_steps.py");
+    let python = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../examples/python/first_steps.py"
+    );
     let mut failures = String::new();
     for (binary, arguments) in [
         (tool("go-example"), &[][..]),
@@ -662,7 +777,9 @@ async fn the_examples_in_other_languages_run_as_written() {
         (client_runner("rust-example"), &[]),
     ] {
         let mut command = Command::new(&binary);
-        command.args(arguments).env("ETCDCTL_ENDPOINTS", member.endpoint());
+        command
+            .args(arguments)
+            .env("ETCDCTL_ENDPOINTS", member.endpoint());
         let output = block_in_place(|| run(command, "", CLIENT_TIMEOUT));
         if !output.ends_with("[exit status: 0]") {
             let _ = writeln!(failures, "{}: {output}", binary.display());
@@ -697,7 +814,10 @@ async fn clientv3_refreshes_expired_tokens() {
     let dir = tempfile::tempdir().unwrap();
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "secret").unwrap();
-    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=2s", secret.display());
+    let jwt = format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={},ttl=2s",
+        secret.display()
+    );
     for flag in ["--auth-token-ttl=1", &jwt] {
         let flags = ["--bcrypt-cost=4", flag];
         let cluster = Cluster::start_with(server_under_test(), 1, &flags).await;

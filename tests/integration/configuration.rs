@@ -1,4 +1,5 @@
-//! Passes invalid settings to MetaStore's option parser and to real etcd, and compares the error text and exit status.
+//! Passes invalid settings to MetaStore's option parser and to real etcd, and compares the error
+//! text and exit status.
 //!
 //! Only settings that both reject are compared, so etcd always exits instead of starting.
 
@@ -34,14 +35,19 @@ impl Case<'_> {
             .expect("etcd runs");
         let stderr = String::from_utf8_lossy(&output.stderr);
         let exit_code = output.status.code().expect("etcd exits normally");
-        Rejection { exit_code, text: extract_error(&stderr) }
+        Rejection {
+            exit_code,
+            text: extract_error(&stderr),
+        }
     }
 
     fn run_metastore(&self, dir: &std::path::Path) -> Rejection {
         let arguments =
             std::iter::once(OsString::from("etcd")).chain(self.arguments_with_file(dir));
-        let environment =
-            self.environment.iter().map(|(k, v)| (OsString::from(k), OsString::from(v)));
+        let environment = self
+            .environment
+            .iter()
+            .map(|(k, v)| (OsString::from(k), OsString::from(v)));
         let error = match Config::from_process(arguments, environment) {
             Err(error) => error,
             Ok(Parsed::Start { config, .. }) => match config.initial_cluster() {
@@ -55,7 +61,10 @@ impl Case<'_> {
             ConfigError::Conflict { variable } => format!("{error} {variable}"),
             ConfigError::Invalid { .. } | ConfigError::NoAdvertiseClientUrls => error.to_string(),
         };
-        Rejection { exit_code: i32::from(error.exit_code()), text }
+        Rejection {
+            exit_code: i32::from(error.exit_code()),
+            text,
+        }
     }
 
     fn arguments_with_file(&self, dir: &std::path::Path) -> Vec<OsString> {
@@ -70,7 +79,8 @@ impl Case<'_> {
     }
 }
 
-/// Extracts the error from etcd's output: the `error` field of the fatal log entry, or the first plain-text line.
+/// Extracts the error from etcd's output: the `error` field of the fatal log entry, or the first
+/// plain-text line.
 fn extract_error(stderr: &str) -> String {
     for line in stderr.lines() {
         let Ok(line) = serde_json::from_str::<serde_json::Value>(line) else {
@@ -78,9 +88,18 @@ fn extract_error(stderr: &str) -> String {
         };
         let message = line["msg"].as_str().unwrap_or_default();
         if message.starts_with("conflicting environment variable") {
-            return format!("{message} {}", line["environment-variable"].as_str().unwrap_or("?"));
+            return format!(
+                "{message} {}",
+                line["environment-variable"].as_str().unwrap_or("?")
+            );
         }
-        if ["failed to verify flags", "discovery failed", "failed to start"].contains(&message) {
+        if [
+            "failed to verify flags",
+            "discovery failed",
+            "failed to start",
+        ]
+        .contains(&message)
+        {
             return line["error"].as_str().unwrap_or_default().to_owned();
         }
     }
@@ -104,7 +123,14 @@ fn assert_same_rejections(cases: &[Case<'_>]) {
 }
 
 fn flag_cases<'a>(cases: &'a [&'a [&'a str]]) -> Vec<Case<'a>> {
-    cases.iter().map(|arguments| Case { environment: &[], arguments, file: None }).collect()
+    cases
+        .iter()
+        .map(|arguments| Case {
+            environment: &[],
+            arguments,
+            file: None,
+        })
+        .collect()
 }
 
 #[test]
@@ -154,7 +180,10 @@ fn validation_errors_match_etcd() {
         &["--auto-compaction-mode=daily"],
         &["--auto-compaction-mode="],
         &["--discovery-token=x"],
-        &["--initial-cluster=default=http://localhost:2380", "--discovery-srv=example.com"],
+        &[
+            "--initial-cluster=default=http://localhost:2380",
+            "--discovery-srv=example.com",
+        ],
         &["--discovery-fallback=proxy"],
         &["--compact-hash-check-time=0"],
         &["--logger=capnslog"],
@@ -167,8 +196,14 @@ fn validation_errors_match_etcd() {
         &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
         &["--tls-min-version=TLS1.3", "--cipher-suites=a"],
         &["--feature-gates=LeaseCheckpointPersist=true"],
-        &["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=-1"],
-        &["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=1000001"],
+        &[
+            "--enable-distributed-tracing",
+            "--distributed-tracing-sampling-rate=-1",
+        ],
+        &[
+            "--enable-distributed-tracing",
+            "--distributed-tracing-sampling-rate=1000001",
+        ],
         &["--config-file=/no/such/file"],
     ]));
 }
@@ -177,11 +212,18 @@ fn validation_errors_match_etcd() {
 #[ignore = "needs external tools"]
 fn initial_cluster_errors_match_etcd() {
     // Use ephemeral ports, because etcd binds before it validates the initial cluster.
-    let listen =
-        ["--listen-peer-urls=http://127.0.0.1:0", "--listen-client-urls=http://127.0.0.1:0"];
+    let listen = [
+        "--listen-peer-urls=http://127.0.0.1:0",
+        "--listen-client-urls=http://127.0.0.1:0",
+    ];
     let advertise = "--advertise-client-urls=http://127.0.0.1:1";
     let with_listeners = |extra_flags: &[&'static str]| {
-        listen.iter().chain([&advertise]).chain(extra_flags).copied().collect::<Vec<_>>()
+        listen
+            .iter()
+            .chain([&advertise])
+            .chain(extra_flags)
+            .copied()
+            .collect::<Vec<_>>()
     };
     let cases = [
         with_listeners(&["--name=b", "--initial-cluster=a=http://localhost:2380"]),
@@ -197,7 +239,10 @@ fn initial_cluster_errors_match_etcd() {
         with_listeners(&["--initial-cluster=default"]),
         with_listeners(&["--initial-cluster="]),
         with_listeners(&["--auto-compaction-retention=soon"]),
-        with_listeners(&["--initial-cluster-state=existing", "--initial-cluster=a=http://x:1"]),
+        with_listeners(&[
+            "--initial-cluster-state=existing",
+            "--initial-cluster=a=http://x:1",
+        ]),
     ];
     let cases: Vec<&[&str]> = cases.iter().map(Vec::as_slice).collect();
     assert_same_rejections(&flag_cases(&cases));
@@ -207,10 +252,26 @@ fn initial_cluster_errors_match_etcd() {
 #[ignore = "needs external tools"]
 fn environment_errors_match_etcd() {
     assert_same_rejections(&[
-        Case { environment: &[("ETCD_NAME", "x")], arguments: &["--name=a"], file: None },
-        Case { environment: &[("ETCD_ELECTION_TIMEOUT", "soon")], arguments: &[], file: None },
-        Case { environment: &[("ETCD_FEATURE_GATES", "x")], arguments: &[], file: None },
-        Case { environment: &[("ETCD_HEARTBEAT_INTERVAL", "300")], arguments: &[], file: None },
+        Case {
+            environment: &[("ETCD_NAME", "x")],
+            arguments: &["--name=a"],
+            file: None,
+        },
+        Case {
+            environment: &[("ETCD_ELECTION_TIMEOUT", "soon")],
+            arguments: &[],
+            file: None,
+        },
+        Case {
+            environment: &[("ETCD_FEATURE_GATES", "x")],
+            arguments: &[],
+            file: None,
+        },
+        Case {
+            environment: &[("ETCD_HEARTBEAT_INTERVAL", "300")],
+            arguments: &[],
+            file: None,
+        },
     ]);
 }
 
@@ -224,7 +285,8 @@ fn config_file_errors_match_etcd() {
         "name: [a]\n",
         "name: off\n",
         "name: 010\n",
-        // The next four files must fail only on the heartbeat interval, which shows that their other settings parse.
+        // The next four files must fail only on the heartbeat interval, which shows that their
+        // other settings parse.
         "name: a\nname: b\nheartbeat-interval: 300\n",
         "Name: a\npre-vote: no\nheartbeat-interval: 300\n",
         "snapshot-count: 1e4\nheartbeat-interval: 300\n",
@@ -247,7 +309,11 @@ fn config_file_errors_match_etcd() {
     ];
     let cases: Vec<_> = files
         .iter()
-        .map(|file| Case { environment: &[], arguments: &[], file: Some(file) })
+        .map(|file| Case {
+            environment: &[],
+            arguments: &[],
+            file: Some(file),
+        })
         .collect();
     assert_same_rejections(&cases);
 }

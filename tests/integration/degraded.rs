@@ -1,6 +1,7 @@
 //! Degraded conditions: high latency, low bandwidth, slow disks and process pauses.
 //!
-//! Each test prints its measurements. `make bench SUITE=degraded` also runs them against etcd, and tabulates both.
+//! Each test prints its measurements. `make bench SUITE=degraded` also runs them against etcd, and
+//! tabulates both.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -33,7 +34,8 @@ fn milliseconds(time: Duration) -> String {
     format!("{} ms", time.as_millis())
 }
 
-/// Returns `goal` under `make bench SUITE=degraded`, which has the machine to itself, and the looser `when_busy` otherwise.
+/// Returns `goal` under `make bench SUITE=degraded`, which has the machine to itself, and the
+/// looser `when_busy` otherwise.
 fn threshold<T>(goal: T, when_busy: T) -> T {
     match std::env::var("METASTORE_TEST_SUBJECT").as_deref() {
         Ok("metastore") => goal,
@@ -66,8 +68,8 @@ where
     latencies
 }
 
-/// Checks that three members with this round-trip time keep their leader, and that requests take about one round trip.
-/// Allows `elections_max` elections on a busy machine.
+/// Checks that three members with this round-trip time keep their leader, and that requests take
+/// about one round trip. Allows `elections_max` elections on a busy machine.
 async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u64) {
     const DURATION: Duration = Duration::from_secs(12);
     let cluster = Cluster::start_with_options(
@@ -87,14 +89,24 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
         measure_latencies(end, || client.get("key")),
     );
     let elections = raft_term(leader).await - first_term;
-    let median =
-        |latencies: &[Duration]| latencies.get(latencies.len() / 2).copied().unwrap_or(DURATION);
+    let median = |latencies: &[Duration]| {
+        latencies
+            .get(latencies.len() / 2)
+            .copied()
+            .unwrap_or(DURATION)
+    };
     let (put_latency, read_latency) = (median(&puts), median(&reads));
     let row = format!("{} between members", milliseconds(round_trip));
     report(format!("{row}, new leaders in {DURATION:?}"), elections);
     report(format!("{row}, put"), milliseconds(put_latency));
-    report(format!("{row}, linearizable read"), milliseconds(read_latency));
-    assert!(elections <= threshold(0, elections_max), "{elections} elections");
+    report(
+        format!("{row}, linearizable read"),
+        milliseconds(read_latency),
+    );
+    assert!(
+        elections <= threshold(0, elections_max),
+        "{elections} elections"
+    );
     assert!(
         put_latency.max(read_latency)
             < threshold(round_trip * 6 / 5, scaled_timeout(2 * round_trip)),
@@ -121,11 +133,19 @@ async fn slow_disks_only_add_latency() {
     const DURATION: Duration = Duration::from_secs(2);
     with_test_timeout(async {
         let started = Instant::now();
-        let mut cluster =
-            Cluster::start_with_options(ClusterOptions { sync_delay: Some(DELAY), ..options() }, 3)
-                .await;
+        let mut cluster = Cluster::start_with_options(
+            ClusterOptions {
+                sync_delay: Some(DELAY),
+                ..options()
+            },
+            3,
+        )
+        .await;
         let row = format!("fsync latency of {}", milliseconds(DELAY));
-        report(format!("{row}, cluster startup"), milliseconds(started.elapsed()));
+        report(
+            format!("{row}, cluster startup"),
+            milliseconds(started.elapsed()),
+        );
         let leader = cluster.leader().await;
         let client = cluster.members[leader].client();
         let puts = measure_latencies(Instant::now() + scaled_timeout(DURATION), || {
@@ -138,11 +158,15 @@ async fn slow_disks_only_add_latency() {
         let survivor_client = cluster.members[(leader + 1) % 3].client();
         cluster.members[leader].kill();
         let killed_at = Instant::now();
-        eventually("another member is elected", Duration::from_secs(20), || async {
-            let puts = (0..32).map(|number| survivor_client.put(format!("{number}"), "value"));
-            let responses: Result<Vec<_>, _> = join_all(puts).await.into_iter().collect();
-            responses.map_err(|error| error.to_string())
-        })
+        eventually(
+            "another member is elected",
+            Duration::from_secs(20),
+            || async {
+                let puts = (0..32).map(|number| survivor_client.put(format!("{number}"), "value"));
+                let responses: Result<Vec<_>, _> = join_all(puts).await.into_iter().collect();
+                responses.map_err(|error| error.to_string())
+            },
+        )
         .await;
         let recovery_time = killed_at.elapsed();
         report(
@@ -183,12 +207,17 @@ async fn short_leader_pauses_cause_no_election() {
                 tokio::time::sleep(pause).await;
             }
         };
-        let (puts, ()) =
-            tokio::join!(measure_latencies(end, || client.put("key", "value")), pauses);
+        let (puts, ()) = tokio::join!(
+            measure_latencies(end, || client.put("key", "value")),
+            pauses
+        );
         let elections = raft_term(&cluster.members[leader]).await - first_term;
         let row = format!("{PAUSES} leader pauses of {}", milliseconds(pause));
         report(format!("{row}, new leaders"), elections);
-        report(format!("{row}, longest put"), milliseconds(puts[puts.len() - 1]));
+        report(
+            format!("{row}, longest put"),
+            milliseconds(puts[puts.len() - 1]),
+        );
         assert_eq!(elections, 0);
     })
     .await;

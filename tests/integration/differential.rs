@@ -1,5 +1,5 @@
-//! Differential tests. Sends the same requests to etcd 3.7.5 and to MetaStore with each engine, and compares every
-//! response field, error code and text, watch stream and HashKV.
+//! Differential tests. Sends the same requests to etcd 3.7.5 and to MetaStore with each engine, and
+//! compares every response field, error code and text, watch stream and HashKV.
 //!
 //! The script language is described in `metastore_tests::script`.
 //!
@@ -52,7 +52,10 @@ struct Stores {
 impl Stores {
     async fn start(flags: &[&str]) -> Self {
         let with_flags = |builder: MemberBuilder, extra: &[&str]| {
-            flags.iter().chain(extra).fold(builder, |builder, flag| builder.flag(*flag))
+            flags
+                .iter()
+                .chain(extra)
+                .fold(builder, |builder, flag| builder.flag(*flag))
         };
         let mut names = vec!["etcd"];
         let mut builders = vec![with_flags(MemberBuilder::new(Binary::Etcd), &[])];
@@ -76,18 +79,25 @@ impl Stores {
             stores.push(Store::new(name, member.client()).await);
         }
         if std::env::var_os("METASTORE_TEST_MIRROR").is_some() {
-            let source = with_flags(MemberBuilder::new(Binary::Etcd), &[]).start().await;
+            let source = with_flags(MemberBuilder::new(Binary::Etcd), &[])
+                .start()
+                .await;
             let mirror_flag = format!("--mirror-endpoints={}", source.endpoint());
             let mirror = with_flags(MemberBuilder::new(Binary::MetaStore), &[&mirror_flag]);
             let mirror = mirror.start().await;
             stores.push(Store::new("mirror of etcd", mirror.client()).await);
             members.extend([source, mirror]);
         }
-        Self { members, stores, oracle_exited: false }
+        Self {
+            members,
+            stores,
+            oracle_exited: false,
+        }
     }
 
-    /// Detects an etcd bug: compacting at the exact revision of a transaction that deleted all keys and rewrote one
-    /// loses that key. etcd then omits the key from HashKV, and exits when the key is read.
+    /// Detects an etcd bug: compacting at the exact revision of a transaction that deleted all keys
+    /// and rewrote one loses that key. etcd then omits the key from HashKV, and exits when the
+    /// key is read.
     async fn check_for_etcd_crash(&mut self) {
         let oracle = &mut self.members[0];
         let range_all = pb::RangeRequest {
@@ -103,7 +113,10 @@ impl Stores {
                 }
             });
             self.oracle_exited = wait_for_exit.await.is_ok();
-            eprintln!("a range over all keys failed on etcd; etcd exited: {}", self.oracle_exited);
+            eprintln!(
+                "a range over all keys failed on etcd; etcd exited: {}",
+                self.oracle_exited
+            );
         }
     }
 
@@ -119,18 +132,24 @@ impl Stores {
                     self.oracle_exited = true;
                     continue;
                 }
-                panic!("{} exited ({status}) in script: {script}", member.builder().member_name());
+                panic!(
+                    "{} exited ({status}) in script: {script}",
+                    member.builder().member_name()
+                );
             }
         }
         result
     }
 }
 
-/// Runs a table of `(name, script)` cases. The stores are replaced after a failing case, so that it cannot affect the
-/// following ones.
+/// Runs a table of `(name, script)` cases. The stores are replaced after a failing case, so that it
+/// cannot affect the following ones.
 async fn run_table(table: &str, flags: &[&str], cases: &[(&str, &str)]) {
     let filter = std::env::var("CASE").unwrap_or_default();
-    let cases: Vec<_> = cases.iter().filter(|(name, _)| name.contains(&filter)).collect();
+    let cases: Vec<_> = cases
+        .iter()
+        .filter(|(name, _)| name.contains(&filter))
+        .collect();
     if cases.is_empty() {
         return;
     }
@@ -147,9 +166,14 @@ async fn run_table(table: &str, flags: &[&str], cases: &[(&str, &str)]) {
         }
         (report, differences)
     };
-    let (report, differences) =
-        tokio::time::timeout(scaled_timeout(TEST_TIMEOUT), run).await.expect("timeout");
-    assert!(differences == 0, "{differences} of {} cases of {table} differ:{report}", cases.len());
+    let (report, differences) = tokio::time::timeout(scaled_timeout(TEST_TIMEOUT), run)
+        .await
+        .expect("timeout");
+    assert!(
+        differences == 0,
+        "{differences} of {} cases of {table} differ:{report}",
+        cases.len()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -158,7 +182,10 @@ async fn a_fresh_store_matches_etcd() {
     // Each case needs a store without history.
     let filter = std::env::var("CASE").unwrap_or_default();
     let mut report = String::new();
-    for (name, script) in tables::EMPTY_STORE.iter().filter(|(name, _)| name.contains(&filter)) {
+    for (name, script) in tables::EMPTY_STORE
+        .iter()
+        .filter(|(name, _)| name.contains(&filter))
+    {
         let mut stores = Stores::start(&[]).await;
         if let Err(difference) = stores.compare(script).await {
             let _ = writeln!(report, "\n== fresh: {name}\n{difference}");
@@ -266,6 +293,12 @@ async fn random_scripts_match_etcd() {
     }
     // Drop the stores before failing, since their logs would only be noise.
     drop(stores);
-    let _ = writeln!(std::io::stderr(), "{runs} random scripts of {RANDOM_STEPS} steps");
-    assert!(differences == 0, "{differences} of {runs} scripts differ:{report}");
+    let _ = writeln!(
+        std::io::stderr(),
+        "{runs} random scripts of {RANDOM_STEPS} steps"
+    );
+    assert!(
+        differences == 0,
+        "{differences} of {runs} scripts differ:{report}"
+    );
 }

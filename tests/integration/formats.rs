@@ -1,7 +1,9 @@
-//! On-disk compatibility: files written by an earlier build must be read back exactly by every later build.
+//! On-disk compatibility: files written by an earlier build must be read back exactly by every
+//! later build.
 //!
-//! `formats/fixtures.tar.gz` contains the files, and under `expected/` the responses of the build that wrote them.
-//! `make format-fixtures` regenerates it. Do that only for a deliberate format change before the first release.
+//! `formats/fixtures.tar.gz` contains the files, and under `expected/` the responses of the build
+//! that wrote them. `make format-fixtures` regenerates it. Do that only for a deliberate format
+//! change before the first release.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -16,7 +18,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/integration/formats/fixtures.tar.gz");
+const FIXTURES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/integration/formats/fixtures.tar.gz"
+);
 const ROOT_USER_FLAG: &str = "--user=root:secret";
 const ARCHIVE_FLAGS: &str = "--from=history --age-key-file=age.key";
 
@@ -26,7 +31,12 @@ struct Fixtures(TempDir);
 impl Fixtures {
     fn unpack() -> Self {
         let fixtures = Self(tempfile::tempdir().unwrap());
-        run_command(Command::new("tar").args(["-xzf", FIXTURES]).current_dir(&fixtures.0)).unwrap();
+        run_command(
+            Command::new("tar")
+                .args(["-xzf", FIXTURES])
+                .current_dir(&fixtures.0),
+        )
+        .unwrap();
         fixtures
     }
 
@@ -42,7 +52,9 @@ impl Fixtures {
     /// Parses a command line whose first word names a MetaStore binary.
     fn command(&self, line: &str) -> Command {
         let mut words = line.split(' ');
-        let path = Binary::MetaStore.path().with_file_name(words.next().unwrap());
+        let path = Binary::MetaStore
+            .path()
+            .with_file_name(words.next().unwrap());
         let mut command = Command::new(path);
         command.args(words).current_dir(&self.0);
         command
@@ -54,7 +66,9 @@ impl Fixtures {
 
     fn metastorectl(&self, member: &Member, arguments: &str) -> String {
         let flags = format!("--endpoints={} --command-timeout=60s", member.endpoint());
-        self.run(&format!("metastorectl {flags} {ROOT_USER_FLAG} {arguments}"))
+        self.run(&format!(
+            "metastorectl {flags} {ROOT_USER_FLAG} {arguments}"
+        ))
     }
 
     fn builder(&self, engine: &str) -> MemberBuilder {
@@ -63,15 +77,24 @@ impl Fixtures {
     }
 
     async fn restore(&self, file: &str) -> Member {
-        self.run(&format!("metastoreutl snapshot restore {file} --data-dir=restored"));
-        MemberBuilder::new(Binary::MetaStore).data_dir(&self.path("restored")).start().await
+        self.run(&format!(
+            "metastoreutl snapshot restore {file} --data-dir=restored"
+        ));
+        MemberBuilder::new(Binary::MetaStore)
+            .data_dir(&self.path("restored"))
+            .start()
+            .await
     }
 
-    /// Returns the response to a command, without the fields that change with each start or restore.
+    /// Returns the response to a command, without the fields that change with each start or
+    /// restore.
     fn read(&self, member: &Member, arguments: &str) -> Value {
         let response = self.metastorectl(member, &format!("{arguments} -w json"));
         let mut response = serde_json::from_str(&response).unwrap();
-        remove_fields(&mut response, &["cluster_id", "member_id", "raft_term", "ttl", "Endpoint"]);
+        remove_fields(
+            &mut response,
+            &["cluster_id", "member_id", "raft_term", "ttl", "Endpoint"],
+        );
         response
     }
 
@@ -84,7 +107,13 @@ impl Fixtures {
         let mut leases: Vec<_> = leases.lines().skip(1).collect();
         leases.sort_unstable();
         let lease = |id| self.read(member, &format!("lease timetolive {id} --keys"));
-        let auth = ["auth status", "user list", "user get user1", "role list", "role get role2"];
+        let auth = [
+            "auth status",
+            "user list",
+            "user get user1",
+            "role list",
+            "role get role2",
+        ];
         json!({
             "keys": keys,
             "oldest keys": self.read(member, &format!("get key --prefix --rev={compact_revision}")),
@@ -104,24 +133,36 @@ impl Fixtures {
     }
 
     fn archived_changes(&self) -> Value {
-        let log = self.run(&format!("metastore-history log prefix= {ARCHIVE_FLAGS} -w json"));
-        log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
+        let log = self.run(&format!(
+            "metastore-history log prefix= {ARCHIVE_FLAGS} -w json"
+        ));
+        log.lines()
+            .map(|line| serde_json::from_str::<Value>(line).unwrap())
+            .collect()
     }
 }
 
 fn run_command(command: &mut Command) -> Result<String, String> {
     let output = tokio::task::block_in_place(|| command.output()).unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(text(&output.stderr))
+    }
 }
 
 fn remove_fields(value: &mut Value, fields: &[&str]) {
     match value {
         Value::Object(object) => {
             object.retain(|name, _| !fields.contains(&name.as_str()));
-            object.values_mut().for_each(|value| remove_fields(value, fields));
+            object
+                .values_mut()
+                .for_each(|value| remove_fields(value, fields));
         }
-        Value::Array(array) => array.iter_mut().for_each(|value| remove_fields(value, fields)),
+        Value::Array(array) => array
+            .iter_mut()
+            .for_each(|value| remove_fields(value, fields)),
         _ => {}
     }
 }
@@ -137,12 +178,20 @@ async fn assert_data_dir_opens(fixtures: &Fixtures, engine: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_rocksdb_data_directory_opens() {
-    with_test_timeout(TEST_TIMEOUT, assert_data_dir_opens(&Fixtures::unpack(), "rocksdb")).await;
+    with_test_timeout(
+        TEST_TIMEOUT,
+        assert_data_dir_opens(&Fixtures::unpack(), "rocksdb"),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_memory_data_directory_opens() {
-    with_test_timeout(TEST_TIMEOUT, assert_data_dir_opens(&Fixtures::unpack(), "memory")).await;
+    with_test_timeout(
+        TEST_TIMEOUT,
+        assert_data_dir_opens(&Fixtures::unpack(), "memory"),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,12 +204,15 @@ async fn an_old_snapshot_file_restores() {
     .await;
 }
 
-/// This also covers the operator's backups, which share their format and reader with archived snapshots.
+/// This also covers the operator's backups, which share their format and reader with archived
+/// snapshots.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_encrypted_archive_restores() {
     with_test_timeout(TEST_TIMEOUT, async {
         let fixtures = Fixtures::unpack();
-        fixtures.run(&format!("metastore-history status --verify {ARCHIVE_FLAGS}"));
+        fixtures.run(&format!(
+            "metastore-history status --verify {ARCHIVE_FLAGS}"
+        ));
         assert_eq!(fixtures.archived_changes(), fixtures.expected("history"));
         let expected = &fixtures.expected("rocksdb")["data"];
         let compact_revision = &expected["hash"][0]["HashKV"]["compact_revision"];

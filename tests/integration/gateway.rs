@@ -1,7 +1,8 @@
-//! Services on top of the key-value API: Lock, Election, the JSON gateway, the health endpoints and the HTTP API.
+//! Services on top of the key-value API: Lock, Election, the JSON gateway, the health endpoints and
+//! the HTTP API.
 //!
-//! The same requests go to etcd 3.7.5 and to MetaStore, and the responses must match. Features that etcd lacks are
-//! checked against fixed expectations.
+//! The same requests go to etcd 3.7.5 and to MetaStore, and the responses must match. Features that
+//! etcd lacks are checked against fixed expectations.
 //! `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd.
 
 #![allow(missing_docs, clippy::unwrap_used)]
@@ -30,7 +31,12 @@ pub async fn with_test_timeout(test: impl Future<Output = ()>) {
 /// Starts etcd and the server under test with the same flags.
 async fn start_both(flags: &[&str]) -> [Member; 2] {
     let mut members = [Binary::Etcd, server_under_test()].map(|binary| {
-        flags.iter().fold(MemberBuilder::new(binary), |builder, flag| builder.flag(*flag)).spawn()
+        flags
+            .iter()
+            .fold(MemberBuilder::new(binary), |builder, flag| {
+                builder.flag(*flag)
+            })
+            .spawn()
     });
     for member in &mut members {
         member.ready().await;
@@ -41,7 +47,10 @@ async fn start_both(flags: &[&str]) -> [Member; 2] {
 /// Asserts that two transcripts match line by line.
 fn assert_equal_transcripts(etcd: &[String], ours: &[String]) {
     for (position, (expected, actual)) in etcd.iter().zip(ours).enumerate() {
-        assert_eq!(actual, expected, "line {position} (left: ours, right: etcd)");
+        assert_eq!(
+            actual, expected,
+            "line {position} (left: ours, right: etcd)"
+        );
     }
     assert_eq!(ours.len(), etcd.len(), "transcript lengths");
 }

@@ -1,5 +1,6 @@
-//! `metastore-history` against real members. `METASTORE_TEST_SUBJECT=etcd` runs these tests with etcd, and
-//! `METASTORE_TEST_S3=PATH/versitygw` with S3 instead of a directory. `make e2e SUITE=undo` does both.
+//! `metastore-history` against real members. `METASTORE_TEST_SUBJECT=etcd` runs these tests with
+//! etcd, and `METASTORE_TEST_S3=PATH/versitygw` with S3 instead of a directory. `make e2e
+//! SUITE=undo` does both.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -44,7 +45,10 @@ async fn with_test_timeout(test: impl Future<Output = ()>) {
 }
 
 async fn wait_until(reason: &str, condition: impl Fn() -> bool) {
-    eventually(reason, TIMEOUT, || async { condition().then_some(()).ok_or(String::new()) }).await;
+    eventually(reason, TIMEOUT, || async {
+        condition().then_some(()).ok_or(String::new())
+    })
+    .await;
 }
 
 /// A member, a bucket, and a directory for other files.
@@ -82,7 +86,12 @@ impl ArchiveFixture {
     }
 
     fn path(&self, name: &str) -> String {
-        self.directory.path().join(name).to_str().unwrap().to_owned()
+        self.directory
+            .path()
+            .join(name)
+            .to_str()
+            .unwrap()
+            .to_owned()
     }
 
     fn location(&self) -> String {
@@ -112,8 +121,8 @@ impl ArchiveFixture {
     fn disconnect_bucket(&mut self) {
         self.s3_process = None;
         fs::rename(self.path("buckets"), self.path("disconnected")).unwrap();
-        // Put a regular file in place of the directory, so that uploads fail. Retry, because an archiver may recreate
-        // the directory concurrently.
+        // Put a regular file in place of the directory, so that uploads fail. Retry, because an
+        // archiver may recreate the directory concurrently.
         while fs::write(self.path("buckets"), "").is_err() {
             let _ = fs::remove_dir_all(self.path("buckets"));
         }
@@ -140,7 +149,10 @@ impl ArchiveFixture {
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(metastorectl().with_file_name("metastore-history"));
-        command.args(arguments).args(&self.flags).env("ETCDCTL_ENDPOINTS", self.member.endpoint());
+        command
+            .args(arguments)
+            .args(&self.flags)
+            .env("ETCDCTL_ENDPOINTS", self.member.endpoint());
         command.env("XDG_STATE_HOME", self.directory.path());
         if let Some((_, address)) = &self.s3 {
             command.envs([
@@ -160,7 +172,8 @@ impl ArchiveFixture {
 
     #[track_caller]
     fn run(&self, arguments: &[&str]) -> String {
-        self.try_run(arguments).unwrap_or_else(|output| panic!("{arguments:?} failed:\n{output}"))
+        self.try_run(arguments)
+            .unwrap_or_else(|output| panic!("{arguments:?} failed:\n{output}"))
     }
 
     /// Asserts that a command succeeds and prints `text`.
@@ -172,16 +185,24 @@ impl ArchiveFixture {
     /// Asserts that a command fails with this message.
     #[track_caller]
     fn assert_fails(&self, arguments: &[&str], text: &str) {
-        assert_contains(&self.try_run(arguments).expect_err("the command must fail"), text);
+        assert_contains(
+            &self.try_run(arguments).expect_err("the command must fail"),
+            text,
+        );
     }
 
     /// Uses bash to run the revert command printed in the `output` of an undo.
     #[track_caller]
     fn revert(&self, output: &str) {
         let prefix = "to revert it, run: metastore-history ";
-        let arguments = output.lines().find_map(|line| line.strip_prefix(prefix)).unwrap();
+        let arguments = output
+            .lines()
+            .find_map(|line| line.strip_prefix(prefix))
+            .unwrap();
         let template = self.command(&[]);
-        let variables = template.get_envs().filter_map(|(name, value)| Some((name, value?)));
+        let variables = template
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?)));
         let mut bash = Command::new("bash");
         bash.args([
             "-c",
@@ -198,32 +219,50 @@ impl ArchiveFixture {
 
     /// Starts an archiver. Archivers with the same name share a spool directory.
     pub fn start_archiver(&self, name: &str, flags: &[&str]) -> Archiver {
-        let (address, log) =
-            (format!("127.0.0.1:{}", free_port()), self.path(&format!("{name}.log")));
+        let (address, log) = (
+            format!("127.0.0.1:{}", free_port()),
+            self.path(&format!("{name}.log")),
+        );
         let mut command = self.command(&["archive", "--interval=100ms"]);
         command.args(["--to", &self.location(), "--listen", &address]);
         command.args(["--spool-dir", &self.path(name)]).args(flags);
-        command.stderr(File::options().create(true).append(true).open(&log).unwrap());
-        Archiver { process: KillOnDrop(command.spawn().unwrap()), address, log }
+        command.stderr(
+            File::options()
+                .create(true)
+                .append(true)
+                .open(&log)
+                .unwrap(),
+        );
+        Archiver {
+            process: KillOnDrop(command.spawn().unwrap()),
+            address,
+            log,
+        }
     }
 
     fn status(&self) -> Result<Value, String> {
-        Ok(serde_json::from_str(&self.try_run(&["status", &self.source_flag(), "-w", "json"])?)
-            .unwrap())
+        Ok(
+            serde_json::from_str(&self.try_run(&["status", &self.source_flag(), "-w", "json"])?)
+                .unwrap(),
+        )
     }
 
-    /// Waits until the newest timeline (a gap-free part of the archive) has a snapshot and ends with this revision.
-    /// Returns the archive's status.
+    /// Waits until the newest timeline (a gap-free part of the archive) has a snapshot and ends
+    /// with this revision. Returns the archive's status.
     pub async fn wait_for_archive(&self, revision: i64) -> Value {
-        eventually(&format!("revision {revision} is archived"), TIMEOUT, || async {
-            let status = self.status()?;
-            let newest = status["timelines"].as_array().unwrap().last().unwrap();
-            if newest["revision"] == revision && newest["snapshots"] != 0 {
-                Ok(status)
-            } else {
-                Err(status.to_string())
-            }
-        })
+        eventually(
+            &format!("revision {revision} is archived"),
+            TIMEOUT,
+            || async {
+                let status = self.status()?;
+                let newest = status["timelines"].as_array().unwrap().last().unwrap();
+                if newest["revision"] == revision && newest["snapshots"] != 0 {
+                    Ok(status)
+                } else {
+                    Err(status.to_string())
+                }
+            },
+        )
         .await
     }
 
@@ -238,12 +277,23 @@ impl ArchiveFixture {
             lease,
             ..Default::default()
         };
-        revision(self.client.kv.clone().put(request).await.unwrap().into_inner().header)
+        revision(
+            self.client
+                .kv
+                .clone()
+                .put(request)
+                .await
+                .unwrap()
+                .into_inner()
+                .header,
+        )
     }
 
     async fn txn(&self, success: impl IntoIterator<Item = pb::RequestOp>) {
-        let request =
-            pb::TxnRequest { success: success.into_iter().collect(), ..Default::default() };
+        let request = pb::TxnRequest {
+            success: success.into_iter().collect(),
+            ..Default::default()
+        };
         self.client.kv.clone().txn(request).await.unwrap();
     }
 
@@ -256,10 +306,25 @@ impl ArchiveFixture {
     }
 
     pub async fn delete_prefix(&self, prefix: &str) -> i64 {
-        let (key, range_end) =
-            (prefix.to_owned().into(), metastore_revision_model::prefix_end(prefix.as_bytes()));
-        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-        revision(self.client.kv.clone().delete_range(request).await.unwrap().into_inner().header)
+        let (key, range_end) = (
+            prefix.to_owned().into(),
+            metastore_revision_model::prefix_end(prefix.as_bytes()),
+        );
+        let request = pb::DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        };
+        revision(
+            self.client
+                .kv
+                .clone()
+                .delete_range(request)
+                .await
+                .unwrap()
+                .into_inner()
+                .header,
+        )
     }
 
     async fn revision(&self) -> i64 {
@@ -286,9 +351,16 @@ impl ArchiveFixture {
 pub type Keys = BTreeMap<String, (String, i64)>;
 
 async fn keys_at(client: &Client, prefix: &str, revision: i64) -> Keys {
-    let (key, range_end) =
-        (prefix.to_owned().into(), metastore_revision_model::prefix_end(prefix.as_bytes()));
-    let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
+    let (key, range_end) = (
+        prefix.to_owned().into(),
+        metastore_revision_model::prefix_end(prefix.as_bytes()),
+    );
+    let request = pb::RangeRequest {
+        key,
+        range_end,
+        revision,
+        ..Default::default()
+    };
     let response = client.kv.clone().range(request).await.unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     response
@@ -314,7 +386,11 @@ fn run_command(command: &mut Command) -> Result<String, String> {
     let output = tokio::task::block_in_place(|| command.stdin(Stdio::null()).output()).unwrap();
     let [stdout, stderr] =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
+    if output.status.success() {
+        Ok(stdout)
+    } else {
+        Err(stdout + &stderr)
+    }
 }
 
 #[track_caller]
@@ -324,10 +400,21 @@ fn assert_contains(output: &str, text: &str) {
 
 /// Restores a snapshot file with metastoreutl or etcdutl, and starts a member on it.
 async fn restore_and_start(utility: &Path, file: &str, builder: MemberBuilder) -> Member {
-    let (name, peer_url, data_dir) =
-        (builder.member_name(), builder.peer_url(), format!("{file}.{}", rand::random::<u32>()));
+    let (name, peer_url, data_dir) = (
+        builder.member_name(),
+        builder.peer_url(),
+        format!("{file}.{}", rand::random::<u32>()),
+    );
     let mut command = Command::new(utility);
-    command.args(["snapshot", "restore", file, "--data-dir", &data_dir, "--name", name]);
+    command.args([
+        "snapshot",
+        "restore",
+        file,
+        "--data-dir",
+        &data_dir,
+        "--name",
+        name,
+    ]);
     command.args(["--initial-advertise-peer-urls", &peer_url]);
     command.arg(format!("--initial-cluster={name}={peer_url}"));
     command.arg("--initial-cluster-token=metastore-tests");
@@ -354,7 +441,10 @@ impl Archiver {
 
     async fn wait_for_log(&self, text: &str) {
         eventually(&format!("the archiver logs {text:?}"), TIMEOUT, || async {
-            self.log().contains(text).then_some(()).ok_or_else(|| self.log())
+            self.log()
+                .contains(text)
+                .then_some(())
+                .ok_or_else(|| self.log())
         })
         .await;
     }
@@ -377,7 +467,11 @@ impl Archiver {
 impl Drop for Archiver {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.log, fs::read_to_string(&self.log).unwrap_or_default());
+            eprintln!(
+                "--- {}\n{}",
+                self.log,
+                fs::read_to_string(&self.log).unwrap_or_default()
+            );
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Black-box tests of real member processes. Some run third-party clients against both MetaStore and etcd.
+//! Black-box tests of real member processes. Some run third-party clients against both MetaStore
+//! and etcd.
 //!
-//! Tests that are slow or need external tools are marked `#[ignore]`: `make test` leaves them out, and
-//! `make test-all` runs them. All tests share one binary, because each additional one would link
-//! the whole server again.
+//! Tests that are slow or need external tools are marked `#[ignore]`: `make test` leaves them out,
+//! and `make test-all` runs them. All tests share one binary, because each additional one would
+//! link the whole server again.
 
 mod access;
 mod audit;

@@ -1,6 +1,8 @@
-//! Cluster maintenance: quota and alarms, defragmentation, auto-compaction, corruption checks, and downgrades.
+//! Cluster maintenance: quota and alarms, defragmentation, auto-compaction, corruption checks, and
+//! downgrades.
 //!
-//! `METASTORE_TEST_SUBJECT=etcd` runs against real etcd, except for the tests that inspect our files.
+//! `METASTORE_TEST_SUBJECT=etcd` runs against real etcd, except for the tests that inspect our
+//! files.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -33,8 +35,11 @@ async fn alarm(
     action: AlarmAction,
     alarm: pb::AlarmMember,
 ) -> Vec<pb::AlarmMember> {
-    let request =
-        pb::AlarmRequest { action: action as i32, member_id: alarm.member_id, alarm: alarm.alarm };
+    let request = pb::AlarmRequest {
+        action: action as i32,
+        member_id: alarm.member_id,
+        alarm: alarm.alarm,
+    };
     let response = client.maintenance.clone().alarm(request).await.unwrap();
     response.into_inner().alarms
 }
@@ -55,7 +60,8 @@ async fn defragment(client: &Client) {
     assert_eq!(response.unwrap().into_inner().header, None);
 }
 
-/// Returns the total size of the files in the subdirectories of `dir`, ignoring files that disappear meanwhile.
+/// Returns the total size of the files in the subdirectories of `dir`, ignoring files that
+/// disappear meanwhile.
 fn subdirectory_bytes(dir: &Path) -> u64 {
     let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries(dir)
@@ -71,8 +77,18 @@ async fn status_reports_the_quota_usage_only_on_request() {
         let cluster = Cluster::start(Binary::MetaStore, 1).await;
         let client = &cluster.clients()[0];
         let usage = async |with_quota_usage| {
-            let request = pb::StatusRequest { with_quota_usage, ..Default::default() };
-            client.maintenance.clone().status(request).await.unwrap().into_inner().quota_used_bytes
+            let request = pb::StatusRequest {
+                with_quota_usage,
+                ..Default::default()
+            };
+            client
+                .maintenance
+                .clone()
+                .status(request)
+                .await
+                .unwrap()
+                .into_inner()
+                .quota_used_bytes
         };
 
         let before = usage(true).await;
@@ -97,7 +113,14 @@ async fn status_is_forwarded_to_the_requested_member() {
         let clients = cluster.clients();
         let status = |member| {
             let mut maintenance = clients[0].maintenance.clone();
-            async move { maintenance.status(pb::StatusRequest { member, ..Default::default() }).await }
+            async move {
+                maintenance
+                    .status(pb::StatusRequest {
+                        member,
+                        ..Default::default()
+                    })
+                    .await
+            }
         };
         for client in &clients {
             let self_id = client.status().await.unwrap().header.unwrap().member_id;
@@ -130,16 +153,25 @@ async fn a_nospace_alarm_survives_a_restart_until_disarmed() {
         assert_eq!(error.message(), "etcdserver: mvcc: database space exceeded");
         let status = client.status().await.unwrap();
         let self_id = status.header.unwrap().member_id;
-        let nospace_alarm =
-            pb::AlarmMember { member_id: self_id, alarm: AlarmType::Nospace as i32 };
+        let nospace_alarm = pb::AlarmMember {
+            member_id: self_id,
+            alarm: AlarmType::Nospace as i32,
+        };
         assert_eq!(alarms(&client).await, [nospace_alarm]);
         assert_eq!(status.errors.len(), 1);
         assert!(status.errors[0].contains("alarm:NOSPACE"), "{status:?}");
         assert_eq!(status.db_size_quota, 13 * 4096);
         let health = http::get(&member.address(), "/health");
         assert_eq!(health.status, 503);
-        assert!(health.text().contains(r#""reason":"ALARM NOSPACE""#), "{}", health.text());
-        assert_eq!(http::get(&member.address(), "/health?exclude=NOSPACE").status, 200);
+        assert!(
+            health.text().contains(r#""reason":"ALARM NOSPACE""#),
+            "{}",
+            health.text()
+        );
+        assert_eq!(
+            http::get(&member.address(), "/health?exclude=NOSPACE").status,
+            200
+        );
 
         member.kill();
         member.restart().await;
@@ -165,11 +197,14 @@ async fn a_member_with_a_smaller_quota_raises_the_alarm_for_itself() {
         restart_with_flag(&mut cluster.members[index], "--quota-backend-bytes=100000").await;
         let restarted_id = member_id(&cluster.members[index]).await;
         let other = cluster.members[(index + 1) % 3].client();
-        // The other members have room and accept the write. The restarted member exceeds its quota on apply.
+        // The other members have room and accept the write. The restarted member exceeds its quota
+        // on apply.
         let _ = other.put("large", "x".repeat(200_000)).await;
         eventually("the restarted member raises the alarm", TIMEOUT, || async {
             let active_alarms = alarms(&other).await;
-            let is_raised = active_alarms.iter().any(|alarm| alarm.member_id == restarted_id);
+            let is_raised = active_alarms
+                .iter()
+                .any(|alarm| alarm.member_id == restarted_id);
             is_raised.then_some(()).ok_or(format!("{active_alarms:?}"))
         })
         .await;
@@ -196,7 +231,10 @@ async fn defragmentation_continues_after_the_client_cancels() {
         }
         eventually("no defragmentation is in progress", TIMEOUT, || async {
             let metrics = http::get(&member.address(), "/metrics").text();
-            match metrics.lines().find(|line| line.starts_with("etcd_disk_defrag_inflight ")) {
+            match metrics
+                .lines()
+                .find(|line| line.starts_with("etcd_disk_defrag_inflight "))
+            {
                 Some("etcd_disk_defrag_inflight 0") => Ok(()),
                 other => Err(format!("{other:?}")),
             }
@@ -213,7 +251,10 @@ async fn defragmentation_reclaims_space_online() {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         let empty_status = client.status().await.unwrap();
-        assert!(empty_status.db_size < 100_000, "an empty store is small: {empty_status:?}");
+        assert!(
+            empty_status.db_size < 100_000,
+            "an empty store is small: {empty_status:?}"
+        );
         for number in 0..200 {
             // Incompressible values, so that the files are as large as the data.
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(50_000).collect();
@@ -225,7 +266,10 @@ async fn defragmentation_reclaims_space_online() {
         let (_, revision) = client.get("key-1").await.unwrap();
         compact(&client, revision).await;
         let compacted_status = client.status().await.unwrap();
-        assert!(compacted_status.db_size_in_use < 1_000_000, "{compacted_status:?}");
+        assert!(
+            compacted_status.db_size_in_use < 1_000_000,
+            "{compacted_status:?}"
+        );
         assert!(
             compacted_status.db_size >= compacted_status.db_size_in_use,
             "{compacted_status:?}"
@@ -248,7 +292,10 @@ async fn defragmentation_reclaims_space_online() {
             defragment(&client).await;
         }
         let defragmented_status = client.status().await.unwrap();
-        assert!(defragmented_status.db_size < 1_000_000, "{defragmented_status:?}");
+        assert!(
+            defragmented_status.db_size < 1_000_000,
+            "{defragmented_status:?}"
+        );
         assert!(
             defragmented_status.db_size < compacted_status.db_size,
             "{compacted_status:?} {defragmented_status:?}"
@@ -275,7 +322,10 @@ async fn defragmentation_leaves_little_unused_space_with_small_values() {
             let operations = (0..100).map(|number| pb::RequestOp {
                 request: Some(pb::request_op::Request::RequestPut(put(number))),
             });
-            let request = pb::TxnRequest { success: operations.collect(), ..Default::default() };
+            let request = pb::TxnRequest {
+                success: operations.collect(),
+                ..Default::default()
+            };
             client.kv.clone().txn(request).await.unwrap();
         }
         defragment(&client).await;
@@ -291,8 +341,10 @@ async fn defragmentation_leaves_little_unused_space_with_small_values() {
 async fn defragmentation_reclaims_space_held_by_a_raft_snapshot() {
     // Inspects MetaStore's own files, so this cannot run against etcd.
     with_test_timeout(async {
-        let member =
-            MemberBuilder::new(Binary::MetaStore).flag("--snapshot-count=30").start().await;
+        let member = MemberBuilder::new(Binary::MetaStore)
+            .flag("--snapshot-count=30")
+            .start()
+            .await;
         let client = member.client();
         let snapshot_dir = member.data_dir().join("member/snapshot");
         let snapshot_bytes = || subdirectory_bytes(&snapshot_dir);
@@ -300,7 +352,9 @@ async fn defragmentation_reclaims_space_held_by_a_raft_snapshot() {
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(1 << 20).collect();
             client.put("key", value).await.unwrap();
             let bytes = snapshot_bytes();
-            (bytes > 20 << 20).then_some(()).ok_or(format!("{bytes} bytes"))
+            (bytes > 20 << 20)
+                .then_some(())
+                .ok_or(format!("{bytes} bytes"))
         })
         .await;
         let (_, revision) = client.get("key").await.unwrap();
@@ -308,7 +362,9 @@ async fn defragmentation_reclaims_space_held_by_a_raft_snapshot() {
         defragment(&client).await;
         eventually("the snapshot is replaced", TIMEOUT, || async {
             let bytes = snapshot_bytes();
-            (bytes < 5 << 20).then_some(()).ok_or(format!("{bytes} bytes"))
+            (bytes < 5 << 20)
+                .then_some(())
+                .ok_or(format!("{bytes} bytes"))
         })
         .await;
     })
@@ -358,13 +414,19 @@ async fn periodic_auto_compaction_works() {
         let cluster = Cluster::start_with(
             server_under_test(),
             3,
-            &["--auto-compaction-mode=periodic", "--auto-compaction-retention=1s"],
+            &[
+                "--auto-compaction-mode=periodic",
+                "--auto-compaction-retention=1s",
+            ],
         )
         .await;
         let client = cluster.members[0].client();
         let first_revision = client.put("a", "0").await.unwrap();
         eventually("the first value is compacted", TIMEOUT, || async {
-            client.put("a", "more").await.map_err(|error| error.to_string())?;
+            client
+                .put("a", "more")
+                .await
+                .map_err(|error| error.to_string())?;
             let request = pb::RangeRequest {
                 key: "a".into(),
                 revision: first_revision,
@@ -403,7 +465,8 @@ fn corrupt_record(data_dir: &Path) {
     engine.flush().unwrap();
 }
 
-/// Starts a cluster, then stops and corrupts one follower. Also returns that follower's index and ID.
+/// Starts a cluster, then stops and corrupts one follower. Also returns that follower's index and
+/// ID.
 pub(crate) async fn cluster_with_damaged_member(flags: &[&str]) -> (Cluster, usize, u64) {
     let mut cluster = Cluster::start_with(Binary::MetaStore, 3, flags).await;
     let client = cluster.members[0].client();
@@ -419,11 +482,16 @@ pub(crate) async fn cluster_with_damaged_member(flags: &[&str]) -> (Cluster, usi
 }
 
 async fn assert_corrupt_alarm(cluster: &Cluster, id: u64) {
-    let corrupt_alarm = pb::AlarmMember { member_id: id, alarm: AlarmType::Corrupt as i32 };
+    let corrupt_alarm = pb::AlarmMember {
+        member_id: id,
+        alarm: AlarmType::Corrupt as i32,
+    };
     let client = cluster.members[cluster.leader().await].client();
     eventually("the alarm names the corrupt member", TIMEOUT, || async {
         let active_alarms = alarms(&client).await;
-        (active_alarms == [corrupt_alarm]).then_some(()).ok_or(format!("{active_alarms:?}"))
+        (active_alarms == [corrupt_alarm])
+            .then_some(())
+            .ok_or(format!("{active_alarms:?}"))
     })
     .await;
     for client in cluster.clients() {
@@ -448,7 +516,9 @@ async fn the_periodic_and_initial_checks_detect_a_corrupt_member() {
         damaged_member.terminate().await;
         damaged_member.add_flag("--feature-gates=InitialCorruptCheck=true");
         damaged_member.respawn();
-        let status = damaged_member.wait_for_exit("its data differs", TIMEOUT).await;
+        let status = damaged_member
+            .wait_for_exit("its data differs", TIMEOUT)
+            .await;
         assert!(!status.success());
         let log = damaged_member.log();
         assert!(log.contains("found data inconsistency with peers"), "{log}");
@@ -459,7 +529,10 @@ async fn the_periodic_and_initial_checks_detect_a_corrupt_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_compact_hash_check_detects_a_corrupt_member() {
     with_test_timeout(async {
-        let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=500ms"];
+        let flags = [
+            "--feature-gates=CompactHashCheck=true",
+            "--compact-hash-check-time=500ms",
+        ];
         let (mut cluster, index, id) = cluster_with_damaged_member(&flags).await;
         cluster.members[index].restart().await;
         let client = cluster.members[index].client();
@@ -488,16 +561,24 @@ async fn a_healthy_cluster_passes_all_corruption_checks() {
                 .log()
                 .contains("initial corruption checking passed; no corruption")
         );
-        eventually("the hashes are compared after a compaction", TIMEOUT, || async {
-            let revision = client.put("a", "1").await.map_err(|error| error.to_string())?;
-            compact(&client, revision).await;
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            let is_hash_checked = cluster
-                .members
-                .iter()
-                .any(|member| member.log().contains("successfully checked hash on whole cluster"));
-            is_hash_checked.then_some(()).ok_or("not yet".to_owned())
-        })
+        eventually(
+            "the hashes are compared after a compaction",
+            TIMEOUT,
+            || async {
+                let revision = client
+                    .put("a", "1")
+                    .await
+                    .map_err(|error| error.to_string())?;
+                compact(&client, revision).await;
+                tokio::time::sleep(Duration::from_millis(300)).await;
+                let is_hash_checked = cluster.members.iter().any(|member| {
+                    member
+                        .log()
+                        .contains("successfully checked hash on whole cluster")
+                });
+                is_hash_checked.then_some(()).ok_or("not yet".to_owned())
+            },
+        )
         .await;
         assert_eq!(alarms(&client).await, []);
         cluster.assert_equal_hashes().await;
@@ -510,7 +591,10 @@ async fn downgrade(
     action: pb::downgrade_request::DowngradeAction,
     version: &str,
 ) -> pb::DowngradeResponse {
-    let request = pb::DowngradeRequest { action: action as i32, version: version.into() };
+    let request = pb::DowngradeRequest {
+        action: action as i32,
+        version: version.into(),
+    };
     let response = client.maintenance.clone().downgrade(request).await;
     response.unwrap().into_inner()
 }
@@ -519,10 +603,14 @@ async fn downgrade(
 async fn wait_for_version(cluster: &Cluster, version: &str) {
     let body = format!(r#""etcdcluster":"{version}","storage":"{version}""#);
     for member in &cluster.members {
-        eventually("the member reports the cluster version", TIMEOUT, || async {
-            let response = http::get(&member.address(), "/version").text();
-            response.contains(&body).then_some(()).ok_or(response)
-        })
+        eventually(
+            "the member reports the cluster version",
+            TIMEOUT,
+            || async {
+                let response = http::get(&member.address(), "/version").text();
+                response.contains(&body).then_some(()).ok_or(response)
+            },
+        )
         .await;
         let status = member.client().status().await.unwrap();
         assert_eq!(status.storage_version, version);
@@ -546,8 +634,13 @@ async fn the_cluster_version_is_lowered_until_a_downgrade_is_cancelled() {
         assert!(info.enabled);
         assert_eq!(info.target_version, "3.6.0");
         // Snapshots carry the target version too, so that the older binary accepts them.
-        let mut snapshot =
-            client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+        let mut snapshot = client
+            .maintenance
+            .clone()
+            .snapshot(pb::SnapshotRequest {})
+            .await
+            .unwrap()
+            .into_inner();
         let first_chunk = snapshot.message().await.unwrap().unwrap();
         assert_eq!(first_chunk.version, "3.6.0");
         drop(snapshot);
@@ -583,8 +676,8 @@ async fn force_new_cluster_recovers_from_one_member() {
         let client = cluster.members[0].client();
         let revision = client.put("kept", "1").await.unwrap();
         if server_under_test() == Binary::Etcd {
-            // etcd discards entries that its WAL does not record as committed. The next write records the commit
-            // index.
+            // etcd discards entries that its WAL does not record as committed. The next write
+            // records the commit index.
             client.put("later", "1").await.unwrap();
         }
         cluster.members[1].client().get("kept").await.unwrap();
@@ -608,12 +701,18 @@ async fn force_new_cluster_recovers_from_one_member() {
         if server_under_test() == Binary::Etcd {
             return;
         }
-        // The new cluster treats the other members as removed, so they exit before they become ready.
+        // The new cluster treats the other members as removed, so they exit before they become
+        // ready.
         let other = &mut cluster.members[0];
         other.respawn();
-        let status = other.wait_for_exit("it was removed from the cluster", TIMEOUT).await;
+        let status = other
+            .wait_for_exit("it was removed from the cluster", TIMEOUT)
+            .await;
         let log = other.log();
-        assert!(log.contains("permanently removed from the cluster"), "{log}");
+        assert!(
+            log.contains("permanently removed from the cluster"),
+            "{log}"
+        );
         assert_eq!(status.code(), Some(1), "startup must fail");
     })
     .await;

@@ -31,11 +31,16 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a change may take to be mirrored on a busy machine.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a metastorectl command wrapped in `timeout`, because a test blocked on a child process cannot be cancelled.
+/// Returns a metastorectl command wrapped in `timeout`, because a test blocked on a child process
+/// cannot be cancelled.
 fn ctl_command() -> Command {
     let mut command = Command::new("timeout");
     command
-        .arg(metastore_tests::scaled_timeout(TEST_TIMEOUT / 2).as_secs().to_string())
+        .arg(
+            metastore_tests::scaled_timeout(TEST_TIMEOUT / 2)
+                .as_secs()
+                .to_string(),
+        )
         .arg(binaries::metastorectl());
     command
 }
@@ -46,7 +51,12 @@ async fn start_mirror(source: &Member) -> Cluster {
 }
 
 async fn start_mirror_of(endpoints: &str) -> Cluster {
-    Cluster::start_with(Binary::MetaStore, 1, &[&format!("--mirror-endpoints={endpoints}")]).await
+    Cluster::start_with(
+        Binary::MetaStore,
+        1,
+        &[&format!("--mirror-endpoints={endpoints}")],
+    )
+    .await
 }
 
 async fn start_three_member_mirror(source: &Member) -> Cluster {
@@ -58,7 +68,11 @@ async fn start_three_member_mirror(source: &Member) -> Cluster {
 }
 
 fn ctl_at(endpoints: &str, arguments: &[&str]) -> Output {
-    ctl_command().arg(format!("--endpoints={endpoints}")).args(arguments).output().unwrap()
+    ctl_command()
+        .arg(format!("--endpoints={endpoints}"))
+        .args(arguments)
+        .output()
+        .unwrap()
 }
 
 fn spawn_ctl(endpoints: String, arguments: &'static [&'static str]) -> JoinHandle<Output> {
@@ -80,33 +94,63 @@ fn assert_ctl_succeeds(cluster: &Cluster, arguments: &[&str]) {
 fn assert_ctl_fails(cluster: &Cluster, arguments: &[&str], message: &str) {
     let output = metastorectl(cluster, arguments);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && stderr.contains(message), "{output:?}");
+    assert!(
+        !output.status.success() && stderr.contains(message),
+        "{output:?}"
+    );
 }
 
 async fn retry_ctl(cluster: &Cluster, arguments: &[&str]) {
-    eventually(&format!("{arguments:?} succeeds"), MIRROR_TIMEOUT, || async {
-        let output = metastorectl(cluster, arguments);
-        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
-    })
+    eventually(
+        &format!("{arguments:?} succeeds"),
+        MIRROR_TIMEOUT,
+        || async {
+            let output = metastorectl(cluster, arguments);
+            if output.status.success() {
+                Ok(())
+            } else {
+                Err(format!("{output:?}"))
+            }
+        },
+    )
     .await;
 }
 
 async fn wait_for_expiry(client: &Client, key: &'static str) {
     eventually("the key's lease expires", MIRROR_TIMEOUT, || async {
-        client.get(key).await.unwrap().0.map_or(Ok(()), |pair| Err(format!("{pair:?}")))
+        client
+            .get(key)
+            .await
+            .unwrap()
+            .0
+            .map_or(Ok(()), |pair| Err(format!("{pair:?}")))
     })
     .await;
 }
 
 async fn put_with_lease(client: &Client, key: impl Into<Bytes>, lease: i64) {
-    let request =
-        pb::PutRequest { key: key.into(), value: "value".into(), lease, ..Default::default() };
+    let request = pb::PutRequest {
+        key: key.into(),
+        value: "value".into(),
+        lease,
+        ..Default::default()
+    };
     client.kv.clone().put(request).await.unwrap();
 }
 
 async fn leases(client: &Client) -> Vec<i64> {
-    let response = client.lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await.unwrap();
-    let mut ids: Vec<i64> = response.get_ref().leases.iter().map(|lease| lease.id).collect();
+    let response = client
+        .lease
+        .clone()
+        .lease_leases(pb::LeaseLeasesRequest {})
+        .await
+        .unwrap();
+    let mut ids: Vec<i64> = response
+        .get_ref()
+        .leases
+        .iter()
+        .map(|lease| lease.id)
+        .collect();
     ids.sort_unstable();
     ids
 }
@@ -124,20 +168,32 @@ async fn assert_in_sync(source: &Client, mirror: &Client) {
     // Pass an explicit revision, because etcd 3.5 does not report which revision it hashed.
     let revision = source.status().await.unwrap().header.unwrap().revision;
     let expected = source.hash_kv(revision).await.unwrap();
-    eventually("the mirror has the source's hash", MIRROR_TIMEOUT, || async {
-        let actual = mirror.hash_kv(revision).await;
-        let actual = actual.map_err(|status| status.to_string())?;
-        let fingerprint = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision);
-        ensure(
-            fingerprint(&actual) == fingerprint(&expected),
-            format!("{actual:?} instead of {expected:?}"),
-        )
-    })
+    eventually(
+        "the mirror has the source's hash",
+        MIRROR_TIMEOUT,
+        || async {
+            let actual = mirror.hash_kv(revision).await;
+            let actual = actual.map_err(|status| status.to_string())?;
+            let fingerprint = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision);
+            ensure(
+                fingerprint(&actual) == fingerprint(&expected),
+                format!("{actual:?} instead of {expected:?}"),
+            )
+        },
+    )
     .await;
-    eventually("the mirror has the source's leases", MIRROR_TIMEOUT, || async {
-        let (expected, actual) = (leases(source).await, leases(mirror).await);
-        if actual == expected { Ok(()) } else { Err(format!("{actual:?} instead of {expected:?}")) }
-    })
+    eventually(
+        "the mirror has the source's leases",
+        MIRROR_TIMEOUT,
+        || async {
+            let (expected, actual) = (leases(source).await, leases(mirror).await);
+            if actual == expected {
+                Ok(())
+            } else {
+                Err(format!("{actual:?} instead of {expected:?}"))
+            }
+        },
+    )
     .await;
 }
 
@@ -150,7 +206,9 @@ async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
         grant(&etcd, 7, 600).await;
         put_with_lease(&etcd, "leased", 7).await;
         for number in 0..50 {
-            etcd.put(format!("key{}", number % 7), format!("{number}")).await.unwrap();
+            etcd.put(format!("key{}", number % 7), format!("{number}"))
+                .await
+                .unwrap();
         }
 
         let mut cluster = start_mirror(&source).await;
@@ -178,7 +236,8 @@ async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
         load.wait_for_progress(200, "etcd is back").await;
         cluster.restart_all().await;
         load.stop_and_check().await;
-        // Compact only now: compacting revisions that are not mirrored yet would stall the mirror permanently.
+        // Compact only now: compacting revisions that are not mirrored yet would stall the mirror
+        // permanently.
         assert_in_sync(&etcd, &cluster.members[0].client()).await;
         let revision = header(etcd.status().await.unwrap()).revision;
         compact(&etcd, revision - 100).await;
@@ -204,10 +263,14 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
         for (number, client) in cluster.clients().iter().enumerate() {
             let key = format!("key{number}");
             let revision = client.put(key.clone(), "value").await.unwrap();
-            // Read-your-writes holds even for a serializable read, which does not contact the source.
+            // Read-your-writes holds even for a serializable read, which does not contact the
+            // source.
             let (pair, _) = client.get_serializable(key.clone()).await.unwrap();
             assert_eq!(pair.unwrap().mod_revision, revision);
-            assert_eq!(etcd.get(key).await.unwrap().0.unwrap().mod_revision, revision);
+            assert_eq!(
+                etcd.get(key).await.unwrap().0.unwrap().mod_revision,
+                revision
+            );
         }
         // A linearizable read sees writes made directly to the source.
         let revision = etcd.put("other", "value").await.unwrap();
@@ -232,9 +295,10 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         let mut source = Member::start(Binary::Etcd).await;
         let mut cluster = start_three_member_mirror(&source).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
-        load.wait_for_progress(100, "the load runs through the mirror").await;
-        // A cutover blocks writes, and then fences the source by raising a CORRUPT alarm there. Pausing the source
-        // holds the cutover at that step.
+        load.wait_for_progress(100, "the load runs through the mirror")
+            .await;
+        // A cutover blocks writes, and then fences the source by raising a CORRUPT alarm there.
+        // Pausing the source holds the cutover at that step.
         source.pause();
         let leader = cluster.leader().await;
         let endpoint = cluster.members[leader].endpoint();
@@ -245,17 +309,19 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         assert!(!cutover.join().unwrap().status.success());
         load.wait_for_progress(100, "writes go to etcd again").await;
         cluster.restart_all().await;
-        // The killed leader never reported which of the latest writes it had forwarded, so the mirror attributes those
-        // writes to clients that write directly to etcd.
+        // The killed leader never reported which of the latest writes it had forwarded, so the
+        // mirror attributes those writes to clients that write directly to etcd.
         retry_ctl(&cluster, &["cutover", "--accept-direct-writers"]).await;
         drop(source);
-        load.wait_for_progress(100, "the load continues without etcd").await;
+        load.wait_for_progress(100, "the load continues without etcd")
+            .await;
         load.stop_and_check().await;
     })
     .await;
 }
 
-/// Injects a fault into etcd or the mirror's leader during a cutover. `METASTORE_CUTOVER_ROUNDS` repeats the test.
+/// Injects a fault into etcd or the mirror's leader during a cutover. `METASTORE_CUTOVER_ROUNDS`
+/// repeats the test.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_failure_during_cutover_neither_loses_nor_duplicates_writes() {
@@ -276,7 +342,8 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
     let mut source = Member::start(Binary::Etcd).await;
     let mut cluster = start_three_member_mirror(&source).await;
     let load = Load::start(cluster.endpoints(), LoadOptions::default());
-    load.wait_for_progress(100, "the load runs through the mirror").await;
+    load.wait_for_progress(100, "the load runs through the mirror")
+        .await;
     let leader = cluster.leader().await;
     let endpoint = cluster.members[leader].endpoint();
     let cutover = spawn_ctl(endpoint, &["cutover"]);
@@ -303,13 +370,17 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
     eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
         let output = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure(output.status.success() || text.contains("has already cut over"), text)
+        ensure(
+            output.status.success() || text.contains("has already cut over"),
+            text,
+        )
     })
     .await;
     let error = source.client().put("late", "value").await.unwrap_err();
     assert!(error.message().contains("corrupt"), "{error}");
     drop(source);
-    load.wait_for_progress(100, "the load continues without etcd").await;
+    load.wait_for_progress(100, "the load continues without etcd")
+        .await;
     load.stop_and_check().await;
 }
 
@@ -317,7 +388,8 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_very_large_revision_is_mirrored() {
-    // The keys are long and few, because etcd fills a watch fragment in time quadratic in its event count.
+    // The keys are long and few, because etcd fills a watch fragment in time quadratic in its event
+    // count.
     const KEYS: usize = 5000;
     with_test_timeout(TEST_TIMEOUT, async {
         let source = MemberBuilder::new(Binary::Etcd).flag("--max-txn-ops=5000");
@@ -325,10 +397,15 @@ async fn a_very_large_revision_is_mirrored() {
         let etcd = source.client();
         let cluster = start_mirror(&source).await;
         let key_padding = "n".repeat(1100);
-        let keys: Vec<String> =
-            (0..KEYS).map(|number| format!("big/{number}/{key_padding}")).collect();
+        let keys: Vec<String> = (0..KEYS)
+            .map(|number| format!("big/{number}/{key_padding}"))
+            .collect();
         for keys in keys.chunks(1000) {
-            etcd.kv.clone().txn(put_txn(keys.iter().cloned(), 0)).await.unwrap();
+            etcd.kv
+                .clone()
+                .txn(put_txn(keys.iter().cloned(), 0))
+                .await
+                .unwrap();
         }
         delete(&etcd, "big/", "big0").await;
         let mirror = cluster.members[0].client();
@@ -338,7 +415,8 @@ async fn a_very_large_revision_is_mirrored() {
     .await;
 }
 
-/// A revision above the peer message limit would block Raft replication, so the mirror must not propose it.
+/// A revision above the peer message limit would block Raft replication, so the mirror must not
+/// propose it.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
@@ -349,7 +427,8 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
         let etcd = source.client();
         let cluster = start_mirror(&source).await;
         let key_padding = "n".repeat(KEY_BYTES);
-        // With keys this large, etcd can time out. The puts and the delete are idempotent, so retry them.
+        // With keys this large, etcd can time out. The puts and the delete are idempotent, so retry
+        // them.
         for number in 0..KEYS {
             retry("the key is written", MIRROR_TIMEOUT, || {
                 etcd.put(format!("key{number}{key_padding}"), "")
@@ -362,7 +441,11 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
             ..Default::default()
         };
         eventually("the keys are deleted", MIRROR_TIMEOUT, || async {
-            etcd.kv.clone().delete_range(delete.clone()).await.map_err(|error| error.to_string())
+            etcd.kv
+                .clone()
+                .delete_range(delete.clone())
+                .await
+                .map_err(|error| error.to_string())
         })
         .await;
         let mirror = cluster.members[0].client();
@@ -377,7 +460,9 @@ async fn only_one_mirror_can_cut_over_and_a_later_mirror_fails_to_start() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let mirrors = [start_mirror(&source).await, start_mirror(&source).await];
-        let endpoints = mirrors.each_ref().map(|mirror| mirror.members[0].endpoint());
+        let endpoints = mirrors
+            .each_ref()
+            .map(|mirror| mirror.members[0].endpoint());
         let cutovers = endpoints.map(|endpoint| spawn_ctl(endpoint, &["cutover"]));
         let succeeded = cutovers.map(|cutover| cutover.join().unwrap().status.success());
         assert_ne!(succeeded, [true, true]);
@@ -387,7 +472,10 @@ async fn only_one_mirror_can_cut_over_and_a_later_mirror_fails_to_start() {
         let late_mirror = MemberBuilder::new(Binary::MetaStore)
             .flag(format!("--mirror-endpoints={}", source.endpoint()));
         let (status, log) = late_mirror.run_until_exit().await;
-        assert!(!status.success() && log.contains("has a CORRUPT alarm"), "{log}");
+        assert!(
+            !status.success() && log.contains("has a CORRUPT alarm"),
+            "{log}"
+        );
     })
     .await;
 }
@@ -408,7 +496,10 @@ async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
         assert!(!cutover_output.status.success());
         assert_ctl_succeeds(&standby, &["cutover", "--accept-data-loss"]);
         let client = standby.members[0].client();
-        assert_eq!(client.put("next", "value").await.unwrap(), last_revision + 1);
+        assert_eq!(
+            client.put("next", "value").await.unwrap(),
+            last_revision + 1
+        );
         assert_eq!(leases(&client).await, [7]);
     })
     .await;
@@ -421,7 +512,10 @@ async fn users_and_permissions_are_mirrored() {
         let source = Member::start(Binary::Etcd).await;
         let run = |endpoint: String, arguments: &[&str]| {
             let output = ctl_at(&endpoint, arguments);
-            (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+            (
+                output.status.success(),
+                String::from_utf8_lossy(&output.stderr).into_owned(),
+            )
         };
         let on_source = |arguments: &[&str]| {
             let (succeeded, text) = run(source.endpoint(), arguments);
@@ -431,7 +525,14 @@ async fn users_and_permissions_are_mirrored() {
         on_source(&["user", "grant-role", "root", "root"]);
         on_source(&["user", "add", "alice:apple"]);
         on_source(&["role", "add", "fruit"]);
-        on_source(&["role", "grant-permission", "fruit", "readwrite", "fruit/", "--prefix"]);
+        on_source(&[
+            "role",
+            "grant-permission",
+            "fruit",
+            "readwrite",
+            "fruit/",
+            "--prefix",
+        ]);
         on_source(&["user", "grant-role", "alice", "fruit"]);
         on_source(&["auth", "enable"]);
 
@@ -449,13 +550,19 @@ async fn users_and_permissions_are_mirrored() {
         let endpoint = cluster.members[0].endpoint();
         let on_mirror = |arguments: &[&str]| run(endpoint.clone(), arguments);
         let (alice, root) = ("--user=alice:apple", "--user=root:secret");
-        assert_eq!(on_mirror(&[alice, "put", "fruit/plum", "1"]), (true, String::new()));
+        assert_eq!(
+            on_mirror(&[alice, "put", "fruit/plum", "1"]),
+            (true, String::new())
+        );
         let denied = on_mirror(&[alice, "put", "meat", "1"]);
         assert!(denied.1.contains("permission denied"), "{denied:?}");
         let anonymous = on_mirror(&["put", "fruit/plum", "1"]);
         assert!(anonymous.1.contains("user name is empty"), "{anonymous:?}");
         // Change users through the mirror, and directly on the source.
-        assert_eq!(on_mirror(&[root, "user", "add", "bob:bean"]), (true, String::new()));
+        assert_eq!(
+            on_mirror(&[root, "user", "add", "bob:bean"]),
+            (true, String::new())
+        );
         on_source(&[root, "user", "grant-role", "bob", "fruit"]);
         let bob = "--user=bob:bean";
         retry_ctl(&cluster, &[bob, "put", "fruit/fig", "1"]).await;
@@ -471,16 +578,30 @@ async fn users_and_permissions_are_mirrored() {
         on_source(&[root, "user", "grant-role", "bob", "fruit"]);
         // A token must not outlive its user, even if a new user has the same name.
         let client = cluster.members[0].client();
-        let login = pb::AuthenticateRequest { name: "bob".into(), password: "bean".into() };
+        let login = pb::AuthenticateRequest {
+            name: "bob".into(),
+            password: "bean".into(),
+        };
         let auth = pb::auth_client::AuthClient::connect(endpoint.clone()).await;
-        let token = auth.unwrap().authenticate(login).await.unwrap().into_inner().token;
+        let token = auth
+            .unwrap()
+            .authenticate(login)
+            .await
+            .unwrap()
+            .into_inner()
+            .token;
         on_source(&[root, "user", "delete", "bob"]);
         on_source(&[root, "user", "add", "bob:bean"]);
         on_source(&[root, "user", "grant-role", "bob", "fruit"]);
         eventually("the old token is invalid", MIRROR_TIMEOUT, || async {
-            let range = pb::RangeRequest { key: "fruit/fig".into(), ..Default::default() };
+            let range = pb::RangeRequest {
+                key: "fruit/fig".into(),
+                ..Default::default()
+            };
             let mut request = tonic::Request::new(range);
-            request.metadata_mut().insert("token", token.parse().unwrap());
+            request
+                .metadata_mut()
+                .insert("token", token.parse().unwrap());
             match client.kv.clone().range(request).await {
                 Err(status) if status.code() == tonic::Code::Unauthenticated => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -489,7 +610,10 @@ async fn users_and_permissions_are_mirrored() {
         .await;
         retry_ctl(&cluster, &[root, "cutover"]).await;
         drop(source);
-        assert_eq!(on_mirror(&[bob, "put", "fruit/fig", "2"]), (true, String::new()));
+        assert_eq!(
+            on_mirror(&[bob, "put", "fruit/fig", "2"]),
+            (true, String::new())
+        );
         assert!(!on_mirror(&[bob, "put", "meat", "2"]).0);
         assert!(!on_mirror(&[alice, "cutover"]).0);
     })
@@ -506,17 +630,23 @@ async fn a_cutover_under_load_loses_no_write() {
         put_with_lease(&etcd, "leased", 7).await;
         let mut cluster = start_three_member_mirror(&source).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
-        load.wait_for_progress(50, "the load runs through the mirror").await;
+        load.wait_for_progress(50, "the load runs through the mirror")
+            .await;
 
         assert_ctl_succeeds(&cluster, &["cutover", "--dry-run"]);
         assert_ctl_succeeds(&cluster, &["cutover"]);
-        load.wait_for_progress(50, "the load continues without etcd").await;
+        load.wait_for_progress(50, "the load continues without etcd")
+            .await;
 
         let last_revision = etcd.get("leased").await.unwrap().1;
         let error = etcd.put("late", "value").await.unwrap_err();
         assert!(error.message().contains("corrupt"), "{error}");
         let expected = etcd.hash_kv(last_revision).await.unwrap();
-        let actual = cluster.members[0].client().hash_kv(last_revision).await.unwrap();
+        let actual = cluster.members[0]
+            .client()
+            .hash_kv(last_revision)
+            .await
+            .unwrap();
         assert_eq!(actual.hash, expected.hash);
         drop(source);
         let history = load.stop_and_check().await;
@@ -524,7 +654,10 @@ async fn a_cutover_under_load_loses_no_write() {
         cluster.restart_all().await;
         assert_eq!(leases(&cluster.members[0].client()).await, [7]);
         let text = String::from_utf8(metastorectl(&cluster, &["mirror", "status"]).stdout).unwrap();
-        assert!(text.contains(&format!("after source revision {last_revision}")), "{text}");
+        assert!(
+            text.contains(&format!("after source revision {last_revision}")),
+            "{text}"
+        );
     })
     .await;
 }
@@ -537,8 +670,8 @@ async fn direct_writers_block_a_cutover() {
         source.client().put("early", "value").await.unwrap();
         let mut cluster = start_mirror(&source).await;
         cluster.add_member(false).await;
-        // Restart the source while it is idle: the mirror must notice that the source is back without receiving a watch
-        // event.
+        // Restart the source while it is idle: the mirror must notice that the source is back
+        // without receiving a watch event.
         source.terminate().await;
         source.restart().await;
         let etcd = source.client();
@@ -552,10 +685,14 @@ async fn direct_writers_block_a_cutover() {
         etcd.put("past", "value").await.unwrap();
         eventually("the direct writer is found", MIRROR_TIMEOUT, || async {
             let text = String::from_utf8_lossy(&dry_run().stderr).into_owned();
-            ensure(text.contains("1 writes, ") && text.contains("\"past\""), text)
+            ensure(
+                text.contains("1 writes, ") && text.contains("\"past\""),
+                text,
+            )
         })
         .await;
-        // The lease has expired by now. The deletion of its key must not count as a direct write to etcd.
+        // The lease has expired by now. The deletion of its key must not count as a direct write to
+        // etcd.
         let text = String::from_utf8(metastorectl(&cluster, &["mirror", "status"]).stdout).unwrap();
         assert!(
             text.contains("clients still write to the source cluster directly")
@@ -588,8 +725,8 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
         let member_id = |status: pb::StatusResponse| status.header.unwrap().member_id;
         let etcd_id = member_id(source.client().status().await.unwrap());
         assert_eq!(member_id(client.status().await.unwrap()), etcd_id);
-        // The mirror must not take the address while etcd is merely restarting. etcd closes its two listeners one after
-        // the other, and an open watch prolongs that shutdown.
+        // The mirror must not take the address while etcd is merely restarting. etcd closes its two
+        // listeners one after the other, and an open watch prolongs that shutdown.
         let (_sender, requests) = tokio::sync::mpsc::channel::<pb::WatchRequest>(1);
         let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
         let mut watch = client.watch.clone();
@@ -624,7 +761,10 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
 /// Creates an etcd data directory in `dir` from a snapshot of the cluster. Does not start etcd.
 fn etcd_from_snapshot(cluster: &Cluster, dir: &Path) -> MemberBuilder {
     let snapshot = dir.join("snapshot.db").display().to_string();
-    let save_output = ctl_at(&cluster.members[0].endpoint(), &["snapshot", "save", &snapshot]);
+    let save_output = ctl_at(
+        &cluster.members[0].endpoint(),
+        &["snapshot", "save", &snapshot],
+    );
     assert!(save_output.status.success(), "{save_output:?}");
     let builder = MemberBuilder::new(Binary::Etcd);
     let peer_url = builder.peer_url();
@@ -640,10 +780,13 @@ fn etcd_from_snapshot(cluster: &Cluster, dir: &Path) -> MemberBuilder {
     builder.data_dir(&data_dir)
 }
 
-/// Rolls back to a new etcd. Launches the `rollback` command first and etcd second, so that etcd has no time to expire
-/// leases before the rollback begins.
+/// Rolls back to a new etcd. Launches the `rollback` command first and etcd second, so that etcd
+/// has no time to expire leases before the rollback begins.
 async fn roll_back(cluster: &Cluster, etcd: MemberBuilder) -> Member {
-    let rollback = spawn_ctl(cluster.endpoints().join(","), &["rollback", "--max-pause=10s"]);
+    let rollback = spawn_ctl(
+        cluster.endpoints().join(","),
+        &["rollback", "--max-pause=10s"],
+    );
     tokio::time::sleep(Duration::from_millis(500)).await;
     let etcd = etcd.start().await;
     let rollback = rollback.join().unwrap();
@@ -675,13 +818,20 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
             })
         };
         // Keep the load light, because the rollback copies one revision at a time.
-        let options = LoadOptions { pause: Duration::from_millis(250), ..LoadOptions::default() };
+        let options = LoadOptions {
+            pause: Duration::from_millis(250),
+            ..LoadOptions::default()
+        };
         let load = Load::start(cluster.endpoints(), options);
         load.wait_for_progress(50, "the load runs").await;
 
         let dir = tempfile::tempdir().unwrap();
         let source = etcd_from_snapshot(&cluster, dir.path());
-        assert_ctl_fails(&cluster, &["rollback"], "was started without --mirror-endpoints");
+        assert_ctl_fails(
+            &cluster,
+            &["rollback"],
+            "was started without --mirror-endpoints",
+        );
         for member in &mut cluster.members {
             let flag = format!("--mirror-endpoints=http://{}", source.client_address());
             restart_with_flag(member, &flag).await;
@@ -693,8 +843,13 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
 
         let source = roll_back(&cluster, source).await;
         let etcd = source.client();
-        load.wait_for_progress(50, "the load continues through the mirror").await;
-        let revision = cluster.members[1].client().put("after", "value").await.unwrap();
+        load.wait_for_progress(50, "the load continues through the mirror")
+            .await;
+        let revision = cluster.members[1]
+            .client()
+            .put("after", "value")
+            .await
+            .unwrap();
         let pair = etcd.get("after").await.unwrap().0.unwrap();
         assert_eq!(pair.mod_revision, revision);
         for client in cluster.clients() {
@@ -707,7 +862,8 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
 
         assert_ctl_succeeds(&cluster, &["cutover"]);
         drop(source);
-        load.wait_for_progress(50, "the load continues without etcd").await;
+        load.wait_for_progress(50, "the load continues without etcd")
+            .await;
         load.stop_and_check().await;
     })
     .await;
@@ -770,10 +926,21 @@ async fn all_responses_carry_the_term_of_the_source() {
         }
         let cluster = start_mirror(&source).await;
         let client = cluster.members[0].client();
-        let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
-        let watch = client.watch.clone().watch(watch_requests(create)).await.unwrap();
+        let create = pb::WatchCreateRequest {
+            key: "key".into(),
+            ..Default::default()
+        };
+        let watch = client
+            .watch
+            .clone()
+            .watch(watch_requests(create))
+            .await
+            .unwrap();
         let create_response = watch.into_inner().message().await.unwrap().unwrap();
-        let put = pb::PutRequest { key: "key".into(), ..Default::default() };
+        let put = pb::PutRequest {
+            key: "key".into(),
+            ..Default::default()
+        };
         let put = client.kv.clone().put(put).await.unwrap().into_inner();
         let term = put.header.unwrap().raft_term;
         assert!(term >= 5, "{term}");

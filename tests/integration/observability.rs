@@ -1,4 +1,5 @@
-//! Metrics, traces, debug endpoints and metastorectl, compared with etcd 3.7.5 after the same workload.
+//! Metrics, traces, debug endpoints and metastorectl, compared with etcd 3.7.5 after the same
+//! workload.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -1,7 +1,7 @@
 //! Fault injection on real processes: kills, pauses, resource exhaustion and malformed input.
 //!
-//! `METASTORE_TEST_SUBJECT=etcd` runs these against real etcd, to validate the tests. Assertions that
-//! hold only for MetaStore are then skipped.
+//! `METASTORE_TEST_SUBJECT=etcd` runs these against real etcd, to validate the tests. Assertions
+//! that hold only for MetaStore are then skipped.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -62,7 +62,9 @@ async fn systemd_is_notified_when_a_member_is_ready() {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("notify");
             let notify_socket = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
-            notify_socket.set_read_timeout(Some(scaled_timeout(Duration::from_secs(10)))).unwrap();
+            notify_socket
+                .set_read_timeout(Some(scaled_timeout(Duration::from_secs(10))))
+                .unwrap();
             let member = MemberBuilder::new(binary)
                 .env("NOTIFY_SOCKET", path.to_str().unwrap())
                 .start()
@@ -106,11 +108,13 @@ async fn acknowledged_writes_survive_a_single_member_crash() {
             let mut member = builder.start().await;
             let load = Load::start(vec![member.endpoint()], LoadOptions::default());
             for _ in 0..4 {
-                load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+                load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+                    .await;
                 member.kill();
                 member.restart().await;
             }
-            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+                .await;
             load.stop_and_check().await;
             member.assert_log_is_clean();
         }
@@ -124,10 +128,12 @@ async fn acknowledged_writes_survive_a_leader_crash() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..4 {
-            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+                .await;
             let leader = cluster.leader().await;
             cluster.members[leader].kill();
-            load.wait_for_progress(PROGRESS_WRITES, "writes resume").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes resume")
+                .await;
             cluster.members[leader].restart().await;
         }
         load.stop_and_check().await;
@@ -142,13 +148,15 @@ async fn acknowledged_writes_survive_a_full_cluster_crash() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..3 {
-            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+                .await;
             for member in &mut cluster.members {
                 member.kill();
             }
             cluster.restart_all().await;
         }
-        load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+        load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+            .await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })
@@ -161,15 +169,18 @@ async fn a_resumed_leader_serves_no_stale_reads() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..3 {
-            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+                .await;
             let leader = cluster.leader().await;
             cluster.members[leader].pause();
             let (new_leader, _) = cluster.leader_except(Some(leader)).await;
             assert_ne!(new_leader, leader);
-            load.wait_for_progress(PROGRESS_WRITES, "writes resume").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes resume")
+                .await;
             cluster.members[leader].resume();
         }
-        load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+        load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+            .await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })
@@ -182,12 +193,14 @@ async fn a_cluster_stays_available_during_a_rolling_restart() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for index in 0..3 {
-            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+                .await;
             let status = cluster.members[index].terminate().await;
             assert_graceful_exit(status);
             cluster.members[index].restart().await;
         }
-        load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+        load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+            .await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })
@@ -196,7 +209,10 @@ async fn a_cluster_stays_available_during_a_rolling_restart() {
 
 /// After a graceful shutdown, MetaStore exits with status 0, whereas etcd re-raises the signal.
 fn assert_graceful_exit(status: std::process::ExitStatus) {
-    assert!(status.success() || server_under_test() == Binary::Etcd, "{status}");
+    assert!(
+        status.success() || server_under_test() == Binary::Etcd,
+        "{status}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -215,9 +231,13 @@ async fn a_killed_leader_is_replaced_within_a_few_election_timeouts() {
         }
         times.sort();
         eprintln!("new leader after {times:?}");
-        // A split vote costs another round, so one of the four elections may be late. `scaled_timeout` relaxes the
-        // bound on a busy machine. The consensus tests check the exact bound in virtual time.
-        assert!(times[2] <= scaled_timeout(2 * ELECTION_TIMEOUT), "{times:?}");
+        // A split vote costs another round, so one of the four elections may be late.
+        // `scaled_timeout` relaxes the bound on a busy machine. The consensus tests check
+        // the exact bound in virtual time.
+        assert!(
+            times[2] <= scaled_timeout(2 * ELECTION_TIMEOUT),
+            "{times:?}"
+        );
     })
     .await;
 }
@@ -230,9 +250,14 @@ async fn sigterm_transfers_leadership() {
         client.put("a", "1").await.unwrap();
         let (leader, term) = cluster.leader_except(None).await;
         cluster.members[leader].signal(rustix::process::Signal::TERM);
-        let status =
-            cluster.members[leader].wait_for_exit("it got SIGTERM", Duration::from_secs(10)).await;
-        assert!(cluster.members[leader].log().contains("leadership transfer finished"));
+        let status = cluster.members[leader]
+            .wait_for_exit("it got SIGTERM", Duration::from_secs(10))
+            .await;
+        assert!(
+            cluster.members[leader]
+                .log()
+                .contains("leadership transfer finished")
+        );
         let (_, new_term) = cluster.leader_except(Some(leader)).await;
         assert_eq!(new_term, term + 1, "exactly one election");
         assert_graceful_exit(status);
@@ -250,7 +275,9 @@ async fn sigterm_and_sigint_stop_a_single_member_cleanly() {
             let mut member = Member::start(server_under_test()).await;
             member.client().put("a", "1").await.unwrap();
             member.signal(signal);
-            let status = member.wait_for_exit("it was signaled", Duration::from_secs(10)).await;
+            let status = member
+                .wait_for_exit("it was signaled", Duration::from_secs(10))
+                .await;
             assert_graceful_exit(status);
             member.restart().await;
             let (pair, _) = member.client().get("a").await.unwrap();
@@ -268,28 +295,48 @@ async fn without_quorum_only_serializable_reads_succeed() {
         client.put("a", "1").await.unwrap();
         client.wait_for_key("a", Duration::from_secs(5)).await;
 
-        let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+        let create = pb::WatchCreateRequest {
+            key: "a".into(),
+            ..Default::default()
+        };
         let mut request = tonic::Request::new(watch_requests(create));
-        request.metadata_mut().insert("hasleader", "true".parse().unwrap());
-        let mut watch = client.watch.clone().watch(request).await.unwrap().into_inner();
+        request
+            .metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        let mut watch = client
+            .watch
+            .clone()
+            .watch(request)
+            .await
+            .unwrap()
+            .into_inner();
         assert!(watch.message().await.unwrap().unwrap().created);
 
-        let killed_ids =
-            [member_id(&cluster.members[1]).await, member_id(&cluster.members[2]).await];
+        let killed_ids = [
+            member_id(&cluster.members[1]).await,
+            member_id(&cluster.members[2]).await,
+        ];
         cluster.members[1].kill();
         cluster.members[2].kill();
         let quorum_lost_at = Instant::now();
 
-        let status =
-            within_secs(10, "a stream with hasleader fails without a leader", watch.message())
-                .await
-                .unwrap_err();
+        let status = within_secs(
+            10,
+            "a stream with hasleader fails without a leader",
+            watch.message(),
+        )
+        .await
+        .unwrap_err();
         assert_eq!(status.code(), tonic::Code::Unavailable);
         assert_eq!(status.message(), "etcdserver: no leader");
 
-        let mut request =
-            tonic::Request::new(pb::PutRequest { key: "a".into(), ..Default::default() });
-        request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+        let mut request = tonic::Request::new(pb::PutRequest {
+            key: "a".into(),
+            ..Default::default()
+        });
+        request
+            .metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
         let status = client.kv.clone().put(request).await.unwrap_err();
         assert_eq!(status.message(), "etcdserver: no leader");
 
@@ -304,14 +351,27 @@ async fn without_quorum_only_serializable_reads_succeed() {
             .unwrap_err();
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded, "{status}");
         assert_eq!(status.message(), "context deadline exceeded");
-        assert!(start.elapsed() > Duration::from_secs(5), "gave up after {:?}", start.elapsed());
-        let status =
-            within_secs(12, "a linearizable read without quorum times out", client.get("a"))
-                .await
-                .unwrap_err();
+        assert!(
+            start.elapsed() > Duration::from_secs(5),
+            "gave up after {:?}",
+            start.elapsed()
+        );
+        let status = within_secs(
+            12,
+            "a linearizable read without quorum times out",
+            client.get("a"),
+        )
+        .await
+        .unwrap_err();
         assert_eq!(status.code(), tonic::Code::Unavailable);
-        assert!(status.message().starts_with("etcdserver: request timed out"), "{status}");
-        // The member sees that its peers are disconnected, so it rejects additions and promotions immediately.
+        assert!(
+            status
+                .message()
+                .starts_with("etcdserver: request timed out"),
+            "{status}"
+        );
+        // The member sees that its peers are disconnected, so it rejects additions and promotions
+        // immediately.
         let mut membership = client.cluster.clone();
         for is_learner in [false, true] {
             let addition = pb::MemberAddRequest {
@@ -324,7 +384,8 @@ async fn without_quorum_only_serializable_reads_succeed() {
         let promotion = pb::MemberPromoteRequest { id: 1 };
         let status = membership.member_promote(promotion).await.unwrap_err();
         assert_eq!(status.message(), "etcdserver: no leader");
-        // Other membership changes have no server-side timeout: they block until the client gives up.
+        // Other membership changes have no server-side timeout: they block until the client gives
+        // up.
         let removal = pb::MemberRemoveRequest { id: killed_ids[0] };
         let update = pb::MemberUpdateRequest {
             id: killed_ids[1],
@@ -336,8 +397,14 @@ async fn without_quorum_only_serializable_reads_succeed() {
             tokio::time::timeout(client_timeout, second_client.member_remove(removal)),
             tokio::time::timeout(client_timeout, membership.member_update(update)),
         );
-        assert!(remove_result.is_err(), "unexpected response: {remove_result:?}");
-        assert!(update_result.is_err(), "unexpected response: {update_result:?}");
+        assert!(
+            remove_result.is_err(),
+            "unexpected response: {remove_result:?}"
+        );
+        assert!(
+            update_result.is_err(),
+            "unexpected response: {update_result:?}"
+        );
         eprintln!("without quorum for {:?}", quorum_lost_at.elapsed());
 
         cluster.restart_all().await;
@@ -355,7 +422,11 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
         grant(&client, 5, 5).await;
         let keys = ["b", "a", "c"];
         for key in keys {
-            let put = pb::PutRequest { key: key.into(), lease: 5, ..Default::default() };
+            let put = pb::PutRequest {
+                key: key.into(),
+                lease: 5,
+                ..Default::default()
+            };
             client.kv.clone().put(put).await.unwrap();
         }
         let create = pb::WatchCreateRequest {
@@ -405,8 +476,11 @@ async fn slow_watchers_use_bounded_memory() {
         // These streams are never read, so HTTP/2 flow control stops them after about 64 KiB.
         let mut streams = Vec::new();
         for _ in 0..WATCHERS {
-            let create =
-                pb::WatchCreateRequest { key: "big".into(), prev_kv: true, ..Default::default() };
+            let create = pb::WatchCreateRequest {
+                key: "big".into(),
+                prev_kv: true,
+                ..Default::default()
+            };
             streams.push(start_watch(&member.client(), create).await);
         }
         let rss_before = resident_bytes(&member);
@@ -421,8 +495,8 @@ async fn slow_watchers_use_bounded_memory() {
             growth / 1_000_000
         );
         if server_under_test() == Binary::MetaStore {
-            // Unbounded queues would hold over 20 × 60 MB. Only the engine and log caches may grow, and they are
-            // bounded.
+            // Unbounded queues would hold over 20 × 60 MB. Only the engine and log caches may grow,
+            // and they are bounded.
             assert!(growth < 300_000_000, "grew by {growth} bytes");
         }
         // A slow watcher still receives every event.
@@ -443,7 +517,10 @@ async fn followers_serve_linearizable_reads() {
         let cluster = Cluster::start(server_under_test(), 3).await;
         let clients: Vec<Client> = cluster.clients();
         for number in 0..60_usize {
-            let revision = clients[number % 3].put("a", number.to_string()).await.unwrap();
+            let revision = clients[number % 3]
+                .put("a", number.to_string())
+                .await
+                .unwrap();
             let (pair, read_revision) = clients[(number + 1) % 3].get("a").await.unwrap();
             assert!(
                 read_revision >= revision,

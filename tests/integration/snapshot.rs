@@ -1,5 +1,5 @@
-//! Backup, restore, and offline migration from etcd to MetaStore and back, using real etcd and its tools. HashKV
-//! proves that nothing was lost: it covers every revision, key, value and lease ID.
+//! Backup, restore, and offline migration from etcd to MetaStore and back, using real etcd and its
+//! tools. HashKV proves that nothing was lost: it covers every revision, key, value and lease ID.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -52,7 +52,12 @@ fn try_run(binary: &Path, arguments: &[&str]) -> Output {
 
 fn run(binary: &Path, arguments: &[&str]) -> String {
     let output = try_run(binary, arguments);
-    assert!(output.success, "{} {arguments:?} failed:\n{}", binary.display(), output.combined());
+    assert!(
+        output.success,
+        "{} {arguments:?} failed:\n{}",
+        binary.display(),
+        output.combined()
+    );
     output.stdout
 }
 
@@ -70,7 +75,10 @@ struct TestDir {
 
 impl TestDir {
     fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("metastore-snapshot-").tempdir().unwrap();
+        let dir = tempfile::Builder::new()
+            .prefix("metastore-snapshot-")
+            .tempdir()
+            .unwrap();
         Self { dir }
     }
 
@@ -84,15 +92,22 @@ fn metastoreutl() -> PathBuf {
 }
 
 async fn start_metastore(engine: &str) -> Member {
-    MemberBuilder::new(Binary::MetaStore).flag(format!("--engine={engine}")).start().await
+    MemberBuilder::new(Binary::MetaStore)
+        .flag(format!("--engine={engine}"))
+        .start()
+        .await
 }
 
 fn save(member: &Member, file: &Path) {
     let endpoints = format!("--endpoints={}", member.endpoint());
-    run(&tool("etcdctl"), &[&endpoints, "snapshot", "save", to_str(file)]);
+    run(
+        &tool("etcdctl"),
+        &[&endpoints, "snapshot", "save", to_str(file)],
+    );
 }
 
-/// Writes the test data and saves a snapshot in `dir`. Returns the file and a summary of its contents.
+/// Writes the test data and saves a snapshot in `dir`. Returns the file and a summary of its
+/// contents.
 async fn fill_and_save(member: &Member, dir: &TestDir) -> (PathBuf, StoreSummary) {
     contents::fill(&member.client()).await;
     let summary = StoreSummary::fetch(&member.client()).await;
@@ -101,7 +116,8 @@ async fn fill_and_save(member: &Member, dir: &TestDir) -> (PathBuf, StoreSummary
     (file, summary)
 }
 
-/// Runs `snapshot restore` with etcdutl or metastoreutl, for the single-member cluster that `builder` describes.
+/// Runs `snapshot restore` with etcdutl or metastoreutl, for the single-member cluster that
+/// `builder` describes.
 fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, extra_flags: &[&str]) {
     let name = builder.member_name();
     let peer_url = builder.peer_url();
@@ -120,9 +136,14 @@ fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, extr
     run(binary, &arguments);
 }
 
-/// Restores a snapshot with the server's own tool into a new directory next to `file`, and starts a member on it.
+/// Restores a snapshot with the server's own tool into a new directory next to `file`, and starts a
+/// member on it.
 async fn start_restored(binary: Binary, file: &Path, restore_flags: &[&str]) -> Member {
-    let utility = if binary == Binary::Etcd { tool("etcdutl") } else { metastoreutl() };
+    let utility = if binary == Binary::Etcd {
+        tool("etcdutl")
+    } else {
+        metastoreutl()
+    };
     let builder = MemberBuilder::new(binary);
     let data_dir = file.with_file_name(format!("restored-{}", rand::random::<u32>()));
     restore(&utility, file, &builder, &data_dir, restore_flags);
@@ -144,11 +165,18 @@ impl StoreSummary {
         client.get("anything").await.unwrap();
         let hash = client.hash_kv(0).await.unwrap();
         let mut lease_client = client.lease.clone();
-        let ids = lease_client.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();
+        let ids = lease_client
+            .lease_leases(pb::LeaseLeasesRequest {})
+            .await
+            .unwrap()
+            .into_inner();
         let mut leases = Vec::new();
         for lease in ids.leases {
             let response = lease_client
-                .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: lease.id, keys: true })
+                .lease_time_to_live(pb::LeaseTimeToLiveRequest {
+                    id: lease.id,
+                    keys: true,
+                })
                 .await
                 .unwrap()
                 .into_inner();
@@ -175,13 +203,19 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
             let ours = start_metastore(engine).await;
             let (file, expected) = fill_and_save(&ours, &dir).await;
 
-            let status =
-                run_json(&tool("etcdutl"), &["snapshot", "status", to_str(&file), "-w", "json"]);
+            let status = run_json(
+                &tool("etcdutl"),
+                &["snapshot", "status", to_str(&file), "-w", "json"],
+            );
             assert_eq!(status["revision"], expected.revision, "{engine}: {status}");
             assert_eq!(status["version"], "3.7.0", "{engine}: {status}");
 
             let etcd = start_restored(Binary::Etcd, &file, &[]).await;
-            assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected, "{engine}");
+            assert_eq!(
+                StoreSummary::fetch(&etcd.client()).await,
+                expected,
+                "{engine}"
+            );
             etcd.client().put("after", "restore").await.unwrap();
             ours.assert_log_is_clean();
         }
@@ -201,18 +235,33 @@ async fn backup_example_script_succeeds() {
         let output = Command::new("bash")
             .arg(&example)
             .env("ETCDCTL_ENDPOINTS", ours.endpoint())
-            .env("PATH", format!("{}:{}", bin_dir.display(), std::env::var("PATH").unwrap()))
+            .env(
+                "PATH",
+                format!("{}:{}", bin_dir.display(), std::env::var("PATH").unwrap()),
+            )
             .current_dir(dir.dir.path())
             .output()
             .unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
-        assert!(dir.path("restored.metastore/member/identity.json").is_file());
+        assert!(
+            output.status.success(),
+            "{stdout}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        assert!(
+            dir.path("restored.metastore/member/identity.json")
+                .is_file()
+        );
         std::os::unix::fs::symlink(metastoreutl(), dir.path("etcdutl")).unwrap();
         let mut etcdutl = Command::new(dir.path("etcdutl"));
-        etcdutl.args(["snapshot", "restore", "backup.db"]).current_dir(dir.dir.path());
+        etcdutl
+            .args(["snapshot", "restore", "backup.db"])
+            .current_dir(dir.dir.path());
         let output = etcdutl.output().unwrap();
-        assert!(dir.path("default.etcd/member/identity.json").is_file(), "{output:?}");
+        assert!(
+            dir.path("default.etcd/member/identity.json").is_file(),
+            "{output:?}"
+        );
     })
     .await;
 }
@@ -228,7 +277,11 @@ async fn an_empty_store_can_be_saved_and_restored() {
             let file = dir.path("ours.db");
             save(&ours, &file);
             let etcd = start_restored(Binary::Etcd, &file, &[]).await;
-            assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected, "{engine}");
+            assert_eq!(
+                StoreSummary::fetch(&etcd.client()).await,
+                expected,
+                "{engine}"
+            );
         }
     })
     .await;

@@ -48,7 +48,12 @@ impl Certificates {
         let issuer = TestCa::new("test CA");
         let ca = issuer.write(&dir.path().join("ca.pem"));
         let server = issuer.issue(dir.path(), "server", request("server"));
-        Self { dir, issuer, ca, server }
+        Self {
+            dir,
+            issuer,
+            ca,
+            server,
+        }
     }
 
     fn path(&self) -> &Path {
@@ -79,7 +84,8 @@ impl Certificates {
 
     /// Issues a certificate for these hosts.
     fn for_hosts(&self, name: &str, hosts: &[&str]) -> CertPair {
-        self.issuer.issue(self.path(), name, request(name).hosts(hosts))
+        self.issuer
+            .issue(self.path(), name, request(name).hosts(hosts))
     }
 
     /// Configures a member with mutual TLS for clients.
@@ -186,25 +192,46 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     let ca = certificates.ca.as_path();
     let valid_cert = certificates.client("alice");
 
-    assert_ok(&etcdctl(&endpoint, Some(ca), Some(&valid_cert), "put colour blue"));
+    assert_ok(&etcdctl(
+        &endpoint,
+        Some(ca),
+        Some(&valid_cert),
+        "put colour blue",
+    ));
     let output = etcdctl(&endpoint, Some(ca), Some(&valid_cert), "get colour");
     assert_eq!(combined_output(&output), "colour\nblue\n");
 
     let untrusted_ca = TestCa::new("untrusted CA");
     let untrusted_cert = untrusted_ca.issue(dir, "unknown", request("eve"));
-    let expired = certificates.issuer.issue(dir, "expired", request("old").expired());
-    let revoked = certificates.issuer.issue(dir, "revoked", request("lost").serial(0x1234));
+    let expired = certificates
+        .issuer
+        .issue(dir, "expired", request("old").expired());
+    let revoked = certificates
+        .issuer
+        .issue(dir, "revoked", request("lost").serial(0x1234));
     let wrong_usage =
-        certificates.issuer.issue(dir, "wrong-use", request("server").server_auth_only());
+        certificates
+            .issuer
+            .issue(dir, "wrong-use", request("server").server_auth_only());
     for (identity, reason) in [
         (None, "tls: client didn't provide a certificate"),
         (Some(&untrusted_cert), "signed by unknown authority"),
-        (Some(&expired), "certificate has expired or is not yet valid"),
-        (Some(&wrong_usage), "certificate specifies an incompatible key usage"),
+        (
+            Some(&expired),
+            "certificate has expired or is not yet valid",
+        ),
+        (
+            Some(&wrong_usage),
+            "certificate specifies an incompatible key usage",
+        ),
         (Some(&revoked), "transport: certificate serial 1234 revoked"),
     ] {
         let failure = etcdctl(&endpoint, Some(ca), identity, "get colour");
-        assert!(!failure.status.success(), "{reason}: {}", combined_output(&failure));
+        assert!(
+            !failure.status.success(),
+            "{reason}: {}",
+            combined_output(&failure)
+        );
         wait_for_log(&member, &[CLIENT_REJECTED, "remote-addr", reason]).await;
     }
 
@@ -214,17 +241,31 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     assert!(!failure.status.success());
     // Plaintext on a TLS port.
     let plaintext_url = format!("http://{}", member.address());
-    assert!(!etcdctl(&plaintext_url, None, None, "get colour").status.success());
+    assert!(
+        !etcdctl(&plaintext_url, None, None, "get colour")
+            .status
+            .success()
+    );
     wait_for_log(
         &member,
-        &[CLIENT_REJECTED, "tls: first record does not look like a TLS handshake"],
+        &[
+            CLIENT_REJECTED,
+            "tls: first record does not look like a TLS handshake",
+        ],
     )
     .await;
 
     // The CRL is reloaded, so both new and withdrawn revocations take effect.
     let serial = 0x77;
-    let revoked_later = certificates.issuer.issue(dir, "later", request("later").serial(serial));
-    assert_ok(&etcdctl(&endpoint, Some(ca), Some(&revoked_later), "get colour"));
+    let revoked_later = certificates
+        .issuer
+        .issue(dir, "later", request("later").serial(serial));
+    assert_ok(&etcdctl(
+        &endpoint,
+        Some(ca),
+        Some(&revoked_later),
+        "get colour",
+    ));
     replace(&crl, &certificates.issuer.crl(&[serial]));
     let failure = etcdctl(&endpoint, Some(ca), Some(&revoked_later), "get colour");
     assert!(!failure.status.success());
@@ -242,7 +283,9 @@ async fn handshake_error(address: &str, config: Arc<rustls::ClientConfig>) -> St
     let attempt = async {
         let stream = tokio::net::TcpStream::connect(address).await?;
         let name = "127.0.0.1".try_into().unwrap();
-        let mut stream = tokio_rustls::TlsConnector::from(config).connect(name, stream).await?;
+        let mut stream = tokio_rustls::TlsConnector::from(config)
+            .connect(name, stream)
+            .await?;
         // In TLS 1.3, the server's alert arrives only after the client has finished its handshake.
         stream.read_u8().await
     };
@@ -262,15 +305,29 @@ async fn tls_alerts_match_etcd() {
     let trusted_ca = &certificates.issuer;
     let clients = [
         ("none", None),
-        ("unknown CA", Some(issue(&TestCa::new("untrusted CA"), "unknown", request("eve")))),
+        (
+            "unknown CA",
+            Some(issue(
+                &TestCa::new("untrusted CA"),
+                "unknown",
+                request("eve"),
+            )),
+        ),
         (
             "different CA with the same name",
             Some(issue(&TestCa::new("test CA"), "same-name", request("eve"))),
         ),
-        ("expired", Some(issue(trusted_ca, "expired", request("old").expired()))),
+        (
+            "expired",
+            Some(issue(trusted_ca, "expired", request("old").expired())),
+        ),
         (
             "valid only for servers",
-            Some(issue(trusted_ca, "wrong-use", request("server").server_auth_only())),
+            Some(issue(
+                trusted_ca,
+                "wrong-use",
+                request("server").server_auth_only(),
+            )),
         ),
     ];
     let mut transcripts = Vec::new();
@@ -284,7 +341,12 @@ async fn tls_alerts_match_etcd() {
         transcripts.push(alerts);
     }
     assert_eq!(transcripts[1], transcripts[0], "(left: ours, right: etcd)");
-    assert!(transcripts[0].iter().all(|(_, text)| text.contains("alert")), "{transcripts:?}");
+    assert!(
+        transcripts[0]
+            .iter()
+            .all(|(_, text)| text.contains("alert")),
+        "{transcripts:?}"
+    );
 }
 
 /// Returns whether the response to an HTTP/2 request over TLS has a `date` header.
@@ -308,7 +370,10 @@ async fn has_date_header(
         let message = [0, 0, 0, 0, 3, 0x0a, 1, b'a'];
         body.send_data(message.to_vec().into(), true).unwrap();
     }
-    let response = tokio::time::timeout(scaled_timeout(TIMEOUT), response).await.unwrap().unwrap();
+    let response = tokio::time::timeout(scaled_timeout(TIMEOUT), response)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(response.status(), 200);
     connection.abort();
     response.headers().contains_key("date")
@@ -338,12 +403,18 @@ async fn only_non_grpc_responses_have_a_date_header() {
 #[ignore = "needs external tools"]
 async fn client_cert_allowed_cn_is_enforced() {
     let certificates = Certificates::new();
-    let member =
-        certificates.mtls_member().flag("--client-cert-allowed-cn=alice,bob").start().await;
+    let member = certificates
+        .mtls_member()
+        .flag("--client-cert-allowed-cn=alice,bob")
+        .start()
+        .await;
     let ca = Some(certificates.ca.as_path());
     for (name, is_allowed) in [("bob", true), ("carol", false), ("bobby", false)] {
-        let certificate = certificates.issuer.issue(certificates.path(), name, request(name));
-        // A client whose first write hits the closed connection never reads the TLS alert, so retry.
+        let certificate = certificates
+            .issuer
+            .issue(certificates.path(), name, request(name));
+        // A client whose first write hits the closed connection never reads the TLS alert, so
+        // retry.
         let was_reset = |response: &Output| {
             let text = combined_output(response);
             text.contains("broken pipe") || text.contains("reset by peer")
@@ -354,9 +425,18 @@ async fn client_cert_allowed_cn_is_enforced() {
         let response = attempts.next().expect("one of ten clients reads the alert");
         assert_eq!(response.status.success(), is_allowed, "{name}");
         let has_alert = combined_output(&response).contains("remote error: tls: bad certificate");
-        assert_ne!(has_alert, is_allowed, "{name}: {}", combined_output(&response));
+        assert_ne!(
+            has_alert,
+            is_allowed,
+            "{name}: {}",
+            combined_output(&response)
+        );
     }
-    wait_for_log(&member, &[CLIENT_REJECTED, "client certificate authentication failed"]).await;
+    wait_for_log(
+        &member,
+        &[CLIENT_REJECTED, "client certificate authentication failed"],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -374,7 +454,11 @@ async fn client_cert_allowed_hostname_is_enforced() {
     let disallowed = certificates.for_hosts("disallowed", &["c.example"]);
     let output = etcdctl(&member.endpoint(), ca, Some(&disallowed), "get a");
     assert!(!output.status.success());
-    wait_for_log(&member, &[CLIENT_REJECTED, "client certificate authentication failed"]).await;
+    wait_for_log(
+        &member,
+        &[CLIENT_REJECTED, "client certificate authentication failed"],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -426,14 +510,21 @@ impl Load {
                 }
             }
         });
-        Self { stop, successes, task }
+        Self {
+            stop,
+            successes,
+            task,
+        }
     }
 
     async fn wait_for_progress(&self) {
         let start = self.successes.load(Ordering::Relaxed);
         eventually("requests keep succeeding", TIMEOUT, || async {
             assert!(!self.task.is_finished(), "a request failed");
-            ensure(self.successes.load(Ordering::Relaxed) > start + 10, "not yet")
+            ensure(
+                self.successes.load(Ordering::Relaxed) > start + 10,
+                "not yet",
+            )
         })
         .await;
     }
@@ -460,19 +551,25 @@ async fn certificates_and_cas_rotate_under_load_without_failures() {
     let tls_config = {
         let uses_new_cert = Arc::clone(&uses_new_cert);
         move || {
-            let identity =
-                if uses_new_cert.load(Ordering::Relaxed) { &new_client } else { &old_client };
+            let identity = if uses_new_cert.load(Ordering::Relaxed) {
+                &new_client
+            } else {
+                &old_client
+            };
             client_config(&[&trusted_pems[0], &trusted_pems[1]], Some(identity))
         }
     };
     let load = Load::start(member.address(), tls_config);
     load.wait_for_progress().await;
 
-    // Renew the certificate with the same CA. Then rotate the CA in the usual order: trust both CAs, reissue all
-    // certificates, trust only the new CA.
+    // Renew the certificate with the same CA. Then rotate the CA in the usual order: trust both
+    // CAs, reissue all certificates, trust only the new CA.
     old_ca.issue(&dir, "server", request("second"));
     load.wait_for_progress().await;
-    replace(&certificates.ca, format!("{}{}", old_ca.pem(), new_ca.pem()).as_bytes());
+    replace(
+        &certificates.ca,
+        format!("{}{}", old_ca.pem(), new_ca.pem()).as_bytes(),
+    );
     load.wait_for_progress().await;
     new_ca.issue(&dir, "server", request("third"));
     uses_new_cert.store(true, Ordering::Relaxed);
@@ -488,8 +585,10 @@ async fn certificates_and_cas_rotate_under_load_without_failures() {
     load.finish().await;
 
     // The old CA is no longer trusted.
-    let old_client =
-        CertPair { cert: dir.join("old-client.pem"), key: dir.join("old-client-key.pem") };
+    let old_client = CertPair {
+        cert: dir.join("old-client.pem"),
+        key: dir.join("old-client-key.pem"),
+    };
     let config = client_config(&[new_ca.pem()], Some(&old_client));
     let result = Client::tls(&member.address(), config).put("a", "b").await;
     assert!(result.is_err());
@@ -535,7 +634,12 @@ async fn check_datascale_reads_metrics_over_mutual_tls() {
     let output = Command::new("timeout")
         .arg("300")
         .arg(metastore_tests::binaries::metastorectl())
-        .args(["check", "datascale", "--command-timeout=60s", "--dial-timeout=60s"])
+        .args([
+            "check",
+            "datascale",
+            "--command-timeout=60s",
+            "--dial-timeout=60s",
+        ])
         .arg(format!("--endpoints={}", member.endpoint()))
         .arg(format!("--cacert={}", certificates.ca.display()))
         .arg(format!("--cert={}", client.cert.display()))

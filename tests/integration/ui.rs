@@ -38,8 +38,8 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for the page to update.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs a test with a deadline, or skips it if there is no browser. At most three tests run at a time, because browsers
-/// use CPU constantly.
+/// Runs a test with a deadline, or skips it if there is no browser. At most three tests run at a
+/// time, because browsers use CPU constantly.
 async fn run_browser_test(timeout: Duration, test: impl Future<Output = ()>) {
     static BROWSERS: Semaphore = Semaphore::const_new(3);
     if browser_driver().is_none() {
@@ -107,10 +107,18 @@ impl Page {
             let mut builder = ClientBuilder::new(HttpConnector::new());
             builder.capabilities(capabilities.as_object().unwrap().clone());
             let url = format!("http://127.0.0.1:{port}");
-            builder.connect(&url).await.map_err(|error| error.to_string())
+            builder
+                .connect(&url)
+                .await
+                .map_err(|error| error.to_string())
         })
         .await;
-        let page = Self { client, address: address.to_owned(), _driver: driver, downloads };
+        let page = Self {
+            client,
+            address: address.to_owned(),
+            _driver: driver,
+            downloads,
+        };
         page.navigate("").await;
         page
     }
@@ -126,10 +134,18 @@ impl Page {
     }
 
     async fn wait_for_text(&self, expected: &str) {
-        eventually(&format!("the page shows {expected:?}"), PAGE_TIMEOUT, || async {
-            let text = self.text().await;
-            if text.contains(expected) { Ok(()) } else { Err(text) }
-        })
+        eventually(
+            &format!("the page shows {expected:?}"),
+            PAGE_TIMEOUT,
+            || async {
+                let text = self.text().await;
+                if text.contains(expected) {
+                    Ok(())
+                } else {
+                    Err(text)
+                }
+            },
+        )
         .await;
     }
 
@@ -147,9 +163,11 @@ impl Page {
 
     async fn click_on(&self, locator: Locator<'_>) {
         // The element may be replaced between the search and the click.
-        retry(&format!("{locator:?} is clickable"), PAGE_TIMEOUT, || async {
-            self.client.find(locator).await?.click().await
-        })
+        retry(
+            &format!("{locator:?} is clickable"),
+            PAGE_TIMEOUT,
+            || async { self.client.find(locator).await?.click().await },
+        )
         .await;
     }
 
@@ -173,7 +191,9 @@ impl Page {
     async fn press_key(&self, key: Key) {
         let value = char::from(key);
         let keyboard = KeyActions::new("keyboard".to_owned());
-        let keyboard = keyboard.then(KeyAction::Down { value }).then(KeyAction::Up { value });
+        let keyboard = keyboard
+            .then(KeyAction::Down { value })
+            .then(KeyAction::Up { value });
         self.client.perform_actions(keyboard).await.unwrap();
     }
 
@@ -182,10 +202,18 @@ impl Page {
     }
 
     async fn wait_for_result(&self, script: &str, expected: serde_json::Value) {
-        eventually(&format!("{script} returns {expected}"), PAGE_TIMEOUT, || async {
-            let found = self.run_script(script).await;
-            if found == expected { Ok(()) } else { Err(found.to_string()) }
-        })
+        eventually(
+            &format!("{script} returns {expected}"),
+            PAGE_TIMEOUT,
+            || async {
+                let found = self.run_script(script).await;
+                if found == expected {
+                    Ok(())
+                } else {
+                    Err(found.to_string())
+                }
+            },
+        )
         .await;
     }
 
@@ -231,10 +259,16 @@ impl Page {
     }
 
     async fn assert_accessible(&self) {
-        assert_eq!(self.accessibility_violations().await, json!([]), "{}", self.text().await);
+        assert_eq!(
+            self.accessibility_violations().await,
+            json!([]),
+            "{}",
+            self.text().await
+        );
     }
 
-    /// Opens each view by keyboard shortcut, ending with the Overview. Requires some keys, no leases and auth disabled.
+    /// Opens each view by keyboard shortcut, ending with the Overview. Requires some keys, no
+    /// leases and auth disabled.
     async fn visit_all_views(&self) {
         for (keys, text) in [
             ("gk", "Prefix"),
@@ -278,9 +312,11 @@ async fn the_overview_reports_down_members_with_advice() {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let client = cluster.members[0].client();
         let page = Page::open(&cluster.members[0].endpoint()).await;
-        page.wait_for_text("MetaStore is running. Write your first key.").await;
+        page.wait_for_text("MetaStore is running. Write your first key.")
+            .await;
         client.put("busy", "a").await.unwrap();
-        page.wait_for_text("All 3 members are responding. The cluster tolerates 1 failure.").await;
+        page.wait_for_text("All 3 members are responding. The cluster tolerates 1 failure.")
+            .await;
         page.wait_for_text("leader").await;
         // Metrics are sampled every five seconds.
         for number in 0..1000 {
@@ -289,26 +325,31 @@ async fn the_overview_reports_down_members_with_advice() {
         page.wait_for_text("revision 1,002").await;
         let every_plot_has_lines =
             "return document.querySelectorAll('figure path[d*=M]').length >= 6";
-        page.wait_for_result(every_plot_has_lines, json!(true)).await;
+        page.wait_for_result(every_plot_has_lines, json!(true))
+            .await;
         page.wait_for_text("(this member)").await;
         page.wait_for_text(&cluster.members[2].endpoint()).await;
         let rows_show_resource_usage = r"return [...document.querySelectorAll('tbody tr')]
             .map(({innerText}) => /\d %\t[\d.]+ [MG]iB\t\d+\.\d+\.\d+/.test(innerText))";
-        page.wait_for_result(rows_show_resource_usage, json!([true, true, true])).await;
+        page.wait_for_result(rows_show_resource_usage, json!([true, true, true]))
+            .await;
         page.visit_all_views().await;
 
         let name = cluster.members[1].builder().member_name().to_owned();
         cluster.members[1].kill();
-        page.wait_for_text(&format!("{name} stopped responding at")).await;
+        page.wait_for_text(&format!("{name} stopped responding at"))
+            .await;
         page.assert_accessible().await;
         page.wait_for_text("If one more fails, writes stop.").await;
         page.wait_for_text("restart it on 127.0.0.1").await;
         assert!(page.client.title().await.unwrap().starts_with("1 down"));
         page.click("Maintenance").await;
-        page.wait_for_text(&format!("{name} stopped responding at")).await;
+        page.wait_for_text(&format!("{name} stopped responding at"))
+            .await;
         page.click("See what to do").await;
         cluster.members[2].kill();
-        page.wait_for_text("This member cannot reach a quorum.").await;
+        page.wait_for_text("This member cannot reach a quorum.")
+            .await;
         page.assert_accessible().await;
         page.click("Disaster recovery").await;
         page.wait_for_text("--force-new-cluster").await;
@@ -317,14 +358,17 @@ async fn the_overview_reports_down_members_with_advice() {
         page.click("Overview").await;
         page.wait_for_text("A quorum is still available.").await;
 
-        // Without a quorum, a write is shown as unconfirmed. Its outcome is shown once the quorum is restored.
+        // Without a quorum, a write is shown as unconfirmed. Its outcome is shown once the quorum
+        // is restored.
         page.navigate("#/keys?key=busy&show=edit").await;
         page.fill("textarea", "later").await;
         cluster.members[1].kill();
-        // Once this put has failed, there is no leader, so the page's write cannot be appended and committed later.
+        // Once this put has failed, there is no leader, so the page's write cannot be appended and
+        // committed later.
         client.put("other", "a").await.unwrap_err();
         page.click("Save").await;
-        page.wait_for_text("Waiting for the cluster to confirm.").await;
+        page.wait_for_text("Waiting for the cluster to confirm.")
+            .await;
         page.wait_for_text("The cluster did not confirm this").await;
         cluster.members[1].restart().await;
         page.wait_for_text("Nothing was written. Try again.").await;
@@ -338,7 +382,8 @@ async fn the_overview_reports_down_members_with_advice() {
         page.click_list_item("next").await;
         page.wait_for_text("possibly stale").await;
         page.wait_for_text("the next value").await;
-        page.wait_for_text("come from its local copy and may be stale").await;
+        page.wait_for_text("come from its local copy and may be stale")
+            .await;
         page.click("Leases").await;
         page.wait_for_text("This view needs a quorum").await;
         cluster.members[1].restart().await;
@@ -375,16 +420,19 @@ async fn a_partitioned_member_links_to_its_peers_before_suggesting_recovery() {
 async fn the_overview_is_served_before_the_member_has_joined() {
     run_browser_test(TEST_TIMEOUT, async {
         let builders = ["a", "b"].map(|name| MemberBuilder::new(Binary::MetaStore).name(name));
-        let peers =
-            builders.each_ref().map(|peer| (peer.member_name().to_owned(), peer.peer_url()));
+        let peers = builders
+            .each_ref()
+            .map(|peer| (peer.member_name().to_owned(), peer.peer_url()));
         let [first, second] = builders.map(|builder| builder.initial_cluster(peers.to_vec()));
         let first = first.client_tls().flag("--auto-tls").spawn();
         wait_for_log(&first, &["serving the web UI"]).await;
         let page = Page::open(&first.endpoint()).await;
         page.client.goto(&first.endpoint()).await.unwrap();
-        page.wait_for_text("This member has not joined its cluster yet.").await;
+        page.wait_for_text("This member has not joined its cluster yet.")
+            .await;
         page.click("Keys").await;
-        page.wait_for_text("serves no clients until it has caught up").await;
+        page.wait_for_text("serves no clients until it has caught up")
+            .await;
         let _second = second.start().await;
         page.wait_for_text("Write your first key.").await;
         page.close().await;
@@ -399,13 +447,15 @@ async fn the_overview_needs_neither_a_login_nor_a_quorum() {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         enable_auth(&cluster.members[0]).await;
         let page = Page::open(&cluster.members[0].endpoint()).await;
-        page.wait_for_text("No problems are visible without a login.").await;
+        page.wait_for_text("No problems are visible without a login.")
+            .await;
         assert!(!page.text().await.contains("All is well"));
 
         cluster.members[1].kill();
         cluster.members[2].kill();
         page.client.refresh().await.unwrap();
-        page.wait_for_text("This member cannot reach a quorum.").await;
+        page.wait_for_text("This member cannot reach a quorum.")
+            .await;
         page.wait_for_text("Without a login").await;
         page.assert_accessible().await;
         page.click("Log in").await;
@@ -418,10 +468,21 @@ async fn the_overview_needs_neither_a_login_nor_a_quorum() {
 async fn enable_auth(member: &Member) {
     let mut auth = pb::auth_client::AuthClient::new(member.client().channel);
     let (name, password) = ("root".to_owned(), "pass".to_owned());
-    auth.user_add(pb::AuthUserAddRequest { name, password, ..Default::default() }).await.unwrap();
-    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    auth.user_add(pb::AuthUserAddRequest {
+        name,
+        password,
+        ..Default::default()
+    })
+    .await
+    .unwrap();
+    let grant = pb::AuthUserGrantRoleRequest {
+        user: "root".into(),
+        role: "root".into(),
+    };
     auth.user_grant_role(grant).await.unwrap();
-    auth.auth_enable(pb::AuthEnableRequest::default()).await.unwrap();
+    auth.auth_enable(pb::AuthEnableRequest::default())
+        .await
+        .unwrap();
 }
 
 fn get_recent_json(member: &Member) -> serde_json::Value {
@@ -435,13 +496,28 @@ async fn the_status_for_anonymous_clients_has_no_names_addresses_or_events() {
         let member = &cluster.members[0];
         let private_texts = ["127.0.0.1", "\"m0\"", " started"];
         let before = get_recent_json(member).to_string();
-        assert!(private_texts.iter().all(|text| before.contains(text)), "{before}");
+        assert!(
+            private_texts.iter().all(|text| before.contains(text)),
+            "{before}"
+        );
         enable_auth(member).await;
         let recent = get_recent_json(member);
-        assert!(!private_texts.iter().any(|text| recent.to_string().contains(text)), "{recent}");
-        assert_eq!([&recent["is_anonymous"], &recent["is_admin"]], [true, false]);
+        assert!(
+            !private_texts
+                .iter()
+                .any(|text| recent.to_string().contains(text)),
+            "{recent}"
+        );
+        assert_eq!(
+            [&recent["is_anonymous"], &recent["is_admin"]],
+            [true, false]
+        );
         for other in recent["members"].as_array().unwrap() {
-            assert_eq!(other["recent"].is_object(), other["id"] == recent["member"], "{recent}");
+            assert_eq!(
+                other["recent"].is_object(),
+                other["id"] == recent["member"],
+                "{recent}"
+            );
         }
     })
     .await;
@@ -456,8 +532,10 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
         cluster.members[0].respawn();
         let address = cluster.members[0].address();
         let send = async |request: &str| {
-            let mut stream =
-                retry("the port is open", PAGE_TIMEOUT, || TcpStream::connect(&address)).await;
+            let mut stream = retry("the port is open", PAGE_TIMEOUT, || {
+                TcpStream::connect(&address)
+            })
+            .await;
             stream.write_all(request.as_bytes()).await.unwrap();
             stream
         };
@@ -470,7 +548,11 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
         let mut status = [0; 12];
         ui.read_exact(&mut status).await.unwrap();
         assert_eq!(&status, b"HTTP/1.1 200");
-        assert!(get_recent_json(&cluster.members[0]).to_string().contains("\"is_ready\":false"));
+        assert!(
+            get_recent_json(&cluster.members[0])
+                .to_string()
+                .contains("\"is_ready\":false")
+        );
         for stream in &mut pending {
             let read = tokio::time::timeout(Duration::from_millis(100), stream.read_u8()).await;
             assert!(read.is_err(), "{read:?}");
@@ -496,7 +578,8 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("The store is 92 % full.").await;
         while client.put("large", value.clone()).await.is_ok() {}
-        page.wait_for_text("The store is full, and writes are rejected.").await;
+        page.wait_for_text("The store is full, and writes are rejected.")
+            .await;
         page.click("Compact the history").await;
         page.submit(&[]).await;
         page.wait_for_text("Compact the history: done").await;
@@ -513,19 +596,32 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
         let mut maintenance = client.maintenance.clone();
         let corrupt_alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate.into(),
-            member_id: member.client().status().await.unwrap().header.unwrap().member_id,
+            member_id: member
+                .client()
+                .status()
+                .await
+                .unwrap()
+                .header
+                .unwrap()
+                .member_id,
             alarm: pb::AlarmType::Corrupt.into(),
         };
         maintenance.alarm(corrupt_alarm).await.unwrap();
         page.wait_for_text("differs from the other members.").await;
 
-        // A live migration blocks writes to its source cluster with a CORRUPT alarm for a nonexistent member ID.
+        // A live migration blocks writes to its source cluster with a CORRUPT alarm for a
+        // nonexistent member ID.
         for alarm in [pb::AlarmType::Nospace, pb::AlarmType::Corrupt] {
             let action = pb::alarm_request::AlarmAction::Activate.into();
-            let request = pb::AlarmRequest { action, member_id: 7, alarm: alarm.into() };
+            let request = pb::AlarmRequest {
+                action,
+                member_id: 7,
+                alarm: alarm.into(),
+            };
             maintenance.alarm(request).await.unwrap();
         }
-        page.wait_for_text("source of a live migration, keep the alarm").await;
+        page.wait_for_text("source of a live migration, keep the alarm")
+            .await;
         page.click("Disarm the alarm").await;
         page.submit(&[]).await;
         page.wait_for_text("Disarm CORRUPT only after").await;
@@ -544,7 +640,8 @@ async fn the_overview_reports_that_the_local_member_hangs() {
         page.wait_for_text("All 3 members are responding.").await;
         cluster.members[0].pause();
         page.wait_for_text("m0 stopped responding at").await;
-        page.wait_for_text("This page shows the last known state.").await;
+        page.wait_for_text("This page shows the last known state.")
+            .await;
         page.click("m1").await;
         page.wait_for_text("A quorum is still available.").await;
         cluster.members[0].resume();
@@ -565,13 +662,21 @@ async fn the_overview_reports_storage_corruption_and_repair() {
             member.builder().member_name()
         ))
         .await;
-        page.wait_for_text("no other member can repair the storage").await;
+        page.wait_for_text("no other member can repair the storage")
+            .await;
         page.wait_for_text("Too few members are intact").await;
-        assert!(page.client.title().await.unwrap().starts_with("storage corrupt"));
+        assert!(
+            page.client
+                .title()
+                .await
+                .unwrap()
+                .starts_with("storage corrupt")
+        );
         page.assert_accessible().await;
         page.close().await;
 
-        // Repairing a Raft log needs a quorum of the other members, so the repair stays pending while m2 is down.
+        // Repairing a Raft log needs a quorum of the other members, so the repair stays pending
+        // while m2 is down.
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
@@ -579,7 +684,8 @@ async fn the_overview_reports_storage_corruption_and_repair() {
         cluster.members[1].terminate().await;
         std::fs::remove_dir_all(cluster.members[1].data_dir().join("member/raft")).unwrap();
         cluster.members[1].respawn();
-        page.wait_for_text("The storage of m1 is being repaired.").await;
+        page.wait_for_text("The storage of m1 is being repaired.")
+            .await;
         page.wait_for_text("follower, being repaired").await;
         cluster.members[2].restart().await;
         page.wait_for_text("All is well.").await;
@@ -601,10 +707,14 @@ async fn a_member_that_lost_its_store_reports_its_own_repair() {
         }
         cluster.members[1].respawn();
         let address = cluster.members[1].address();
-        retry("the port is open", PAGE_TIMEOUT, || TcpStream::connect(&address)).await;
+        retry("the port is open", PAGE_TIMEOUT, || {
+            TcpStream::connect(&address)
+        })
+        .await;
 
         let page = Page::open(&cluster.members[1].endpoint()).await;
-        page.wait_for_text("The storage of this member is being repaired.").await;
+        page.wait_for_text("The storage of this member is being repaired.")
+            .await;
         assert!(!page.text().await.contains("--initial-cluster"));
         cluster.members[2].restart().await;
         page.wait_for_text("All is well.").await;
@@ -631,7 +741,8 @@ async fn the_overview_reports_a_nearly_full_disk() {
         let free = member.metric("metastore_disk_free_bytes") as usize;
         let filler = vec![0; free - FREE_BYTES as usize];
         std::fs::write(disk.dir().join("other"), filler).unwrap();
-        page.wait_for_text("The disk of default is nearly full: ").await;
+        page.wait_for_text("The disk of default is nearly full: ")
+            .await;
         page.close().await;
     })
     .await;
@@ -651,10 +762,15 @@ async fn the_overview_reports_slow_disks_and_requests() {
         let headline = "The disk is slow: default.";
         eventually(headline, 2 * PAGE_TIMEOUT, || async {
             let text = page.text().await;
-            if text.contains(headline) { Ok(()) } else { Err(text) }
+            if text.contains(headline) {
+                Ok(())
+            } else {
+                Err(text)
+            }
         })
         .await;
-        page.wait_for_text("Also: Requests are slow: default.").await;
+        page.wait_for_text("Also: Requests are slow: default.")
+            .await;
         writer.abort();
         page.close().await;
     })
@@ -679,8 +795,9 @@ async fn the_overview_reports_a_lagging_member() {
         let page = Page::open(&cluster.members[leader].endpoint()).await;
         let client = cluster.members[leader].client();
         let value = "x".repeat(2000);
-        // The warning needs a lag of 10,000 entries. The link carries about 12 entries per second, and on a busy
-        // machine the lag grows slowly, so keep writing until the warning appears.
+        // The warning needs a lag of 10,000 entries. The link carries about 12 entries per second,
+        // and on a busy machine the lag grows slowly, so keep writing until the warning
+        // appears.
         let warning = format!("Replication is lagging: m{lagging}.");
         while !page.text().await.contains(&warning) {
             for _ in 0..5 {
@@ -704,7 +821,8 @@ async fn the_overview_shows_the_state_of_a_live_migration() {
         let page = Page::open(&mirror.endpoint()).await;
         page.wait_for_text("Revisions behind: 0.").await;
         source.kill();
-        page.wait_for_text("Replication from the source cluster has stalled.").await;
+        page.wait_for_text("Replication from the source cluster has stalled.")
+            .await;
         page.close().await;
     })
     .await;
@@ -730,7 +848,8 @@ async fn a_follower_runs_maintenance_on_other_members() {
         assert_eq!(cluster.leader().await, new_leader);
         page.click("Overview").await;
         for member in 0..3 {
-            page.wait_for_text(&format!("m{member} defragmented its store")).await;
+            page.wait_for_text(&format!("m{member} defragmented its store"))
+                .await;
         }
         page.close().await;
     })
@@ -740,7 +859,13 @@ async fn a_follower_runs_maintenance_on_other_members() {
 /// Grants the lease unless it exists, and writes a key attached to it.
 async fn put_with_lease(member: &Member, key: &str, value: &str, lease: i64) {
     let mut client = member.client();
-    let _ = client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: lease }).await;
+    let _ = client
+        .lease
+        .lease_grant(pb::LeaseGrantRequest {
+            ttl: 600,
+            id: lease,
+        })
+        .await;
     let put = pb::PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
@@ -1038,7 +1163,10 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
         member.kill();
         member.restart().await;
         for number in 3..8 {
-            let put = member.client().put(format!("w/{number}"), "meanwhile").await;
+            let put = member
+                .client()
+                .put(format!("w/{number}"), "meanwhile")
+                .await;
             put.unwrap();
         }
         for number in 3..8 {
@@ -1081,7 +1209,11 @@ async fn the_watch_view_hides_only_kubernetes_heartbeat_updates() {
                 r#"{"generation":2,"ingress":[{}]}"#,
                 "ingress.0: nothing → {}",
             ),
-            (r#"{"waitTime":5}"#, r#"{"waitTime":500}"#, "waitTime: 5 → 500"),
+            (
+                r#"{"waitTime":5}"#,
+                r#"{"waitTime":500}"#,
+                "waitTime: 5 → 500",
+            ),
         ];
         for (before, after, summary) in changes {
             client.put(summary.len().to_string(), before).await.unwrap();
@@ -1103,12 +1235,15 @@ async fn the_watch_view_hides_only_kubernetes_heartbeat_updates() {
         // During a burst, the list shows the newest changes and a count of the rest.
         page.click("Pause").await;
         let put = |number| client.put(format!("flood/{number}"), "");
-        futures::future::try_join_all((0..2000).map(put)).await.unwrap();
+        futures::future::try_join_all((0..2000).map(put))
+            .await
+            .unwrap();
         client.put("last", "").await.unwrap();
         page.wait_for_text("Paused. Changes pending: 2,001.").await;
         page.click("Resume").await;
         page.wait_for_text("+ last").await;
-        page.wait_for_text("Changes that arrived too quickly to be shown: 1,702.").await;
+        page.wait_for_text("Changes that arrived too quickly to be shown: 1,702.")
+            .await;
         page.close().await;
     })
     .await;
@@ -1122,7 +1257,10 @@ async fn the_tree_marks_sizes_that_are_estimates() {
         let client = member.client();
         for number in 0..40 {
             client
-                .put(format!("few/{number:02}"), vec![0; usize::from(number < 10) << 20])
+                .put(
+                    format!("few/{number:02}"),
+                    vec![0; usize::from(number < 10) << 20],
+                )
                 .await
                 .unwrap();
         }
@@ -1134,7 +1272,8 @@ async fn the_tree_marks_sizes_that_are_estimates() {
         page.navigate("#/keys").await;
         let sizes =
             "return [...document.querySelectorAll('.share')].map(({textContent}) => textContent)";
-        page.wait_for_result(sizes, json!(["10 MiB", "≈ 1.1 KiB"])).await;
+        page.wait_for_result(sizes, json!(["10 MiB", "≈ 1.1 KiB"]))
+            .await;
         page.wait_for_result(
             "return document.getElementById('many/').ariaExpanded",
             json!("false"),
@@ -1188,13 +1327,15 @@ async fn escape_closes_a_dialog_unless_the_user_has_entered_a_value() {
             page.wait_for_result(is_open, json!(true)).await;
             page.press_key(Key::Escape).await;
             page.wait_for_result(is_open, json!(false)).await;
-            page.wait_for_result("return document.activeElement.textContent", json!(button)).await;
+            page.wait_for_result("return document.activeElement.textContent", json!(button))
+                .await;
         }
         assert!(member.client().get("key").await.unwrap().0.is_some());
 
         page.click("New key").await;
         page.fill("dialog [name=value]", "typed").await;
-        // Press Escape repeatedly, because a browser lets a page refuse only the first request to close a dialog.
+        // Press Escape repeatedly, because a browser lets a page refuse only the first request to
+        // close a dialog.
         for _ in 0..3 {
             page.press_key(Key::Escape).await;
             assert_eq!(page.run_script(is_open).await, json!(true));
@@ -1214,16 +1355,23 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
         page.wait_for_text("All 3 members are responding.").await;
-        page.run_script("document.querySelector('.plots').focus()").await;
-        // The highlighted member in the table, and the index of the highlighted value in the first plot.
+        page.run_script("document.querySelector('.plots').focus()")
+            .await;
+        // The highlighted member in the table, and the index of the highlighted value in the first
+        // plot.
         let selection = "return [document.querySelector('tr.focus strong').textContent,
             [...document.querySelector('.each').children].findIndex(({className}) => className)]";
         page.press_key(Key::Up).await;
-        for (key, member) in
-            [(Key::Up, 0), (Key::Down, 1), (Key::Down, 2), (Key::Down, 2), (Key::Up, 1)]
-        {
+        for (key, member) in [
+            (Key::Up, 0),
+            (Key::Down, 1),
+            (Key::Down, 2),
+            (Key::Down, 2),
+            (Key::Up, 1),
+        ] {
             page.press_key(key).await;
-            page.wait_for_result(selection, json!([format!("m{member}"), member])).await;
+            page.wait_for_result(selection, json!([format!("m{member}"), member]))
+                .await;
         }
         page.press_key(Key::Left).await;
         page.wait_for_count("line.now", 5).await;
@@ -1240,7 +1388,11 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
     run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         for key in ["a/key", "b/inner/first", "b/inner/second"] {
-            member.client().put(key, format!("value of {key}")).await.unwrap();
+            member
+                .client()
+                .put(key, format!("value of {key}"))
+                .await
+                .unwrap();
         }
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("All is well.").await;
@@ -1248,18 +1400,29 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
         page.wait_for_count("[role=treeitem]", 2).await;
         let focused_id = "return document.activeElement.id";
         // Tab past the three column headers to reach the tree.
-        for key in [Key::Tab, Key::Tab, Key::Tab, Key::Tab, Key::Down, Key::Right] {
+        for key in [
+            Key::Tab,
+            Key::Tab,
+            Key::Tab,
+            Key::Tab,
+            Key::Down,
+            Key::Right,
+        ] {
             page.press_key(key).await;
         }
-        page.wait_for_result("return document.getElementById('b/').ariaExpanded", json!("true"))
-            .await;
+        page.wait_for_result(
+            "return document.getElementById('b/').ariaExpanded",
+            json!("true"),
+        )
+        .await;
         page.press_key(Key::Down).await;
         page.wait_for_result(focused_id, json!("b/inner/")).await;
         page.press_key(Key::Enter).await;
         page.wait_for_text("2 keys").await;
         page.press_key(Key::Tab).await;
         page.press_key(Key::Down).await;
-        page.wait_for_result(focused_id, json!("b/inner/first")).await;
+        page.wait_for_result(focused_id, json!("b/inner/first"))
+            .await;
         page.press_key(Key::End).await;
         page.press_key(Key::Enter).await;
         page.wait_for_result(
@@ -1303,8 +1466,12 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
         for value in ["red", "green", "blue"] {
             fixture.put("app/colour", value).await;
         }
-        fixture.wait_for_archive(fixture.delete_prefix("app/").await).await;
-        fixture.wait_for_archive(fixture.advance_and_compact().await).await;
+        fixture
+            .wait_for_archive(fixture.delete_prefix("app/").await)
+            .await;
+        fixture
+            .wait_for_archive(fixture.advance_and_compact().await)
+            .await;
         let page = Page::open(&fixture.member.endpoint()).await;
         page.wait_for_text("s behind").await;
 
@@ -1353,8 +1520,11 @@ async fn leases_are_shown_with_their_keys_and_revoked() {
         page.click("Cancel").await;
         put_with_lease(&member, "service/cache", "", 0xabe).await;
         page.wait_for_text("2 leases keep 2 keys alive.").await;
-        page.wait_for_result("return document.activeElement.id", json!(format!("lease {}", 0xabd)))
-            .await;
+        page.wait_for_result(
+            "return document.activeElement.id",
+            json!(format!("lease {}", 0xabd)),
+        )
+        .await;
         page.close().await;
     })
     .await;
@@ -1369,7 +1539,11 @@ async fn users_log_in_and_see_only_permitted_keys() {
         put_with_lease(&member, "secret", "hidden", 0xabc).await;
         let mut auth = pb::auth_client::AuthClient::new(client.channel.clone());
         let (name, password) = ("guest".to_owned(), "pass".to_owned());
-        let guest = pb::AuthUserAddRequest { name, password, ..Default::default() };
+        let guest = pb::AuthUserAddRequest {
+            name,
+            password,
+            ..Default::default()
+        };
         auth.user_add(guest).await.unwrap();
         client.put("own/key", "mine").await.unwrap();
         let role = pb::AuthRoleAddRequest { name: "own".into() };
@@ -1383,12 +1557,19 @@ async fn users_log_in_and_see_only_permitted_keys() {
             }),
         };
         let mut single_key_permission = permission.clone();
-        single_key_permission.perm =
-            Some(Permission { key: "single".into(), ..Permission::default() });
+        single_key_permission.perm = Some(Permission {
+            key: "single".into(),
+            ..Permission::default()
+        });
         auth.role_grant_permission(permission).await.unwrap();
-        auth.role_grant_permission(single_key_permission).await.unwrap();
+        auth.role_grant_permission(single_key_permission)
+            .await
+            .unwrap();
         client.put("single", "only this one").await.unwrap();
-        let grant = pb::AuthUserGrantRoleRequest { user: "guest".into(), role: "own".into() };
+        let grant = pb::AuthUserGrantRoleRequest {
+            user: "guest".into(),
+            role: "own".into(),
+        };
         auth.user_grant_role(grant).await.unwrap();
         enable_auth(&member).await;
         let page = Page::open(&member.endpoint()).await;
@@ -1409,7 +1590,8 @@ async fn users_log_in_and_see_only_permitted_keys() {
             if expected_text == "permission denied" {
                 // The guest can read only the prefix `own/` and the key `single`.
                 page.click("Maintenance").await;
-                page.wait_for_text("requires a user with the root role").await;
+                page.wait_for_text("requires a user with the root role")
+                    .await;
                 assert!(!page.text().await.contains("Compact"));
                 page.click("Keys").await;
                 page.click("own/…").await;
@@ -1425,7 +1607,8 @@ async fn users_log_in_and_see_only_permitted_keys() {
                 page.click("Leases").await;
                 page.wait_for_text("You cannot see the leases.").await;
                 page.click("Watch").await;
-                page.wait_for_text("Enter a prefix that you have access to.").await;
+                page.wait_for_text("Enter a prefix that you have access to.")
+                    .await;
                 page.navigate("#/keys?key=secret").await;
             }
         }
@@ -1446,7 +1629,11 @@ async fn users_log_in_and_see_only_permitted_keys() {
         page.wait_for_text("Log in to see this view.").await;
         page.click("Keys").await;
         page.fill("dialog [name=name]", "root").await;
-        page.fill("dialog [name=password]", &format!("pass{}", char::from(Key::Enter))).await;
+        page.fill(
+            "dialog [name=password]",
+            &format!("pass{}", char::from(Key::Enter)),
+        )
+        .await;
         page.wait_for_text("3 keys").await;
         page.close().await;
     })
@@ -1467,7 +1654,11 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
         let file = page.downloads.path().join("snapshot.db");
         eventually("the download exists", PAGE_TIMEOUT, || async {
             let bytes = std::fs::metadata(&file).map_or(0, |file| file.len());
-            if bytes > 10_000 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+            if bytes > 10_000 {
+                Ok(())
+            } else {
+                Err(format!("{bytes} bytes"))
+            }
         })
         .await;
         assert!(!page.text().await.contains("Defragment"));
@@ -1491,7 +1682,8 @@ async fn a_key_is_created_over_tls() {
         let member = builder.flag("--auto-tls").start().await;
         let page = Page::open(&member.endpoint()).await;
         page.click("Write it in the web UI").await;
-        page.submit(&[("key", "new/key"), ("value", "over TLS")]).await;
+        page.submit(&[("key", "new/key"), ("value", "over TLS")])
+            .await;
         page.wait_for_text("new/key").await;
         page.wait_for_text("over TLS").await;
         page.visit_all_views().await;
@@ -1523,16 +1715,28 @@ async fn axe_finds_no_accessibility_violations() {
         member.client().put("/config/colour", "red").await.unwrap();
         member.client().put("/config/colour", "blue").await.unwrap();
         for (is_light, is_narrow) in [(false, false), (false, true), (true, false), (true, true)] {
-            let appearance = Appearance { is_light, is_narrow, ..Appearance::default() };
+            let appearance = Appearance {
+                is_light,
+                is_narrow,
+                ..Appearance::default()
+            };
             let page = Page::open_with(&member.endpoint(), appearance).await;
             for view in VIEWS {
                 page.navigate(&format!("#/{view}")).await;
                 page.client.refresh().await.unwrap();
                 page.wait_for_element("main h1, dialog h2").await;
                 let violations = page.accessibility_violations().await;
-                assert_eq!(violations, json!([]), "{view}, light: {is_light}, narrow: {is_narrow}");
+                assert_eq!(
+                    violations,
+                    json!([]),
+                    "{view}, light: {is_light}, narrow: {is_narrow}"
+                );
                 let overflows = "return document.documentElement.scrollWidth > innerWidth";
-                assert_eq!(page.run_script(overflows).await, json!(false), "{view} is too wide");
+                assert_eq!(
+                    page.run_script(overflows).await,
+                    json!(false),
+                    "{view} is too wide"
+                );
             }
             page.close().await;
         }
@@ -1578,8 +1782,9 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
 
 /// A tool, which `make test-all` does not run.
 ///
-/// Set `METASTORE_SCREENSHOT_URL` to a member that backs a Kubernetes control plane and has been up for 15 minutes, so
-/// that the plots are full. The system's fonts should be Inter and JetBrains Mono.
+/// Set `METASTORE_SCREENSHOT_URL` to a member that backs a Kubernetes control plane and has been up
+/// for 15 minutes, so that the plots are full. The system's fonts should be Inter and JetBrains
+/// Mono.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn take_screenshots_for_the_guide() {
@@ -1587,9 +1792,14 @@ async fn take_screenshots_for_the_guide() {
         return skip("METASTORE_SCREENSHOT_URL is not set");
     };
     run_browser_test(TEST_TIMEOUT, async {
-        let page =
-            Page::open_with(&address, Appearance { is_high_dpi: true, ..Appearance::default() })
-                .await;
+        let page = Page::open_with(
+            &address,
+            Appearance {
+                is_high_dpi: true,
+                ..Appearance::default()
+            },
+        )
+        .await;
         page.wait_for_text("All is well.").await;
         page.screenshot("overview").await;
         page.type_shortcut("gw").await;

@@ -18,7 +18,8 @@ use crate::SimulationPlan;
 use crate::clients::{Shared, invoke, invoke_with_timeout};
 use crate::member::{Endpoint, peer_url};
 
-/// The highest member ID. IDs are never reused, so this limits how many members a simulation can add.
+/// The highest member ID. IDs are never reused, so this limits how many members a simulation can
+/// add.
 pub(crate) const MEMBER_ID_MAX: u64 = 16;
 /// Maximum delay between changes, in milliseconds.
 const DELAY_MS_MAX: u64 = 700;
@@ -31,7 +32,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The administrator's planned and completed changes.
 #[derive(Default)]
 pub(crate) struct MembershipChanges {
-    /// Set to stop the random changes. The administrator then adds `SimulationPlan::final_additions` members.
+    /// Set to stop the random changes. The administrator then adds
+    /// `SimulationPlan::final_additions` members.
     pub(crate) stop: AtomicBool,
     /// Set once the final additions are done.
     pub(crate) finished: AtomicBool,
@@ -88,7 +90,12 @@ impl Administrator {
         let voters: Vec<u64> = members.voters().map(|member| member.id).collect();
         let learners = members.members.len() - voters.len();
         let target = self.random.random_range(0..members.members.len());
-        let target = members.members.keys().nth(target).expect("an index in range").0;
+        let target = members
+            .members
+            .keys()
+            .nth(target)
+            .expect("an index in range")
+            .0;
         match self.random.random_range(0..10) {
             0..4 if self.last_id < MEMBER_ID_MAX - self.plan.final_additions => {
                 let learner = self.random.random_bool(0.5);
@@ -103,9 +110,12 @@ impl Administrator {
                 }
             }
             6..8 => self.remove(target).await,
-            // Make the newest voter the leader, so that a member that joined from a snapshot has to send that snapshot
-            // to others.
-            8 => self.move_leader(voters.last().copied().unwrap_or(target)).await,
+            // Make the newest voter the leader, so that a member that joined from a snapshot has to
+            // send that snapshot to others.
+            8 => {
+                self.move_leader(voters.last().copied().unwrap_or(target))
+                    .await
+            }
             _ => self.move_leader(target).await,
         }
     }
@@ -132,7 +142,8 @@ impl Administrator {
         }
     }
 
-    /// Picks a member to call. During fault injection, this may be a process that never joined the cluster.
+    /// Picks a member to call. During fault injection, this may be a process that never joined the
+    /// cluster.
     fn endpoint(&mut self) -> Endpoint {
         let is_healed = self.shared.membership.stop.load(Ordering::Relaxed);
         let candidates = self.members.iter().filter(|_| is_healed);
@@ -163,9 +174,14 @@ impl Administrator {
             peer_urls: vec![peer_url(id)],
             ..MemberRecord::default()
         };
-        // Start the new member whatever the response is, because the change may commit even if the call fails.
+        // Start the new member whatever the response is, because the change may commit even if the
+        // call fails.
         let cluster = members.members.keys().map(|id| id.0).chain([id]).collect();
-        self.shared.membership.pending_starts.lock().push((id, cluster));
+        self.shared
+            .membership
+            .pending_starts
+            .lock()
+            .push((id, cluster));
         let duplicate_errors = [EtcdError::MemberExist, EtcdError::PeerURLExist];
         self.change(Change::Add(record), &duplicate_errors).await;
     }
@@ -182,11 +198,13 @@ impl Administrator {
 
     async fn remove(&mut self, id: u64) {
         self.shared.membership.removals.lock().insert(id);
-        self.change(Change::Remove(id), &[EtcdError::MemberNotFound]).await;
+        self.change(Change::Remove(id), &[EtcdError::MemberNotFound])
+            .await;
     }
 
-    /// Sends a membership change to one member. `duplicate_errors` are the errors that mean "already applied". The
-    /// simulation fails if the first request for a change returns such an error.
+    /// Sends a membership change to one member. `duplicate_errors` are the errors that mean
+    /// "already applied". The simulation fails if the first request for a change returns such
+    /// an error.
     async fn change(&mut self, change: Change, duplicate_errors: &[EtcdError]) {
         let is_first_request = !self.requested_changes.contains(&change);
         self.requested_changes.push(change.clone());
@@ -211,8 +229,9 @@ impl Administrator {
     /// The leader according to a random member.
     async fn leader(&mut self) -> Option<u64> {
         let endpoint = self.endpoint();
-        let leader =
-            invoke(&endpoint, |member| Box::pin(async move { member.replication.leader() }));
+        let leader = invoke(&endpoint, |member| {
+            Box::pin(async move { member.replication.leader() })
+        });
         leader.await.flatten().map(|id| id.0)
     }
 
@@ -222,7 +241,11 @@ impl Administrator {
         };
         let transfer = invoke(&self.shared.endpoints[leader as usize - 1], move |member| {
             Box::pin(async move {
-                member.replication.consensus.transfer_leader(MemberId(to), TRANSFER_TIMEOUT).await
+                member
+                    .replication
+                    .consensus
+                    .transfer_leader(MemberId(to), TRANSFER_TIMEOUT)
+                    .await
             })
         });
         // The transfer may fail: the target may be a learner, or down.

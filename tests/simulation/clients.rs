@@ -33,11 +33,12 @@ use crate::replay;
 const KEYS: u32 = 4;
 /// A call that takes longer has an unknown outcome.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The write timeout of client 0. It outlasts most partitions, so that members get to resend writes.
+/// The write timeout of client 0. It outlasts most partitions, so that members get to resend
+/// writes.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// Clients with this ID or higher are sticky: they keep using a member while it responds. The other clients pick a
-/// random member for each request, so they soon block on a partitioned member. The sticky clients keep writing
-/// meanwhile, which makes the partitioned member fall far behind.
+/// Clients with this ID or higher are sticky: they keep using a member while it responds. The other
+/// clients pick a random member for each request, so they soon block on a partitioned member. The
+/// sticky clients keep writing meanwhile, which makes the partitioned member fall far behind.
 const FIRST_STICKY_CLIENT: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Maximum delay between operations, in milliseconds.
@@ -63,11 +64,13 @@ pub(crate) struct Shared {
     pub(crate) membership: MembershipChanges,
     /// Whether the workload that grants and revokes permissions is still running.
     pub(crate) changing_permissions: AtomicBool,
-    /// Keys whose permission was revoked, each with the last revision at which the `guest` user could write it.
+    /// Keys whose permission was revoked, each with the last revision at which the `guest` user
+    /// could write it.
     pub(crate) revocations: Mutex<Vec<(String, i64)>>,
     pub(crate) lease_expiries: Arc<LeaseExpiries>,
     failures: Arc<Mutex<Vec<String>>>,
-    /// A strictly increasing logical clock. A counter is enough, because everything runs on one thread.
+    /// A strictly increasing logical clock. A counter is enough, because everything runs on one
+    /// thread.
     clock: AtomicI64,
     value_counter: AtomicU64,
 }
@@ -121,8 +124,13 @@ impl Shared {
     /// Adds a completed operation to the history.
     pub(crate) fn record(&self, client: u32, call: i64, key: &str, action: Action) {
         replay::record((client, call, key, &action));
-        let recorded =
-            RecordedOp { client, call, end: self.timestamp(), key: key.to_owned(), action };
+        let recorded = RecordedOp {
+            client,
+            call,
+            end: self.timestamp(),
+            key: key.to_owned(),
+            action,
+        };
         self.operations.lock().push(recorded);
     }
 }
@@ -132,13 +140,17 @@ pub(crate) fn root() -> Credentials {
     Credentials::CommonName("root".into())
 }
 
-/// Performs a linearizable read the way the Range RPC does. Returns `None` if there was no response.
+/// Performs a linearizable read the way the Range RPC does. Returns `None` if there was no
+/// response.
 pub(crate) async fn read(
     endpoint: &Endpoint,
     key: &str,
     credentials: Credentials,
 ) -> Option<Result<Action, RequestError>> {
-    let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
+    let request = pb::RangeRequest {
+        key: key.to_owned().into(),
+        ..Default::default()
+    };
     let response = invoke(endpoint, move |member| {
         Box::pin(async move {
             let keyspace = &member.keyspace;
@@ -159,8 +171,8 @@ pub(crate) async fn read(
     response.await
 }
 
-/// Runs a closure on a member. Returns `None` if the member is down, crashes or times out, in which case the outcome
-/// is unknown.
+/// Runs a closure on a member. Returns `None` if the member is down, crashes or times out, in which
+/// case the outcome is unknown.
 pub(crate) async fn invoke<T: Send + 'static>(
     endpoint: &Endpoint,
     run: impl FnOnce(Arc<Server>) -> BoxFuture<'static, T> + Send + 'static,
@@ -168,7 +180,8 @@ pub(crate) async fn invoke<T: Send + 'static>(
     invoke_with_timeout(CALL_TIMEOUT, endpoint, run).await
 }
 
-/// Like [`invoke`], with a custom timeout. As with gRPC, the work is cancelled when the client goes away.
+/// Like [`invoke`], with a custom timeout. As with gRPC, the work is cancelled when the client goes
+/// away.
 pub(crate) async fn invoke_with_timeout<T: Send + 'static>(
     timeout: Duration,
     endpoint: &Endpoint,
@@ -203,8 +216,13 @@ struct Client {
 /// Runs one client until it is stopped.
 pub(crate) async fn client(shared: Arc<Shared>, id: u32, seed: u64) {
     let random = StdRng::seed_from_u64(seed.wrapping_add(u64::from(id) << 32));
-    let mut client =
-        Client { shared, id, random, mod_revisions: HashMap::new(), last_endpoint: None };
+    let mut client = Client {
+        shared,
+        id,
+        random,
+        mod_revisions: HashMap::new(),
+        last_endpoint: None,
+    };
     while !client.shared.stop.load(Ordering::Relaxed) {
         client.shared.wait_until_resumed().await;
         client.run_operation().await;
@@ -239,15 +257,19 @@ impl Client {
         let action = read(&endpoint, key, root()).await?.ok()?;
         self.last_endpoint = Some(endpoint);
         if let Action::Get { observed, .. } = action {
-            self.mod_revisions.insert(key.to_owned(), observed.map_or(0, |(_, revision)| revision));
+            self.mod_revisions
+                .insert(key.to_owned(), observed.map_or(0, |(_, revision)| revision));
         }
         Some(action)
     }
 
     async fn put(&mut self, key: &str) -> Action {
         let (value, bytes) = self.shared.next_value();
-        let request =
-            pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
+        let request = pb::PutRequest {
+            key: key.to_owned().into(),
+            value: bytes,
+            ..Default::default()
+        };
         let revision = self.write(request).await.map(|response| {
             let revision = response.header.expect("responses have headers").revision;
             self.mod_revisions.insert(key.to_owned(), revision);
@@ -259,7 +281,11 @@ impl Client {
     async fn compare_and_swap(&mut self, key: &str) -> Action {
         let (value, bytes) = self.shared.next_value();
         let expected = self.mod_revisions.get(key).copied().unwrap_or(0);
-        let put = pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
+        let put = pb::PutRequest {
+            key: key.to_owned().into(),
+            value: bytes,
+            ..Default::default()
+        };
         let request = pb::TxnRequest {
             compare: vec![pb::Compare {
                 result: pb::compare::CompareResult::Equal.into(),
@@ -268,7 +294,9 @@ impl Client {
                 target_union: Some(pb::compare::TargetUnion::ModRevision(expected)),
                 ..Default::default()
             }],
-            success: vec![pb::RequestOp { request: Some(Op::RequestPut(put)) }],
+            success: vec![pb::RequestOp {
+                request: Some(Op::RequestPut(put)),
+            }],
             failure: Vec::new(),
         };
         let reply = self.write(request).await.map(|response| {
@@ -278,11 +306,18 @@ impl Client {
             }
             (response.succeeded, revision)
         });
-        Action::CompareAndSwap { expected, value, response: reply }
+        Action::CompareAndSwap {
+            expected,
+            value,
+            response: reply,
+        }
     }
 
     async fn delete(&mut self, key: &str) -> Action {
-        let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
+        let request = pb::DeleteRangeRequest {
+            key: key.to_owned().into(),
+            ..Default::default()
+        };
         let reply = self.write(request).await.map(|response| {
             let revision = response.header.expect("responses have headers").revision;
             (response.deleted > 0, revision)
@@ -296,18 +331,29 @@ impl Client {
         P: Proposal<Response: Send> + Send + Sync + 'static,
     {
         let endpoint = self.random_endpoint();
-        let timeout = if self.id == 0 { LONG_CALL_TIMEOUT } else { CALL_TIMEOUT };
+        let timeout = if self.id == 0 {
+            LONG_CALL_TIMEOUT
+        } else {
+            CALL_TIMEOUT
+        };
         let reply = invoke_with_timeout(timeout, &endpoint, move |member| {
             Box::pin(async move { member.keyspace.propose(request, &root()).await })
         });
-        let (started, is_steady) = (Instant::now(), self.shared.is_steady.load(Ordering::Relaxed));
+        let (started, is_steady) = (
+            Instant::now(),
+            self.shared.is_steady.load(Ordering::Relaxed),
+        );
         let response = reply.await?.ok()?;
         let latency = started.elapsed().as_millis() as u64;
         self.last_endpoint = Some(endpoint);
         if is_steady {
-            self.shared.max_write_latency_ms.fetch_max(latency, Ordering::Relaxed);
+            self.shared
+                .max_write_latency_ms
+                .fetch_max(latency, Ordering::Relaxed);
         }
-        self.shared.acknowledged_writes.fetch_add(1, Ordering::Relaxed);
+        self.shared
+            .acknowledged_writes
+            .fetch_add(1, Ordering::Relaxed);
         Some(response)
     }
 }
@@ -315,8 +361,8 @@ impl Client {
 /// Maximum time that a watcher stays with one member, in milliseconds.
 const WATCH_DURATION_MAX_MS: u64 = 3_000;
 
-/// Watches all keys until stopped. It switches members at random or after a crash, and resumes after the last revision
-/// it saw.
+/// Watches all keys until stopped. It switches members at random or after a crash, and resumes
+/// after the last revision it saw.
 pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed.wrapping_sub((1 + u64::from(id)) << 32));
     let mut next_revision = 1;
@@ -329,8 +375,8 @@ pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
     }
 }
 
-/// Watches one member from revision `next_revision`, for `duration` or until the member exits. Returns the revision to resume
-/// from.
+/// Watches one member from revision `next_revision`, for `duration` or until the member exits.
+/// Returns the revision to resume from.
 pub(crate) async fn watch_member(
     shared: Arc<Shared>,
     member: u64,
@@ -341,7 +387,8 @@ pub(crate) async fn watch_member(
     let guard = shared.clone();
     let request: Request = Box::new(move |member| {
         Box::pin(async move {
-            // The simulation only ends once every `Arc<Shared>` is dropped, so a stalled watch causes a timeout.
+            // The simulation only ends once every `Arc<Shared>` is dropped, so a stalled watch
+            // causes a timeout.
             let _guard = guard;
             watch(&member.keyspace, next_revision, sender).await;
         })
@@ -363,7 +410,10 @@ pub(crate) async fn watch_member(
             let response = output.to_response();
             if response.canceled {
                 let is_compacted = response.compact_revision > next_revision;
-                assert!(is_compacted, "watch cancelled without a compaction: {response:?}");
+                assert!(
+                    is_compacted,
+                    "watch cancelled without a compaction: {response:?}"
+                );
                 next_revision = response.compact_revision;
                 return;
             }
@@ -371,7 +421,9 @@ pub(crate) async fn watch_member(
                 continue;
             }
             let changes: Vec<Change> = response.events.iter().map(to_change).collect();
-            next_revision = changes.last().map_or(next_revision, |last| last.revision + 1);
+            next_revision = changes
+                .last()
+                .map_or(next_revision, |last| last.revision + 1);
             let revision = output.header_revision;
             replay::record(("watch", member, revision, next_revision));
             record.responses.push(WatchBatch { revision, changes });
@@ -382,8 +434,8 @@ pub(crate) async fn watch_member(
     next_revision
 }
 
-/// Watches all keys with `prev_kv`, and forwards each response to `sender`. Once the client disconnects, runs until the
-/// watch has caught up with the store's revision.
+/// Watches all keys with `prev_kv`, and forwards each response to `sender`. Once the client
+/// disconnects, runs until the watch has caught up with the store's revision.
 async fn watch(
     keyspace: &Keyspace,
     start_revision: i64,
@@ -418,10 +470,16 @@ async fn watch(
 }
 
 fn to_change(event: &Event) -> Change {
-    let pair =
-        event.kv.as_ref().expect("events have a kv").decode().expect("a valid key-value pair");
-    let previous =
-        event.prev_kv.as_ref().map(|pair| pair.decode().expect("a valid key-value pair"));
+    let pair = event
+        .kv
+        .as_ref()
+        .expect("events have a kv")
+        .decode()
+        .expect("a valid key-value pair");
+    let previous = event
+        .prev_kv
+        .as_ref()
+        .map(|pair| pair.decode().expect("a valid key-value pair"));
     let deleted = event.r#type() == EventType::Delete;
     Change {
         revision: pair.mod_revision,
@@ -434,5 +492,8 @@ fn to_change(event: &Event) -> Change {
 
 /// Parses a value written by a client.
 pub(crate) fn parse_value(bytes: &[u8]) -> Value {
-    std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).expect("a client's value")
+    std::str::from_utf8(bytes)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .expect("a client's value")
 }

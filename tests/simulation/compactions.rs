@@ -1,4 +1,5 @@
-//! Compactions. The checks need the complete history, so events are archived before they are compacted.
+//! Compactions. The checks need the complete history, so events are archived before they are
+//! compacted.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +22,11 @@ pub(crate) const DELETE_REVISIONS: usize = 10;
 
 /// The last revision that may have been compacted.
 pub(crate) fn archived_revision(shared: &Shared) -> i64 {
-    shared.archived_events.lock().last().map_or(0, |last| last.revision)
+    shared
+        .archived_events
+        .lock()
+        .last()
+        .map_or(0, |last| last.revision)
 }
 
 /// The store's events after `revision`.
@@ -29,16 +34,19 @@ pub(crate) fn events_after(member: &Server, revision: i64) -> Vec<Change> {
     let reader = member.keyspace.reader();
     let scan = reader.events(revision + 1, i64::MAX, usize::MAX, &|_| true, false);
     let batches = scan.expect("only archived events are compacted").batches;
-    let changes = batches.into_iter().flat_map(|batch| batch.events).map(|event| {
-        let pair = event.key_value.decode().expect("a valid key-value pair");
-        Change {
-            revision: event.revision.main,
-            key: String::from_utf8(pair.key.to_vec()).expect("a client's key"),
-            value: (!event.tombstone).then(|| parse_value(&pair.value)),
-            created: event.created,
-            previous: None,
-        }
-    });
+    let changes = batches
+        .into_iter()
+        .flat_map(|batch| batch.events)
+        .map(|event| {
+            let pair = event.key_value.decode().expect("a valid key-value pair");
+            Change {
+                revision: event.revision.main,
+                key: String::from_utf8(pair.key.to_vec()).expect("a client's key"),
+                value: (!event.tombstone).then(|| parse_value(&pair.value)),
+                created: event.created,
+                previous: None,
+            }
+        });
     changes.collect()
 }
 
@@ -55,7 +63,10 @@ pub(crate) async fn compactor(shared: Arc<Shared>, seed: u64) {
 
         if let Some(revision) = events.last().map(|last| last.revision) {
             shared.archived_events.lock().extend(events);
-            let request = CompactionRequest { revision, physical: false };
+            let request = CompactionRequest {
+                revision,
+                physical: false,
+            };
             let _outcome = invoke(&endpoint, move |member| {
                 Box::pin(async move { member.keyspace.propose(request, &root()).await })
             })
@@ -69,6 +80,9 @@ pub(crate) async fn compactor(shared: Arc<Shared>, seed: u64) {
 pub(crate) async fn delete_compacted_records(state: Arc<State>) {
     loop {
         tokio::time::sleep(DELETE_INTERVAL).await;
-        state.reader().collect_garbage_step(DELETE_REVISIONS).expect("the engine is writable");
+        state
+            .reader()
+            .collect_garbage_step(DELETE_REVISIONS)
+            .expect("the engine is writable");
     }
 }

@@ -22,7 +22,8 @@ use crate::{
     SimulationPlan,
 };
 
-/// How many times one member may be damaged per run. More would exceed the server's limit on storage repairs.
+/// How many times one member may be damaged per run. More would exceed the server's limit on
+/// storage repairs.
 const CORRUPTIONS_PER_MEMBER_MAX: usize = 2;
 const BLOCK_BYTES: usize = 512;
 /// How RocksDB reports `EIO`.
@@ -61,24 +62,47 @@ impl Damage {
         Self::FlippedBitInMetadata,
     ];
 
-    /// Whether the damage may affect the log's last write. Such damage is never combined with a power failure, because
-    /// the member could not distinguish it from a torn write.
+    /// Whether the damage may affect the log's last write. Such damage is never combined with a
+    /// power failure, because the member could not distinguish it from a torn write.
     const fn may_affect_log_tail(self) -> bool {
-        matches!(self, Self::FlippedBitInLog | Self::ZeroedEndOfLog | Self::NewestSegmentDeleted)
+        matches!(
+            self,
+            Self::FlippedBitInLog | Self::ZeroedEndOfLog | Self::NewestSegmentDeleted
+        )
     }
 }
 
 fn files_recursive(directory: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    paths.flat_map(|path| if path.is_dir() { files_recursive(&path) } else { vec![path] }).collect()
+    let paths = fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    paths
+        .flat_map(|path| {
+            if path.is_dir() {
+                files_recursive(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .collect()
 }
 
-/// Flips a bit in every file with this name. Old copies may remain, because they are deleted in the background.
+/// Flips a bit in every file with this name. Old copies may remain, because they are deleted in the
+/// background.
 fn flip_bit(directory: &Path, name: &str, random_bits: usize) {
-    for path in files_recursive(directory).into_iter().filter(|path| path.ends_with(name)) {
-        // Leave the snapshot's format version intact, or the member would stop and ask for an upgrade.
+    for path in files_recursive(directory)
+        .into_iter()
+        .filter(|path| path.ends_with(name))
+    {
+        // Leave the snapshot's format version intact, or the member would stop and ask for an
+        // upgrade.
         let header_len = if name.ends_with(".snapshot") { 8 } else { 0 };
-        if let Some(mut bytes) = fs::read(&path).ok().filter(|bytes| bytes.len() > header_len) {
+        if let Some(mut bytes) = fs::read(&path)
+            .ok()
+            .filter(|bytes| bytes.len() > header_len)
+        {
             let offset = header_len + random_bits % (bytes.len() - header_len);
             bytes[offset] ^= 1 << (random_bits % 8);
             // The file may have been deleted concurrently.
@@ -96,11 +120,18 @@ struct Backup {
 impl Member {
     fn log_files(&self) -> Vec<PathBuf> {
         let directory = self.log_directory();
-        self.disk.list(&directory).unwrap().into_iter().map(|name| directory.join(name)).collect()
+        self.disk
+            .list(&directory)
+            .unwrap()
+            .into_iter()
+            .map(|name| directory.join(name))
+            .collect()
     }
 
     fn remove_log_files(&self, files: &[PathBuf]) {
-        files.iter().for_each(|file| self.disk.remove(file).unwrap());
+        files
+            .iter()
+            .for_each(|file| self.disk.remove(file).unwrap());
         self.disk.sync_directory(&self.log_directory()).unwrap();
     }
 
@@ -110,11 +141,20 @@ impl Member {
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
         let read_segment = |path: &Path| {
             let bytes = self.disk.content(path).unwrap();
-            (bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1), bytes)
+            (
+                bytes
+                    .iter()
+                    .rposition(|byte| *byte != 0)
+                    .map_or(1, |last| last + 1),
+                bytes,
+            )
         };
         let member_dir = self.store.directory().join("member");
         // Earlier damage may not have been repaired yet.
-        let Some(newest) = segments.last().filter(|_| member_dir.join("store").exists()) else {
+        let Some(newest) = segments
+            .last()
+            .filter(|_| member_dir.join("store").exists())
+        else {
             return;
         };
         self.was_damaged = true;
@@ -129,8 +169,12 @@ impl Member {
             }
             Damage::ZeroedEndOfLog => {
                 let (used_bytes, mut bytes) = read_segment(newest);
-                // A recycled segment ends with stale data, so read the synced length from the `end` file.
-                let end = self.disk.content(&self.log_directory().join("end")).unwrap();
+                // A recycled segment ends with stale data, so read the synced length from the `end`
+                // file.
+                let end = self
+                    .disk
+                    .content(&self.log_directory().join("end"))
+                    .unwrap();
                 let synced_bytes = u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize;
                 let from = synced_bytes
                     .min(used_bytes)
@@ -141,9 +185,18 @@ impl Member {
             Damage::NewestSegmentDeleted => self.remove_log_files(std::slice::from_ref(newest)),
             Damage::LogDeleted => self.remove_log_files(&self.log_files()),
             Damage::StoreCorrupted => {
-                flip_bit(&member_dir.join("snapshot"), "memory-engine.snapshot", random_bits);
+                flip_bit(
+                    &member_dir.join("snapshot"),
+                    "memory-engine.snapshot",
+                    random_bits,
+                );
                 for file in files_recursive(&member_dir.join("store")) {
-                    if file.file_name().unwrap().to_string_lossy().starts_with("MANIFEST") {
+                    if file
+                        .file_name()
+                        .unwrap()
+                        .to_string_lossy()
+                        .starts_with("MANIFEST")
+                    {
                         fs::remove_file(file).unwrap();
                     }
                 }
@@ -182,7 +235,10 @@ impl Member {
             let content = self.disk.content(&path).unwrap();
             (path, content)
         });
-        Backup { log: log.collect(), store: self.store.contents().unwrap() }
+        Backup {
+            log: log.collect(),
+            store: self.store.contents().unwrap(),
+        }
     }
 
     fn restore(&mut self, backup: Backup) {
@@ -211,13 +267,21 @@ impl Simulation {
         if member.endpoint.lock().is_none() || member.crash_pending.swap(true, Ordering::Relaxed) {
             return;
         }
-        let position = self.corruption_targets.iter().position(|victim| *victim == id).unwrap();
+        let position = self
+            .corruption_targets
+            .iter()
+            .position(|victim| *victim == id)
+            .unwrap();
         self.corruption_targets.remove(position);
         let damage = *Damage::ALL.choose(&mut self.random).unwrap();
         let loses_power = !damage.may_affect_log_tail() && self.random.random_bool(0.5);
         self.handle_event(Event::Crash {
             member: id,
-            kind: if loses_power { Crash::PowerLost } else { Crash::Killed },
+            kind: if loses_power {
+                Crash::PowerLost
+            } else {
+                Crash::Killed
+            },
         });
         self.damage(id, damage);
     }
@@ -232,7 +296,10 @@ impl Simulation {
     /// Makes a few reads fail on any number of members, without damaging their files.
     pub(crate) fn inject_read_errors(&mut self) {
         for id in self.running() {
-            let (kind, count) = (self.random.random_range(0..7), self.random.random_range(1..=2));
+            let (kind, count) = (
+                self.random.random_range(0..7),
+                self.random.random_range(1..=2),
+            );
             let member = &self.members[&id];
             let what = match kind {
                 0 => {
@@ -269,10 +336,19 @@ impl Simulation {
         match self.random.random_range(0..6) {
             0 => {
                 let operations = self.random.random_range(1..=15);
-                self.log_event(format!("{id} will lose power after {operations} disk operations"));
+                self.log_event(format!(
+                    "{id} will lose power after {operations} disk operations"
+                ));
                 self.member(id).crash_pending.store(true, Ordering::Relaxed);
                 self.member(id).disk.lose_power_at_operation(operations);
-                self.schedule(1, 300, Event::Crash { member: id, kind: Crash::PowerLost });
+                self.schedule(
+                    1,
+                    300,
+                    Event::Crash {
+                        member: id,
+                        kind: Crash::PowerLost,
+                    },
+                );
             }
             1 if self.members[&id].full_until < self.tick => {
                 let duration = self.random.random_range(100..=1_500);
@@ -301,7 +377,10 @@ impl Simulation {
     pub(crate) fn check_only_damaged_members_were_repaired(&self) -> Result<(), String> {
         let is_wrong = |member: &&Member| !member.was_damaged && member.health.totals().repairs > 0;
         match self.members.values().find(is_wrong) {
-            Some(member) => Err(format!("member {} repaired files that were intact", member.id)),
+            Some(member) => Err(format!(
+                "member {} repaired files that were intact",
+                member.id
+            )),
             None => Ok(()),
         }
     }
@@ -321,7 +400,10 @@ impl Simulation {
         intact.retain(|id| !is_damaged(&self.members[id]));
         let statuses = self.invoke_all(&intact, |member| {
             Box::pin(async move {
-                (member.replication.member_id, member.replication.consensus.status())
+                (
+                    member.replication.member_id,
+                    member.replication.consensus.status(),
+                )
             })
         })?;
         let is_electable = |(id, candidate): &(_, ConsensusStatus)| {
@@ -330,7 +412,11 @@ impl Simulation {
             });
             candidate.voters.contains(id) && 2 * votes.count() > candidate.voters.len()
         };
-        if statuses.iter().any(is_electable) { Err(error) } else { Ok(false) }
+        if statuses.iter().any(is_electable) {
+            Err(error)
+        } else {
+            Ok(false)
+        }
     }
 
     /// Waits until no member reports corruption or a repair. A removed one may never find a leader.
@@ -340,7 +426,10 @@ impl Simulation {
             let is_healthy = |member: &Member| {
                 member.health.problem().is_none() || removals.contains(&member.id)
             };
-            sim.members.values().filter(|member| member.is_up()).all(is_healthy)
+            sim.members
+                .values()
+                .filter(|member| member.is_up())
+                .all(is_healthy)
         })
     }
 }
@@ -379,7 +468,10 @@ pub(crate) fn read_errors_while_a_member_lags(seed: u64) -> Result<String, Strin
         simulation.member(lagging).crash(Crash::Killed);
         simulation.wait_for_writes(PROGRESS_WRITES)?;
 
-        let failing_applies = simulation.members[&leader].environment.failing_applies.clone();
+        let failing_applies = simulation.members[&leader]
+            .environment
+            .failing_applies
+            .clone();
         if fails_apply {
             failing_applies.lock().extend([leader, follower]);
             simulation.step_until("the leader's read has failed", |_| {
@@ -387,21 +479,26 @@ pub(crate) fn read_errors_while_a_member_lags(seed: u64) -> Result<String, Strin
             })?;
         } else {
             for id in [leader, follower] {
-                simulation.members[&id].health.report(CorruptionKind::Store, READ_ERROR);
+                simulation.members[&id]
+                    .health
+                    .report(CorruptionKind::Store, READ_ERROR);
             }
             simulation.step_for(SETTLING_TICKS)?;
         }
         simulation.handle_event(Event::Start { member: lagging });
 
-        simulation.step_until("both reads have failed", |_| failing_applies.lock().is_empty())?;
+        simulation.step_until("both reads have failed", |_| {
+            failing_applies.lock().is_empty()
+        })?;
         simulation.wait_for_writes(PROGRESS_WRITES)?;
         simulation.wait_until_healthy()?;
     }
     simulation.stop_and_check()
 }
 
-/// A write is committed on the leader and one follower. The follower loses the write, the leader crashes, and the third
-/// member restarts. The two followers must not elect a leader that lacks the write.
+/// A write is committed on the leader and one follower. The follower loses the write, the leader
+/// crashes, and the third member restarts. The two followers must not elect a leader that lacks the
+/// write.
 ///
 /// If `damage` is `None`, the follower loses the write by being restored from a stale backup.
 pub(crate) fn follower_loses_committed_write(
@@ -451,14 +548,17 @@ pub(crate) fn follower_loses_committed_write(
     simulation.stop_and_check()
 }
 
-/// Runs [`follower_loses_committed_write`]. `choice` selects a kind of damage, or a restore from a stale backup.
+/// Runs [`follower_loses_committed_write`]. `choice` selects a kind of damage, or a restore from a
+/// stale backup.
 pub(crate) fn follower_loses_write_to_storage_fault(
     seed: u64,
     choice: u64,
 ) -> Result<String, String> {
     follower_loses_committed_write(
         seed,
-        Damage::ALL.get(choice as usize % (Damage::ALL.len() + 1)).copied(),
+        Damage::ALL
+            .get(choice as usize % (Damage::ALL.len() + 1))
+            .copied(),
     )
 }
 
@@ -469,8 +569,15 @@ pub(crate) fn corrupt_leader_snapshot(seed: u64) -> Result<String, String> {
     let lagging = leader % 3 + 1;
     simulation.member(lagging).crash(Crash::Killed);
     simulation.purge_log(leader)?;
-    let snapshots = simulation.members[&leader].store.directory().join("member/snapshot");
-    flip_bit(&snapshots, "memory-engine.snapshot", simulation.random.random::<u32>() as usize);
+    let snapshots = simulation.members[&leader]
+        .store
+        .directory()
+        .join("member/snapshot");
+    flip_bit(
+        &snapshots,
+        "memory-engine.snapshot",
+        simulation.random.random::<u32>() as usize,
+    );
     simulation.handle_event(Event::Start { member: lagging });
     simulation.step_for(SETTLING_TICKS)?;
     simulation.stop_and_check()

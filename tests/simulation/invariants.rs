@@ -1,7 +1,7 @@
 //! Raft's cross-member safety properties, checked on every event that could violate them.
 //!
-//! A violation only becomes visible to clients if further faults follow within milliseconds, which is rare. These
-//! checks therefore inspect the members directly.
+//! A violation only becomes visible to clients if further faults follow within milliseconds, which
+//! is rare. These checks therefore inspect the members directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,8 @@ struct LogCopy {
 pub(crate) struct Invariants {
     /// The highest term in which each member has persisted a vote.
     written_terms: Mutex<BTreeMap<u64, u64>>,
-    /// For each member whose log was damaged, the term of the last vote that it persisted after the damage.
+    /// For each member whose log was damaged, the term of the last vote that it persisted after
+    /// the damage.
     terms_after_damage: Mutex<BTreeMap<u64, u64>>,
     /// Members that have written a vote in a new term since this list was last drained.
     pub(crate) new_votes: Mutex<Vec<u64>>,
@@ -38,7 +39,8 @@ pub(crate) struct Invariants {
 }
 
 impl Invariants {
-    /// Records a persisted vote. Asserts that the member's term never decreases, even after a power failure.
+    /// Records a persisted vote. Asserts that the member's term never decreases, even after a power
+    /// failure.
     pub(crate) fn vote_written(&self, member: u64, term: u64) {
         let mut terms = self.written_terms.lock();
         let highest = terms.entry(member).or_default();
@@ -58,11 +60,19 @@ impl Invariants {
 
     /// A member that has lost log entries never campaigns, so it never starts a term.
     pub(crate) fn self_vote_while_recovering(&self, member: u64, term: u64) {
-        let is_known_term = self.written_terms.lock().values().any(|written| *written >= term);
-        assert!(is_known_term, "member {member} campaigns in term {term} while it is recovering");
+        let is_known_term = self
+            .written_terms
+            .lock()
+            .values()
+            .any(|written| *written >= term);
+        assert!(
+            is_known_term,
+            "member {member} campaigns in term {term} while it is recovering"
+        );
     }
 
-    /// Allows a member's term to decrease once, because damage to its log may have destroyed its vote.
+    /// Allows a member's term to decrease once, because damage to its log may have destroyed its
+    /// vote.
     pub(crate) fn vote_may_be_lost(&self, member: u64) {
         self.terms_after_damage.lock().insert(member, 0);
     }
@@ -70,11 +80,20 @@ impl Invariants {
     /// Records that a running member has synced its log up to `last`.
     pub(crate) fn log_written(&self, member: u64, last: Option<LogPosition>) {
         let last = last.map_or((0, 0), |last| (last.term.0, last.index.0));
-        self.logs.lock().insert(member, LogCopy { last, damaged_at: None });
+        self.logs.lock().insert(
+            member,
+            LogCopy {
+                last,
+                damaged_at: None,
+            },
+        );
     }
 
     pub(crate) fn files_damaged(&self, member: u64, tick: u64) {
-        self.logs.lock().entry(member).and_modify(|copy| copy.damaged_at = Some(tick));
+        self.logs
+            .lock()
+            .entry(member)
+            .and_modify(|copy| copy.damaged_at = Some(tick));
     }
 
     /// No repair gives up the last copy of a committed entry: another, undamaged member has it.
@@ -84,14 +103,19 @@ impl Invariants {
             return;
         };
         let applied = self.applied.lock();
-        let mut committed =
-            applied.range(..=last.1).rev().map(|(index, (term, _))| (*term, *index));
+        let mut committed = applied
+            .range(..=last.1)
+            .rev()
+            .map(|(index, (term, _))| (*term, *index));
         let Some(needed) = committed.find(|position| *position <= last) else {
             return;
         };
 
         let has_entry = |copy: &LogCopy| {
-            copy.last >= needed && copy.damaged_at.is_none_or(|at| tick - at <= REPORT_TICKS_MAX)
+            copy.last >= needed
+                && copy
+                    .damaged_at
+                    .is_none_or(|at| tick - at <= REPORT_TICKS_MAX)
         };
         assert!(
             logs.values().any(has_entry),
@@ -99,7 +123,8 @@ impl Invariants {
         );
     }
 
-    /// Election safety: a term has one leader, and a quorum will remember that term after a power failure.
+    /// Election safety: a term has one leader, and a quorum will remember that term after a power
+    /// failure.
     pub(crate) fn leader_elected(&self, member: u64, term: u64, voters: &BTreeSet<MemberId>) {
         if let Some(first) = self.leaders.lock().insert(term, member) {
             assert_eq!(first, member, "term {term} has two leaders");
@@ -107,8 +132,10 @@ impl Invariants {
         }
         replay::record(("leader", member, term));
         let terms = self.written_terms.lock();
-        let persisted_votes =
-            voters.iter().filter(|voter| terms.get(&voter.0) >= Some(&term)).count();
+        let persisted_votes = voters
+            .iter()
+            .filter(|voter| terms.get(&voter.0) >= Some(&term))
+            .count();
         assert!(
             2 * persisted_votes > voters.len(),
             "member {member} leads term {term}, but only {persisted_votes} of {voters:?} have persisted a vote in that term"
@@ -124,7 +151,9 @@ impl Invariants {
             EntryPayload::Command(command) | EntryPayload::Membership(command) => command.clone(),
         };
         let mut applied = self.applied.lock();
-        let first = applied.entry(index).or_insert_with(|| (term, command.clone()));
+        let first = applied
+            .entry(index)
+            .or_insert_with(|| (term, command.clone()));
         assert!(
             *first == (term, command),
             "member {member} applies entry {index} of term {term}, but an entry of term {} was applied at that index",

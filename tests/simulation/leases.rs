@@ -71,7 +71,10 @@ impl LeaseExpiries {
     pub(crate) fn live_count(&self) -> usize {
         let expiries = self.expired_at.lock();
         let promised_expiries = self.promised_expiries.lock();
-        promised_expiries.keys().filter(|id| !expiries.contains_key(id)).count()
+        promised_expiries
+            .keys()
+            .filter(|id| !expiries.contains_key(id))
+            .count()
     }
 
     pub(crate) fn expired_count(&self) -> usize {
@@ -110,7 +113,9 @@ async fn grant(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
     });
     let granted = matches!(call.await, Some(Ok(_)));
     if granted {
-        shared.lease_expiries.record_promised_expiry(id, requested_at, ttl);
+        shared
+            .lease_expiries
+            .record_promised_expiry(id, requested_at, ttl);
     }
     granted
 }
@@ -133,7 +138,9 @@ async fn renew(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
             false
         }
         Some(Ok(ttl)) => {
-            shared.lease_expiries.record_promised_expiry(id, requested_at, ttl);
+            shared
+                .lease_expiries
+                .record_promised_expiry(id, requested_at, ttl);
             true
         }
         Some(Err(_)) | None => true,

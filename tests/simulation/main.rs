@@ -1,18 +1,19 @@
 //! Deterministic simulation of a whole cluster, in one process and in virtual time.
 //!
-//! Each seed picks network and disk conditions: latency, packet loss, bandwidth and sync time. It then injects
-//! partitions, crashes, power failures, pauses, storage faults and membership changes.
+//! Each seed picks network and disk conditions: latency, packet loss, bandwidth and sync time. It
+//! then injects partitions, crashes, power failures, pauses, storage faults and membership changes.
 //! Client histories must stay linearizable, watches
 //! must miss no event, and leases must not expire early.
 //!
-//! Members run the server's real code. Disks, network and clocks are simulated, and clients bypass gRPC and call a
-//! member's functions directly. Each member has its own runtime, so that it can be killed or paused at any time.
+//! Members run the server's real code. Disks, network and clocks are simulated, and clients bypass
+//! gRPC and call a member's functions directly. Each member has its own runtime, so that it can be
+//! killed or paused at any time.
 //!
-//! Logs are purged early, so that new and lagging members need snapshots. Those members are then made leader, so that
-//! they must forward a received snapshot to other members.
+//! Logs are purged early, so that new and lagging members need snapshots. Those members are then
+//! made leader, so that they must forward a received snapshot to other members.
 //!
-//! A seed replays exactly, and a failure prints the command that replays it. Add `RUST_LOG=info` for the members' logs.
-//! `make simulate` explores fresh seeds.
+//! A seed replays exactly, and a failure prints the command that replays it. Add `RUST_LOG=info`
+//! for the members' logs. `make simulate` explores fresh seeds.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -65,24 +66,27 @@ use replay::Scenario;
 
 /// Number of seeds that `make test` runs by default.
 const RUNS: u64 = 1;
-/// Every seed that has ever failed. After a code change, a seed may no longer trigger its bug, so each bug also has
-/// its own test.
+/// Every seed that has ever failed. After a code change, a seed may no longer trigger its bug, so
+/// each bug also has its own test.
 const REGRESSION_SEEDS: &[u64] = &[
     // A leader that had missed the commit of its own removal never exited.
     1573,
     // A failed disk was reported as a violation of Raft's invariants.
     170_501_993_838_227,
-    // False positive: the simulation damaged the store of a member that was still recovering the Raft vote it had lost
-    // to earlier damage.
+    // False positive: the simulation damaged the store of a member that was still recovering the
+    // Raft vote it had lost to earlier damage.
     89_453_949_115_933,
     // False positive: the simulation did not record that a member had created its log.
     16_439_274_025_669,
-    // A leader exited when it purged entries that it was replicating to a follower that had lost its log.
+    // A leader exited when it purged entries that it was replicating to a follower that had lost
+    // its log.
     731_000_974,
     731_001_295,
-    // False positive: after a failed leadership transfer, all clients were waiting for a paused member.
+    // False positive: after a failed leadership transfer, all clients were waiting for a paused
+    // member.
     842_000_553,
-    // False positive: a write that was sent to a joining member counted toward the latency of the steady state.
+    // False positive: a write that was sent to a joining member counted toward the latency of the
+    // steady state.
     953_000_742,
     // False positive: the linearizability search timed out.
     959_000_307,
@@ -91,8 +95,8 @@ const REGRESSION_SEEDS: &[u64] = &[
 const DEFAULT_DURATION: Duration = Duration::from_secs(10 * 60);
 /// The seed modulo this number selects the scenario, see [`run_scenario`].
 const SCENARIOS: u64 = 9;
-/// The simulation must detect a Raft log that skips fsync within this many runs. Each run detects that bug with a
-/// probability above 50%.
+/// The simulation must detect a Raft log that skips fsync within this many runs. Each run detects
+/// that bug with a probability above 50%.
 const NO_SYNC_RUNS_MAX: u64 = 40;
 const CLIENTS: u32 = 5;
 const WATCHERS: u32 = 2;
@@ -104,12 +108,13 @@ const FAULTS_START: u64 = 1_000;
 const FAULTS_END: u64 = 10_000;
 /// A healed cluster must recover and converge within this time.
 const RECOVERY_TICKS_MAX: u64 = 30_000;
-/// Time to settle after the last change in membership or conditions. The simulation shortens the Raft timeouts, so 3 s
-/// here equals 10 s with the defaults.
+/// Time to settle after the last change in membership or conditions. The simulation shortens the
+/// Raft timeouts, so 3 s here equals 10 s with the defaults.
 const SETTLING_TICKS: u64 = 3_000;
 /// How long the steady state is observed after the cluster has settled.
 const STEADY_TICKS: u64 = 2_000;
-/// How long the clients pause to leave the cluster idle. The pause is much longer than the leader lease.
+/// How long the clients pause to leave the cluster idle. The pause is much longer than the leader
+/// lease.
 const IDLE_TICKS: u64 = 1_000;
 /// Number of acknowledged writes that counts as progress.
 const PROGRESS_WRITES: u64 = 20;
@@ -142,7 +147,8 @@ pub(crate) struct SimulationPlan {
     pub(crate) changes_members: bool,
     /// Whether there are transient read errors, faults during repairs, and compactions.
     pub(crate) stresses_storage: bool,
-    /// How many members are added at the end. Before each addition, the newest voter is made leader.
+    /// How many members are added at the end. Before each addition, the newest voter is made
+    /// leader.
     pub(crate) final_additions: u64,
     /// Whether logs acknowledge writes without syncing them.
     pub(crate) skips_sync: bool,
@@ -180,11 +186,16 @@ const SLOW_DISKS: SimulationPlan = SimulationPlan {
     conditions: Some(Conditions::SLOW_DISKS),
 };
 /// Three members with a fast network and fast disks.
-const IDEAL: SimulationPlan = SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS };
+const IDEAL: SimulationPlan = SimulationPlan {
+    conditions: Some(Conditions::IDEAL),
+    ..SLOW_DISKS
+};
 
 /// Three members with links slow enough that a snapshot takes a while.
-const LOW_BANDWIDTH: SimulationPlan =
-    SimulationPlan { conditions: Some(Conditions::LOW_BANDWIDTH), ..SLOW_DISKS };
+const LOW_BANDWIDTH: SimulationPlan = SimulationPlan {
+    conditions: Some(Conditions::LOW_BANDWIDTH),
+    ..SLOW_DISKS
+};
 
 struct Simulation {
     tick: u64,
@@ -203,7 +214,8 @@ struct Simulation {
     invariants: Arc<Invariants>,
     /// Number of members that were upgraded after exiting on a command from a newer version.
     upgrades: u64,
-    /// Members whose storage may be corrupted, each listed as many times as it may still be corrupted.
+    /// Members whose storage may be corrupted, each listed as many times as it may still be
+    /// corrupted.
     corruption_targets: Vec<u64>,
     /// Number of fault, recovery and lifecycle events logged so far.
     logged_events: u64,
@@ -212,7 +224,9 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64, plan: SimulationPlan) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let conditions = plan.conditions.unwrap_or_else(|| Conditions::sample(&mut random));
+        let conditions = plan
+            .conditions
+            .unwrap_or_else(|| Conditions::sample(&mut random));
         println!("{conditions:?}");
         let environment = Environment {
             conditions,
@@ -235,9 +249,18 @@ impl Simulation {
             let directory = env::temp_dir().join(id.to_string());
             members.insert(id, Member::new(id, directory, environment.clone(), seed));
         }
-        let Environment { network, failures, lease_expiries, snapshots, invariants, .. } =
-            environment;
-        let endpoints = members.values().map(|member| member.endpoint.clone()).collect();
+        let Environment {
+            network,
+            failures,
+            lease_expiries,
+            snapshots,
+            invariants,
+            ..
+        } = environment;
+        let endpoints = members
+            .values()
+            .map(|member| member.endpoint.clone())
+            .collect();
         let shared = Arc::new(Shared::new(endpoints, lease_expiries, failures.clone()));
         let clients = VirtualTimeRuntime::new(0);
         for id in 0..CLIENTS {
@@ -247,16 +270,24 @@ impl Simulation {
             clients.runtime.spawn(watcher(shared.clone(), id, seed));
         }
         for id in 0..LEASE_CLIENTS {
-            clients.runtime.spawn(lease_client(shared.clone(), id, seed));
+            clients
+                .runtime
+                .spawn(lease_client(shared.clone(), id, seed));
         }
-        clients.runtime.spawn(administrator(shared.clone(), plan, seed));
+        clients
+            .runtime
+            .spawn(administrator(shared.clone(), plan, seed));
         if plan.stresses_storage {
             shared.compacts.store(true, Ordering::Relaxed);
-            clients.runtime.spawn(compactions::compactor(shared.clone(), seed));
+            clients
+                .runtime
+                .spawn(compactions::compactor(shared.clone(), seed));
         }
         if plan.has_faults && random.random_bool(0.5) {
             shared.changing_permissions.store(true, Ordering::Relaxed);
-            clients.runtime.spawn(permissions::change_permissions(shared.clone(), seed));
+            clients
+                .runtime
+                .spawn(permissions::change_permissions(shared.clone(), seed));
         }
         let initial_members: Vec<u64> = (1..=plan.initial_members).collect();
         for id in &initial_members {
@@ -264,7 +295,9 @@ impl Simulation {
             member.configure(&initial_members, true);
             member.start(0);
         }
-        let first_fault = plan.has_faults.then(|| (FAULTS_START, vec![Event::NextFault]));
+        let first_fault = plan
+            .has_faults
+            .then(|| (FAULTS_START, vec![Event::NextFault]));
         Self {
             tick: 0,
             random,
@@ -289,7 +322,10 @@ impl Simulation {
     fn step(&mut self) -> Result<(), String> {
         self.tick += 1;
         replay::set_time(self.tick);
-        self.shared.lease_expiries.now.store(self.tick, Ordering::Relaxed);
+        self.shared
+            .lease_expiries
+            .now
+            .store(self.tick, Ordering::Relaxed);
         for event in self.events.remove(&self.tick).unwrap_or_default() {
             self.handle_event(event);
         }
@@ -321,8 +357,12 @@ impl Simulation {
         let must_stop = |member: &&Member| {
             member.removal_notified.load(Ordering::Relaxed) && !member.is_removed
         };
-        let removed: Vec<u64> =
-            self.members.values().filter(must_stop).map(|member| member.id).collect();
+        let removed: Vec<u64> = self
+            .members
+            .values()
+            .filter(must_stop)
+            .map(|member| member.id)
+            .collect();
         for id in removed {
             self.log_event(format!("{id} exits: it was removed"));
             if !self.shared.membership.removals.lock().contains(&id) {
@@ -336,16 +376,24 @@ impl Simulation {
         }
     }
 
-    /// Upgrades and restarts members that exited because they could not apply a command from a newer server version.
+    /// Upgrades and restarts members that exited because they could not apply a command from a
+    /// newer server version.
     fn upgrade_stopped_members(&mut self) {
         for id in 1..=MEMBER_ID_MAX {
-            let Member { version, crash_pending, .. } = &self.members[&id];
+            let Member {
+                version,
+                crash_pending,
+                ..
+            } = &self.members[&id];
             if !version.needs_upgrade.swap(false, Ordering::Relaxed) {
                 continue;
             }
             version.is_newer.store(true, Ordering::Relaxed);
             if !crash_pending.swap(true, Ordering::Relaxed) {
-                self.handle_event(Event::Crash { member: id, kind: Crash::Killed });
+                self.handle_event(Event::Crash {
+                    member: id,
+                    kind: Crash::Killed,
+                });
             }
             self.upgrades += 1;
             self.log_event(format!(
@@ -364,7 +412,8 @@ impl Simulation {
                 continue;
             }
 
-            // A repair recovers the member's Raft vote. Restarting an unfinished repair may lose the vote again.
+            // A repair recovers the member's Raft vote. Restarting an unfinished repair may lose
+            // the vote again.
             if member.health.kind_under_repair().is_some() {
                 self.invariants.vote_may_be_lost(id);
             }
@@ -378,8 +427,8 @@ impl Simulation {
         }
     }
 
-    /// Starts watchers and injects faults in windows that random timing rarely hits: during a snapshot transfer, and
-    /// right after a vote is persisted.
+    /// Starts watchers and injects faults in windows that random timing rarely hits: during a
+    /// snapshot transfer, and right after a vote is persisted.
     fn react_to_snapshots_and_votes(&mut self) {
         let has_faults = self.has_faults && self.tick < FAULTS_END;
         let receivers = std::mem::take(&mut *self.snapshots.receivers.lock());
@@ -391,12 +440,19 @@ impl Simulation {
                 1,
                 SNAPSHOT_WATCH_DURATION,
             ));
-            let any_member = self.running().choose(&mut self.random).copied().unwrap_or(member);
+            let any_member = self
+                .running()
+                .choose(&mut self.random)
+                .copied()
+                .unwrap_or(member);
             let event = match self.random.random_range(0..6) {
                 _ if !has_faults => continue,
                 0 => Event::TransferLeadership { to: member },
                 1 => Event::TransferLeadership { to: any_member },
-                2 => Event::Crash { member, kind: Crash::PowerLost },
+                2 => Event::Crash {
+                    member,
+                    kind: Crash::PowerLost,
+                },
                 _ => continue,
             };
             self.schedule(1, 400, event);
@@ -404,7 +460,10 @@ impl Simulation {
         let new_votes = std::mem::take(&mut *self.invariants.new_votes.lock());
         for member in new_votes {
             if has_faults && self.tick >= FAULTS_START && self.random.random_bool(0.05) {
-                self.handle_event(Event::Crash { member, kind: Crash::PowerLost });
+                self.handle_event(Event::Crash {
+                    member,
+                    kind: Crash::PowerLost,
+                });
             }
         }
     }
@@ -471,9 +530,13 @@ impl Simulation {
             Event::Crash { member, kind } => {
                 self.log_event(format!("crash {member}: {kind:?}"));
                 self.members.get_mut(&member).unwrap().crash(kind);
-                // Sometimes restart quickly, so that the member returns while an election or write is still in
-                // progress.
-                let delay_max = if self.random.random_bool(0.25) { 20 } else { 1_500 };
+                // Sometimes restart quickly, so that the member returns while an election or write
+                // is still in progress.
+                let delay_max = if self.random.random_bool(0.25) {
+                    20
+                } else {
+                    1_500
+                };
                 self.schedule(1, delay_max, Event::Start { member });
             }
             Event::Start { member } if self.members[&member].is_removed => {}
@@ -501,12 +564,19 @@ impl Simulation {
         }
         let id = up[self.random.random_range(0..up.len())];
         let exists = |other: &&Member| other.id != id && other.exists();
-        let others: Vec<u64> = self.members.values().filter(exists).map(|other| other.id).collect();
+        let others: Vec<u64> = self
+            .members
+            .values()
+            .filter(exists)
+            .map(|other| other.id)
+            .collect();
         match self.random.random_range(0..10) {
             0 => {
                 self.log_event(format!("isolate {id}"));
-                let pairs =
-                    others.into_iter().flat_map(|other| [(id, other), (other, id)]).collect();
+                let pairs = others
+                    .into_iter()
+                    .flat_map(|other| [(id, other), (other, id)])
+                    .collect();
                 self.partition(pairs);
             }
             1 => {
@@ -542,12 +612,20 @@ impl Simulation {
                 self.propose_newer_version_command(id);
             }
             8 => {
-                // Slow down the disks first, so that many writes are in flight when the power fails.
+                // Slow down the disks first, so that many writes are in flight when the power
+                // fails.
                 self.log_event("all disks become slow, and then all members lose power".into());
                 let delay = self.random.random_range(1..=200);
                 for member in up {
                     self.members[&member].set_disk_latency(100);
-                    self.schedule(delay, delay, Event::Crash { member, kind: Crash::PowerLost });
+                    self.schedule(
+                        delay,
+                        delay,
+                        Event::Crash {
+                            member,
+                            kind: Crash::PowerLost,
+                        },
+                    );
                     self.schedule(delay, delay, Event::HealDisk { member });
                 }
             }
@@ -560,9 +638,14 @@ impl Simulation {
         }
     }
 
-    /// Upgrades a member. If it is the leader, it appends a command that older members cannot apply.
+    /// Upgrades a member. If it is the leader, it appends a command that older members cannot
+    /// apply.
     fn propose_newer_version_command(&self, id: u64) {
-        let Member { version, crash_pending, .. } = &self.members[&id];
+        let Member {
+            version,
+            crash_pending,
+            ..
+        } = &self.members[&id];
         if crash_pending.load(Ordering::Relaxed) {
             return;
         }
@@ -588,14 +671,26 @@ impl Simulation {
             return;
         }
         if self.random.random_bool(0.4) {
-            self.handle_event(Event::Crash { member: id, kind: Crash::Killed });
+            self.handle_event(Event::Crash {
+                member: id,
+                kind: Crash::Killed,
+            });
             return;
         }
         // Power usually fails mid-write, so the process sees I/O errors before it dies.
         let operations = self.random.random_range(1..=6);
         self.members[&id].disk.lose_power_at_operation(operations);
-        self.log_event(format!("{id} will lose power after {operations} disk operations"));
-        self.schedule(1, 40, Event::Crash { member: id, kind: Crash::PowerLost });
+        self.log_event(format!(
+            "{id} will lose power after {operations} disk operations"
+        ));
+        self.schedule(
+            1,
+            40,
+            Event::Crash {
+                member: id,
+                kind: Crash::PowerLost,
+            },
+        );
     }
 
     fn heal(&mut self) {
@@ -612,7 +707,11 @@ impl Simulation {
 
     fn running(&self) -> Vec<u64> {
         let up = |member: &&Member| member.endpoint.lock().is_some();
-        self.members.values().filter(up).map(|member| member.id).collect()
+        self.members
+            .values()
+            .filter(up)
+            .map(|member| member.id)
+            .collect()
     }
 
     /// Runs a closure on each of these members, which must be up.
@@ -622,7 +721,10 @@ impl Simulation {
         run: fn(Arc<Server>) -> BoxFuture<'static, T>,
     ) -> Result<Vec<T>, String> {
         let replies: Vec<_> = members.iter().map(|id| self.spawn_on(*id, run)).collect();
-        replies.into_iter().map(|reply| self.wait_for(reply)).collect()
+        replies
+            .into_iter()
+            .map(|reply| self.wait_for(reply))
+            .collect()
     }
 
     /// Spawns a closure on a member. A member that is down never responds.
@@ -675,16 +777,23 @@ impl Simulation {
         let leaders = self.invoke_all(&self.running(), |member| {
             Box::pin(async move { member.replication.leader().map(|id| id.0) })
         })?;
-        leaders.into_iter().flatten().next().ok_or_else(|| "no member knows a leader".to_owned())
+        leaders
+            .into_iter()
+            .flatten()
+            .next()
+            .ok_or_else(|| "no member knows a leader".to_owned())
     }
 
-    /// Commits no-ops until the leader has purged the log entries that a stopped or partitioned follower needs.
+    /// Commits no-ops until the leader has purged the log entries that a stopped or partitioned
+    /// follower needs.
     fn purge_log(&mut self, leader: u64) -> Result<(), String> {
         let committed = self.spawn_on(leader, |member| {
             Box::pin(async move {
                 let credentials = clients::root();
                 let propose = |_| {
-                    member.keyspace.propose(pb::LeaseCheckpointRequest::default(), &credentials)
+                    member
+                        .keyspace
+                        .propose(pb::LeaseCheckpointRequest::default(), &credentials)
                 };
                 futures::future::join_all((0..member::ENTRIES_UNTIL_PURGED).map(propose)).await;
             })
@@ -700,7 +809,11 @@ impl Simulation {
     ) -> oneshot::Receiver<Result<(), String>> {
         self.spawn_on(id, move |member| {
             Box::pin(async move {
-                member.change_members(change).await.map(drop).map_err(|error| error.to_string())
+                member
+                    .change_members(change)
+                    .await
+                    .map(drop)
+                    .map_err(|error| error.to_string())
             })
         })
     }
@@ -750,7 +863,8 @@ impl Simulation {
         self.shared.membership.stop.store(true, Ordering::Relaxed);
         self.shared.stop.store(true, Ordering::Relaxed);
         self.check_only_damaged_members_were_repaired()?;
-        // Each client holds a reference to `shared`, so a count of 1 means that all clients have exited.
+        // Each client holds a reference to `shared`, so a count of 1 means that all clients have
+        // exited.
         self.step_until("the clients exit and their watches catch up", |sim| {
             Arc::strong_count(&sim.shared) == 1
         })?;
@@ -766,8 +880,8 @@ impl Simulation {
         self.check_history(members[0])
     }
 
-    /// Under stable conditions, the cluster must keep its leader and meet the latency bound, even after an idle
-    /// period.
+    /// Under stable conditions, the cluster must keep its leader and meet the latency bound, even
+    /// after an idle period.
     fn check_steady_state(&mut self) -> Result<(), String> {
         self.step_for(SETTLING_TICKS)?;
         self.shared.is_steady.store(true, Ordering::Relaxed);
@@ -779,7 +893,9 @@ impl Simulation {
         self.check_write_latency(self.conditions.first_write_ticks_max())?;
         match self.highest_term()? {
             new_term if new_term == term => Ok(()),
-            new_term => Err(format!("the term rose from {term} to {new_term} in the steady state")),
+            new_term => Err(format!(
+                "the term rose from {term} to {new_term} in the steady state"
+            )),
         }
     }
 
@@ -801,7 +917,12 @@ impl Simulation {
         let results = self.invoke_all(members, |member| {
             Box::pin(async move {
                 let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
-                while member.keyspace.propose(request.clone(), &root).await.is_err() {
+                while member
+                    .keyspace
+                    .propose(request.clone(), &root)
+                    .await
+                    .is_err()
+                {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             })
@@ -825,7 +946,10 @@ impl Simulation {
                 Box::pin(async move {
                     let member_list = member.member_list.current();
                     let voters = member_list.voters().map(MemberRecord::id);
-                    (member.replication.consensus.status(), voters.collect::<BTreeSet<_>>())
+                    (
+                        member.replication.consensus.status(),
+                        voters.collect::<BTreeSet<_>>(),
+                    )
                 })
             })?;
             let (states, voters): (Vec<_>, Vec<_>) = states.into_iter().unzip();
@@ -836,8 +960,11 @@ impl Simulation {
                 .filter(|(id, status)| status.is_leader && voters[id] == status.voters)
                 .map(|(_, status)| status);
             if let Some(leader) = leaders.max_by_key(|status| status.term) {
-                let members: Vec<u64> =
-                    leader.voters.union(&leader.learners).map(|id| id.0).collect();
+                let members: Vec<u64> = leader
+                    .voters
+                    .union(&leader.learners)
+                    .map(|id| id.0)
+                    .collect();
                 let is_caught_up = |id| {
                     states.get(id).is_some_and(|status| {
                         status.last_log == leader.last_log && status.applied == leader.last_log
@@ -857,10 +984,20 @@ impl Simulation {
         let hashes = self.invoke_all(members, |member| {
             Box::pin(async move {
                 let reader = member.keyspace.reader();
-                while reader.collect_garbage_step(compactions::DELETE_REVISIONS).unwrap() {}
-                let hash = reader.hash_kv(0).expect("the current revision can be hashed");
+                while reader
+                    .collect_garbage_step(compactions::DELETE_REVISIONS)
+                    .unwrap()
+                {}
+                let hash = reader
+                    .hash_kv(0)
+                    .expect("the current revision can be hashed");
                 let engine_hash = reader.hash().expect("the engine is readable");
-                (hash.hash, hash.revision, engine_hash, member.keyspace.auth().revision())
+                (
+                    hash.hash,
+                    hash.revision,
+                    engine_hash,
+                    member.keyspace.auth().revision(),
+                )
             })
         })?;
         replay::record(&hashes);
@@ -870,17 +1007,23 @@ impl Simulation {
         Ok(())
     }
 
-    /// Checks that the member list matches Raft's membership and reflects every acknowledged change. Returns the
-    /// removed members.
+    /// Checks that the member list matches Raft's membership and reflects every acknowledged
+    /// change. Returns the removed members.
     fn check_member_list(&mut self, member: u64) -> Result<BTreeSet<MemberId>, String> {
         let mut replies = self.invoke_all(&[member], |member| {
             Box::pin(async move {
-                (member.member_list.current(), member.replication.consensus.status())
+                (
+                    member.member_list.current(),
+                    member.replication.consensus.status(),
+                )
             })
         })?;
         let (member_list, status) = replies.remove(0);
         let voters: BTreeSet<MemberId> = member_list.voters().map(MemberRecord::id).collect();
-        let learners = member_list.members.values().filter(|member| member.is_learner);
+        let learners = member_list
+            .members
+            .values()
+            .filter(|member| member.is_learner);
         let learners: BTreeSet<MemberId> = learners.map(MemberRecord::id).collect();
         if voters != status.voters || learners != status.learners {
             return Err(format!("{member_list:?} does not match {status:?}"));
@@ -897,20 +1040,26 @@ impl Simulation {
                 MemberChange::ForceSingle(_) => false,
             };
             if !is_applied {
-                return Err(format!("acknowledged change {change:?} was lost: {member_list:?}"));
+                return Err(format!(
+                    "acknowledged change {change:?} was lost: {member_list:?}"
+                ));
             }
         }
         Ok(member_list.removed.clone())
     }
 
-    /// Waits for removed members to exit. Skips any whose known peers are all removed too: no peer can notify it.
+    /// Waits for removed members to exit. Skips any whose known peers are all removed too: no peer
+    /// can notify it.
     fn wait_for_removed_members_to_exit(
         &mut self,
         members: &[u64],
         removed: &BTreeSet<MemberId>,
     ) -> Result<(), String> {
-        let still_running: Vec<u64> =
-            self.running().into_iter().filter(|id| removed.contains(&MemberId(*id))).collect();
+        let still_running: Vec<u64> = self
+            .running()
+            .into_iter()
+            .filter(|id| removed.contains(&MemberId(*id)))
+            .collect();
         let states = self.invoke_all(&still_running, |member| {
             Box::pin(async move { member.replication.consensus.status() })
         })?;
@@ -925,7 +1074,9 @@ impl Simulation {
             .map(|(id, _)| id)
             .collect();
         let description = format!("the removed members {must_exit:?} exit");
-        self.step_until(&description, |sim| must_exit.iter().all(|id| sim.members[id].is_removed))
+        self.step_until(&description, |sim| {
+            must_exit.iter().all(|id| sim.members[id].is_removed)
+        })
     }
 
     fn check_history(&mut self, member: u64) -> Result<String, String> {
@@ -939,8 +1090,9 @@ impl Simulation {
         let watches = std::mem::take(&mut *self.shared.watches.lock());
         let revocations = std::mem::take(&mut *self.shared.revocations.lock());
         for (key, revision) in &revocations {
-            if let Some(late_write) =
-                events.iter().find(|e| e.key == *key && e.revision > *revision)
+            if let Some(late_write) = events
+                .iter()
+                .find(|e| e.key == *key && e.revision > *revision)
             {
                 return Err(format!(
                     "{late_write:?} was written after the permission was revoked at revision {revision}"
@@ -966,7 +1118,11 @@ impl Simulation {
             self.upgrades,
             revocations.len(),
         );
-        let history = History { operations, events, watches };
+        let history = History {
+            operations,
+            events,
+            watches,
+        };
         history.check_operations()?;
         history.check_watches()?;
         Ok(summary)
@@ -994,19 +1150,24 @@ fn run_scenario(seed: u64) -> Result<String, String> {
     }
 }
 
-/// Transfers leadership while a lagging follower is receiving a snapshot. The transfer's target is first that follower,
-/// then the other follower, and finally a paused member.
+/// Transfers leadership while a lagging follower is receiving a snapshot. The transfer's target is
+/// first that follower, then the other follower, and finally a paused member.
 fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, LOW_BANDWIDTH);
     for round in 0..3 {
         let leader = simulation.wait_for_leader()?;
         let (lagging, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        simulation.members.get_mut(&lagging).unwrap().crash(Crash::Killed);
+        simulation
+            .members
+            .get_mut(&lagging)
+            .unwrap()
+            .crash(Crash::Killed);
         simulation.purge_log(leader)?;
         simulation.last_snapshot_receiver = None;
         simulation.handle_event(Event::Start { member: lagging });
-        simulation
-            .step_until("a snapshot is sent", |sim| sim.last_snapshot_receiver == Some(lagging))?;
+        simulation.step_until("a snapshot is sent", |sim| {
+            sim.last_snapshot_receiver == Some(lagging)
+        })?;
         let delay = simulation.random.random_range(0..=300);
         simulation.step_for(delay)?;
         simulation.transfer_leadership(if round == 0 { lagging } else { third });
@@ -1033,8 +1194,8 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
     simulation.run()
 }
 
-/// Transfers leadership to a paused member. The leader must abort the transfer when it times out, so writes must resume
-/// before any follower's election timer can fire.
+/// Transfers leadership to a paused member. The leader must abort the transfer when it times out,
+/// so writes must resume before any follower's election timer can fire.
 fn failed_transfer(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
@@ -1050,7 +1211,9 @@ fn failed_transfer(seed: u64) -> Result<String, String> {
     simulation.write_via_each(&[leader])?;
     let elapsed = simulation.tick - started;
     if result.is_ok() || elapsed >= ELECTION_TIMEOUT_MS {
-        return Err(format!("writes stalled for {elapsed} ms after a transfer: {result:?}"));
+        return Err(format!(
+            "writes stalled for {elapsed} ms after a transfer: {result:?}"
+        ));
     }
     simulation.run()
 }
@@ -1080,8 +1243,8 @@ fn read_on_a_deposed_leader(seed: u64) -> Result<String, String> {
     simulation.run()
 }
 
-/// A follower forwards a write and misses the response. A later leader sends the follower a snapshot that includes the
-/// write.
+/// A follower forwards a write and misses the response. A later leader sends the follower a
+/// snapshot that includes the write.
 fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
@@ -1090,8 +1253,20 @@ fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
     simulation.network.partition(third, follower);
     let shared = &simulation.shared;
     let (value, bytes) = shared.next_value();
-    shared.record(CLIENTS, shared.timestamp(), "forwarded", Action::Put { value, revision: None });
-    let put = pb::PutRequest { key: "forwarded".into(), value: bytes, ..Default::default() };
+    shared.record(
+        CLIENTS,
+        shared.timestamp(),
+        "forwarded",
+        Action::Put {
+            value,
+            revision: None,
+        },
+    );
+    let put = pb::PutRequest {
+        key: "forwarded".into(),
+        value: bytes,
+        ..Default::default()
+    };
     let response = simulation.spawn_on(follower, |member| {
         Box::pin(async move { member.keyspace.propose(put, &clients::root()).await.is_ok() })
     });
@@ -1133,7 +1308,12 @@ fn check_with(
         failed.is_none()
     });
     if let Some(run) = failed {
-        panic!("{}\nSeed {} failed. Replay it: {}", run.output, run.seed, replay_command(run.seed));
+        panic!(
+            "{}\nSeed {} failed. Replay it: {}",
+            run.output,
+            run.seed,
+            replay_command(run.seed)
+        );
     }
     assert!(passed > 0, "no seed was run");
     println!("{passed} seeds passed");
@@ -1145,11 +1325,16 @@ fn check_with(
 fn explore() {
     let variable = |name| env::var(name).ok().filter(|text| !text.is_empty());
     let number = |name| {
-        Some(variable(name)?.parse::<u64>().unwrap_or_else(|_| panic!("{name} is not a number")))
+        Some(
+            variable(name)?
+                .parse::<u64>()
+                .unwrap_or_else(|_| panic!("{name} is not a number")),
+        )
     };
     let duration = variable("DURATION").map(|text| {
-        let nanoseconds =
-            metastore_proto::parse_duration(&text).ok().and_then(|n| n.try_into().ok());
+        let nanoseconds = metastore_proto::parse_duration(&text)
+            .ok()
+            .and_then(|n| n.try_into().ok());
         Duration::from_nanos(nanoseconds.expect("DURATION is a duration such as 90s or 30m"))
     });
     let (count, duration) = match (number("SEED"), number("SEEDS"), duration) {
@@ -1160,8 +1345,14 @@ fn explore() {
     let first = number("SEED").unwrap_or_else(|| rand::random::<u64>() >> 16);
     let started = Instant::now();
     let seeds = (first..first.saturating_add(count)).take_while(|_| started.elapsed() < duration);
-    let profile = if cfg!(debug_assertions) { " PROFILE=dev" } else { "" };
-    check_with(seeds, run_scenario, |seed| format!("make simulate SEED={seed}{profile}"));
+    let profile = if cfg!(debug_assertions) {
+        " PROFILE=dev"
+    } else {
+        ""
+    };
+    check_with(seeds, run_scenario, |seed| {
+        format!("make simulate SEED={seed}{profile}")
+    });
 }
 
 #[test]
@@ -1176,8 +1367,8 @@ fn every_seed_that_has_ever_failed_passes() {
     check_with(REGRESSION_SEEDS.iter().copied(), run_scenario, replay);
 }
 
-/// Compares the trace hashes of two runs with the same seed. The trace covers every peer message, fault, applied entry,
-/// operation and watch response, with timestamps.
+/// Compares the trace hashes of two runs with the same seed. The trace covers every peer message,
+/// fault, applied entry, operation and watch response, with timestamps.
 #[test]
 #[ignore = "slow"]
 fn a_seed_replays_exactly() {
@@ -1202,24 +1393,34 @@ fn a_leadership_transfer_during_a_snapshot_stalls_no_member() {
 fn a_member_that_lost_a_write_does_not_vote_for_a_candidate_that_lacks_the_write() {
     let first = metastore_tests::seed();
     check(first..first + 3, |seed| {
-        let damages = [Some(Damage::ZeroedEndOfLog), Some(Damage::StoreDeleted), None];
+        let damages = [
+            Some(Damage::ZeroedEndOfLog),
+            Some(Damage::StoreDeleted),
+            None,
+        ];
         damage::follower_loses_committed_write(seed, damages[seed as usize % damages.len()])
     });
 }
 
 #[test]
 fn transient_read_errors_on_a_quorum_cause_no_repair() {
-    check([metastore_tests::seed()], damage::read_errors_while_a_member_lags);
+    check(
+        [metastore_tests::seed()],
+        damage::read_errors_while_a_member_lags,
+    );
 }
 
 #[test]
 #[ignore = "slow"]
 fn an_unacknowledged_write_included_in_a_snapshot_is_not_resent() {
-    check([metastore_tests::seed()], snapshot_includes_unacknowledged_write);
+    check(
+        [metastore_tests::seed()],
+        snapshot_includes_unacknowledged_write,
+    );
 }
 
-/// Each new member gets a snapshot, because the log was purged. It then becomes leader and sends a snapshot to the next
-/// new member.
+/// Each new member gets a snapshot, because the log was purged. It then becomes leader and sends a
+/// snapshot to the next new member.
 #[test]
 #[ignore = "slow"]
 fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
@@ -1230,7 +1431,9 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
         let sent = simulation.invoke_all(&leaders, |member| {
             Box::pin(async move {
                 let counters = member.replication.consensus.counters();
-                let next = counters.peers.get(&MemberId(member.replication.member_id.0 + 1));
+                let next = counters
+                    .peers
+                    .get(&MemberId(member.replication.member_id.0 + 1));
                 next.map_or(0, |next| next.snapshots_sent.buckets.iter().sum::<u64>())
             })
         })?;
@@ -1249,13 +1452,17 @@ fn election_succeeds_with_high_latency_and_slow_disks() {
     check([metastore_tests::seed()], |seed| {
         Simulation::new(
             seed,
-            SimulationPlan { conditions: Some(Conditions::WORST), ..RANDOM_FAULTS },
+            SimulationPlan {
+                conditions: Some(Conditions::WORST),
+                ..RANDOM_FAULTS
+            },
         )
         .run()
     });
 }
 
-/// At this latency, opening a peer connection and then requesting a vote takes longer than the vote request's timeout.
+/// At this latency, opening a peer connection and then requesting a vote takes longer than the vote
+/// request's timeout.
 #[test]
 fn election_succeeds_with_high_latency_over_new_connections() {
     check([metastore_tests::seed()], |seed| {
@@ -1264,7 +1471,10 @@ fn election_succeeds_with_high_latency_over_new_connections() {
             conditions: Some(Conditions::HIGH_LATENCY),
             ..SLOW_DISKS
         };
-        Ok(format!("leader: {}", Simulation::new(seed, plan).wait_for_leader()?))
+        Ok(format!(
+            "leader: {}",
+            Simulation::new(seed, plan).wait_for_leader()?
+        ))
     });
 }
 
@@ -1280,7 +1490,8 @@ fn older_members_stop_at_an_unknown_command_and_resume_after_an_upgrade() {
     });
 }
 
-/// The followers have the entry that adds the member, but the leader is lost before they learn that it is committed.
+/// The followers have the entry that adds the member, but the leader is lost before they learn that
+/// it is committed.
 #[test]
 fn a_new_leader_knows_a_member_added_by_its_predecessor() {
     check([metastore_tests::seed()], |seed| {
@@ -1302,14 +1513,20 @@ fn a_new_leader_knows_a_member_added_by_its_predecessor() {
     });
 }
 
-/// The leader removes itself while its inbound traffic is blocked. One of its two followers is then removed too.
+/// The leader removes itself while its inbound traffic is blocked. One of its two followers is then
+/// removed too.
 #[test]
 fn a_leader_that_missed_the_commit_of_its_own_removal_exits() {
     check([metastore_tests::seed()], |seed| {
         let mut simulation = Simulation::new(seed, SLOW_DISKS);
         let leader = simulation.wait_for_leader()?;
         let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        simulation.shared.membership.removals.lock().extend([leader, third]);
+        simulation
+            .shared
+            .membership
+            .removals
+            .lock()
+            .extend([leader, third]);
         drop(simulation.change_members(leader, MemberChange::Remove(leader)));
         simulation.step_for(Conditions::SLOW_DISKS.sync_ticks / 2)?;
         simulation.network.partition(other, leader);
@@ -1319,27 +1536,45 @@ fn a_leader_that_missed_the_commit_of_its_own_removal_exits() {
         simulation.wait_for(remove_reply)??;
         simulation.step_until("the follower exits", |sim| sim.members[&third].is_removed)?;
         simulation.heal();
-        simulation.step_until("the former leader exits", |sim| sim.members[&leader].is_removed)?;
+        simulation.step_until("the former leader exits", |sim| {
+            sim.members[&leader].is_removed
+        })?;
         Ok(format!("members {leader} and {third} have exited"))
     });
 }
 
 fn learner(id: u64) -> MemberRecord {
-    MemberRecord { id, is_learner: true, peer_urls: vec![peer_url(id)], ..MemberRecord::default() }
+    MemberRecord {
+        id,
+        is_learner: true,
+        peer_urls: vec![peer_url(id)],
+        ..MemberRecord::default()
+    }
 }
 
-/// Checks that the simulation detects a Raft log that skips fsync. `make planted-bugs` tries more bugs.
+/// Checks that the simulation detects a Raft log that skips fsync. `make planted-bugs` tries more
+/// bugs.
 #[test]
 fn simulation_detects_missing_log_fsync() {
     let first = metastore_tests::seed();
     let detected = (0..NO_SYNC_RUNS_MAX).any(|run| {
         let run = replay::run(first.wrapping_add(run), |seed| {
-            Simulation::new(seed, SimulationPlan { skips_sync: true, ..RANDOM_FAULTS }).run()
+            Simulation::new(
+                seed,
+                SimulationPlan {
+                    skips_sync: true,
+                    ..RANDOM_FAULTS
+                },
+            )
+            .run()
         });
         println!("seed {}: {}", run.seed, run.verdict());
         // A run that crashed or hung does not count as detecting the missing fsync.
         let verdict = run.verdict();
         !run.passed && verdict.starts_with("trace ") && !verdict.contains("is stuck")
     });
-    assert!(detected, "SEED={first}: {NO_SYNC_RUNS_MAX} runs did not detect the missing fsync");
+    assert!(
+        detected,
+        "SEED={first}: {NO_SYNC_RUNS_MAX} runs did not detect the missing fsync"
+    );
 }

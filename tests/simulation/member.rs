@@ -1,4 +1,5 @@
-//! A simulated member: the server's real components on their own runtime and clock. It can be killed or lose power.
+//! A simulated member: the server's real components on their own runtime and clock. It can be
+//! killed or lose power.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -49,14 +50,15 @@ const LOG_DIRECTORY: &str = "/log";
 /// The Raft timeouts are shorter than in production, so that more happens in a simulated second.
 const HEARTBEAT_MS: u64 = 30;
 pub(crate) const ELECTION_TIMEOUT_MS: u64 = 300;
-/// The range of `--snapshot-count` for initial members. The values are low, so that the log is purged early. Lagging
-/// members, and usually new members too, then need a snapshot.
+/// The range of `--snapshot-count` for initial members. The values are low, so that the log is
+/// purged early. Lagging members, and usually new members too, then need a snapshot.
 const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 40..=400;
-/// The `--snapshot-count` of members that join later. The value is high, so that such a member becomes leader before it
-/// builds a snapshot, and has to send the snapshot that it received.
+/// The `--snapshot-count` of members that join later. The value is high, so that such a member
+/// becomes leader before it builds a snapshot, and has to send the snapshot that it received.
 const JOINER_SNAPSHOT_ENTRIES: u64 = 1_000;
 const CATCHUP_ENTRIES: u64 = 20;
-/// How many entries to append so that an initial member purges the part of its log that a stopped follower needs.
+/// How many entries to append so that an initial member purges the part of its log that a stopped
+/// follower needs.
 pub(crate) const ENTRIES_UNTIL_PURGED: u64 = *SNAPSHOT_ENTRIES.end() + 3 * CATCHUP_ENTRIES;
 const SEGMENT_BYTES: u64 = 32 * 1024;
 /// Maximum latency of a healthy disk, in milliseconds.
@@ -80,10 +82,15 @@ impl VirtualTimeRuntime {
             .build()
             .unwrap();
         let start = runtime.block_on(async { Instant::now() });
-        Self { runtime, start, start_tick: tick }
+        Self {
+            runtime,
+            start,
+            start_tick: tick,
+        }
     }
 
-    /// Runs all tasks up to a tick (a millisecond). If the member was paused, its clock first jumps to that tick.
+    /// Runs all tasks up to a tick (a millisecond). If the member was paused, its clock first jumps
+    /// to that tick.
     pub(crate) fn run_until(&self, tick: u64) {
         let target = self.start + Duration::from_millis(tick - self.start_tick);
         self.runtime.block_on(async {
@@ -124,7 +131,8 @@ pub(crate) struct Environment {
     pub(crate) snapshots: Arc<SnapshotCounts>,
     pub(crate) invariants: Arc<Invariants>,
     pub(crate) engine: &'static str,
-    /// Whether Raft logs acknowledge writes without syncing them, a bug that the simulation must catch.
+    /// Whether Raft logs acknowledge writes without syncing them, a bug that the simulation must
+    /// catch.
     pub(crate) skips_sync: bool,
     pub(crate) conditions: Conditions,
     pub(crate) compacts: bool,
@@ -138,7 +146,8 @@ pub(crate) struct Member {
     pub(crate) disk: SimulatedDisk,
     /// Extra disk latency, in milliseconds.
     disk_delay: Arc<AtomicU64>,
-    /// Set when a crash of this process has been scheduled, in which case its errors do not fail the simulation.
+    /// Set when a crash of this process has been scheduled, in which case its errors do not fail
+    /// the simulation.
     pub(crate) crash_pending: Arc<AtomicBool>,
     pub(crate) paused_until: u64,
     pub(crate) version: Arc<Version>,
@@ -254,9 +263,12 @@ impl Member {
                 self.environment.network.power_off(self.id);
                 self.disk.lose_power();
                 let contents = self.store.contents_after_power_failure(&mut self.random);
-                // Drop the runtime after capturing the contents, because closing an engine writes to disk.
+                // Drop the runtime after capturing the contents, because closing an engine writes
+                // to disk.
                 self.drop_process();
-                self.store.prepare_restart(Some(&contents.unwrap())).unwrap();
+                self.store
+                    .prepare_restart(Some(&contents.unwrap()))
+                    .unwrap();
             }
         }
         self.last_crash = Some(kind);
@@ -275,7 +287,9 @@ impl Member {
 
         let opened = self.opened.lock().take();
         let storage = self.storage.as_ref().expect("the member has started");
-        let parts = opened.as_ref().map(|(log, state_machine)| (log, &**state_machine));
+        let parts = opened
+            .as_ref()
+            .map(|(log, state_machine)| (log, &**state_machine));
         let restarts = repair::prepare_restart(storage, parts, restart);
         drop(opened);
         self.crash(Crash::Killed);
@@ -286,12 +300,14 @@ impl Member {
         LOG_DIRECTORY.into()
     }
 
-    /// Applies the last crash to the log's disk: a power failure may discard unsynced writes. Idempotent.
+    /// Applies the last crash to the log's disk: a power failure may discard unsynced writes.
+    /// Idempotent.
     pub(crate) fn apply_last_crash(&mut self) {
         match self.last_crash.take() {
             Some(Crash::PowerLost) => {
                 let random = &mut self.random;
-                self.disk.restart_machine(&mut |choices| random.random_range(0..choices));
+                self.disk
+                    .restart_machine(&mut |choices| random.random_range(0..choices));
             }
             Some(Crash::Killed) => self.disk.kill_processes(),
             None => {}
@@ -300,8 +316,8 @@ impl Member {
         identity.log_exists |= has_segments(&self.disk, Path::new(LOG_DIRECTORY)).unwrap();
     }
 
-    /// Starts the member from its disk. With an empty disk, an initial member bootstraps the cluster, and a joining
-    /// member waits for a leader to contact it.
+    /// Starts the member from its disk. With an empty disk, an initial member bootstraps the
+    /// cluster, and a joining member waits for a leader to contact it.
     pub(crate) fn start(&mut self, tick: u64) {
         self.apply_last_crash();
         self.started_at = tick;
@@ -313,7 +329,11 @@ impl Member {
         } else {
             JOINER_SNAPSHOT_ENTRIES
         };
-        let config = config(&self.store.directory(), self.environment.engine, snapshot_entries);
+        let config = config(
+            &self.store.directory(),
+            self.environment.engine,
+            snapshot_entries,
+        );
         let health = assemble::open_health(&config, &identity).unwrap();
         self.health = health.clone();
         let storage = Arc::new(Storage {
@@ -404,7 +424,13 @@ impl Process {
         listen: impl FnOnce(),
         mut requests: mpsc::UnboundedReceiver<Request>,
     ) -> Result<(), String> {
-        let Self { identity, config, storage, environment, .. } = self;
+        let Self {
+            identity,
+            config,
+            storage,
+            environment,
+            ..
+        } = self;
         let (id, health) = (identity.member_id.0, storage.health.clone());
         let engines =
             assemble::open_engines(&config, &health).map_err(|error| error.to_string())?;
@@ -453,7 +479,12 @@ impl Process {
                 }
             }
         };
-        tokio::spawn(drive_disk(log.clone(), self.disk_delay, self.seed, on_flush));
+        tokio::spawn(drive_disk(
+            log.clone(),
+            self.disk_delay,
+            self.seed,
+            on_flush,
+        ));
 
         let tokens = TokenProvider::from_options(&config.auth_token, config.auth_token_ttl)
             .map_err(|error| error.to_string())?;
@@ -525,9 +556,15 @@ impl Process {
 
 /// How many repairs have quarantined segments of the log.
 fn count_quarantined_logs(storage: &Storage) -> usize {
-    let directory = |repair| storage.log_directory.join(format!("{QUARANTINE_PREFIX}{repair}"));
+    let directory = |repair| {
+        storage
+            .log_directory
+            .join(format!("{QUARANTINE_PREFIX}{repair}"))
+    };
     let has_log = |repair: &u64| has_segments(&*storage.disk, &directory(*repair)).unwrap_or(false);
-    (1..=storage.health.totals().repairs).filter(has_log).count()
+    (1..=storage.health.totals().repairs)
+        .filter(has_log)
+        .count()
 }
 
 /// Stands in for the HTTP requests with which a stopped member looks for a leader.
@@ -536,19 +573,27 @@ async fn find_leaders(
     id: u64,
     peers: Vec<SeedMember>,
 ) -> Vec<RepairSource> {
-    let reachable = peers.iter().filter(|peer| environment.network.is_connected(id, peer.id.0));
+    let reachable = peers
+        .iter()
+        .filter(|peer| environment.network.is_connected(id, peer.id.0));
     let reports = reachable.map(|peer| {
         invoke(&environment.endpoints[&peer.id.0], |member| {
             Box::pin(async move { member.find_repair_source().await })
         })
     });
-    futures::future::join_all(reports).await.into_iter().flatten().flatten().collect()
+    futures::future::join_all(reports)
+        .await
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect()
 }
 
 /// Bootstraps the log, as the server does before starting consensus.
 fn bootstrap(log: &RaftLog, identity: &Identity) -> io::Result<()> {
     let voters = identity.seeds.iter().map(|seed| seed.id).collect();
-    // Bootstrapping blocks until `log.step()` has performed its writes, so the two need separate threads.
+    // Bootstrapping blocks until `log.step()` has performed its writes, so the two need separate
+    // threads.
     thread::scope(|scope| {
         let bootstrap = scope.spawn(|| bootstrap_cluster(log, identity.member_id, voters));
         while !bootstrap.is_finished() {

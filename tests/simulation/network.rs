@@ -1,6 +1,7 @@
 //! The simulated network: byte streams that can be delayed, partitioned and reset.
 //!
-//! As with TCP, a partition delays bytes but loses none: they arrive after it heals, or the connection is reset.
+//! As with TCP, a partition delays bytes but loses none: they arrive after it heals, or the
+//! connection is reset.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -65,7 +66,12 @@ struct Pipe {
 
 impl Pipe {
     fn new(from: u64, to: u64) -> Self {
-        Self { from, to, open_ends: 2, ..Self::default() }
+        Self {
+            from,
+            to,
+            open_ends: 2,
+            ..Self::default()
+        }
     }
 
     fn abort(&mut self) {
@@ -100,10 +106,18 @@ impl Network {
     /// Advances the clock and wakes readers whose data has arrived.
     pub(crate) fn tick(&self, now: u64) {
         let mut state = self.state.lock();
-        let State { now: clock, partitions, pipes, .. } = &mut *state;
+        let State {
+            now: clock,
+            partitions,
+            pipes,
+            ..
+        } = &mut *state;
         *clock = now;
         for pipe in pipes.values_mut() {
-            let arrived = pipe.chunks.front().is_some_and(|(arrives_at, _)| *arrives_at <= now);
+            let arrived = pipe
+                .chunks
+                .front()
+                .is_some_and(|(arrives_at, _)| *arrives_at <= now);
             if (arrived || pipe.closed)
                 && !partitions.contains(&(pipe.from, pipe.to))
                 && let Some(waker) = pipe.reader.take()
@@ -181,7 +195,10 @@ impl Network {
     }
 
     pub(crate) fn connector(&self, member: u64) -> Arc<dyn Connector> {
-        Arc::new(Dialer { network: self.clone(), member })
+        Arc::new(Dialer {
+            network: self.clone(),
+            member,
+        })
     }
 
     /// Returns `None` if there is no response, or an error if the connection is refused.
@@ -202,9 +219,22 @@ impl Network {
         state.pipes.insert(outbound, Pipe::new(from, to));
         state.pipes.insert(inbound, Pipe::new(to, from));
         drop(state);
-        let client = Stream { network: self.clone(), read_pipe: inbound, write_pipe: outbound };
-        let server = Stream { network: self.clone(), read_pipe: outbound, write_pipe: inbound };
-        Some(listener.send(server).map(|()| client).map_err(|_| refused()))
+        let client = Stream {
+            network: self.clone(),
+            read_pipe: inbound,
+            write_pipe: outbound,
+        };
+        let server = Stream {
+            network: self.clone(),
+            read_pipe: outbound,
+            write_pipe: inbound,
+        };
+        Some(
+            listener
+                .send(server)
+                .map(|()| client)
+                .map_err(|_| refused()),
+        )
     }
 }
 
@@ -267,8 +297,15 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut state = self.network.state.lock();
-        let State { now, partitions, pipes, .. } = &mut *state;
-        let pipe = pipes.get_mut(&self.read_pipe).expect("a pipe outlives its streams");
+        let State {
+            now,
+            partitions,
+            pipes,
+            ..
+        } = &mut *state;
+        let pipe = pipes
+            .get_mut(&self.read_pipe)
+            .expect("a pipe outlives its streams");
         if pipe.is_reset {
             return Poll::Ready(Err(reset_error()));
         }
@@ -312,8 +349,17 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.network.state.lock();
-        let State { random, now, conditions, link_free_at, pipes, .. } = &mut *state;
-        let pipe = pipes.get_mut(&self.write_pipe).expect("a pipe outlives its streams");
+        let State {
+            random,
+            now,
+            conditions,
+            link_free_at,
+            pipes,
+            ..
+        } = &mut *state;
+        let pipe = pipes
+            .get_mut(&self.write_pipe)
+            .expect("a pipe outlives its streams");
         if pipe.is_reset || pipe.closed || pipe.reader_dropped {
             return Poll::Ready(Err(reset_error()));
         }
@@ -328,7 +374,8 @@ impl AsyncWrite for Stream {
         let arrives_at =
             last_arrival.max(*link_free_at as u64 + conditions.latency(random, pipe.from, pipe.to));
         replay::record(("send", pipe.from, pipe.to, arrives_at, &bytes[..length]));
-        pipe.chunks.push_back((arrives_at, bytes[..length].to_vec()));
+        pipe.chunks
+            .push_back((arrives_at, bytes[..length].to_vec()));
         pipe.bytes += length;
         Poll::Ready(Ok(length))
     }
@@ -348,7 +395,9 @@ impl AsyncWrite for Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         let mut state = self.network.state.lock();
-        let State { powered_off, pipes, .. } = &mut *state;
+        let State {
+            powered_off, pipes, ..
+        } = &mut *state;
         for id in [self.write_pipe, self.read_pipe] {
             let Some(pipe) = pipes.get_mut(&id) else {
                 continue;

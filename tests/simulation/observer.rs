@@ -1,4 +1,5 @@
-//! A state machine wrapper that records applied entries, lease expiries and snapshots for the checks.
+//! A state machine wrapper that records applied entries, lease expiries and snapshots for the
+//! checks.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -20,7 +21,8 @@ use crate::damage::READ_ERROR;
 use crate::member::Environment;
 use crate::version::Version;
 
-/// The placeholder sent instead of a RocksDB snapshot, padded to a realistic size. See `prepare_for_sending`.
+/// The placeholder sent instead of a RocksDB snapshot, padded to a realistic size. See
+/// `prepare_for_sending`.
 const PLACEHOLDER_FILE: &str = "reference";
 const PLACEHOLDER_BYTES: usize = 60_000;
 
@@ -80,24 +82,37 @@ impl RecordingStateMachine {
 
     /// Returns the snapshot that is to be sent.
     ///
-    /// RocksDB's files contain timestamps, and background compactions change their number. Sending them would make
-    /// network timing nondeterministic, so a fixed-size placeholder is sent that tells the receiver where to copy the
-    /// files from. Memory engine snapshots are sent as they are.
+    /// RocksDB's files contain timestamps, and background compactions change their number. Sending
+    /// them would make network timing nondeterministic, so a fixed-size placeholder is sent
+    /// that tells the receiver where to copy the files from. Memory engine snapshots are sent
+    /// as they are.
     fn prepare_for_sending(&self, snapshot: SnapshotFiles) -> io::Result<SnapshotFiles> {
         if self.environment.engine == "memory" {
             return Ok(snapshot);
         }
-        let number = self.environment.snapshots.next_placeholder.fetch_add(1, Ordering::Relaxed);
-        let (files_dir, placeholder) =
-            (staging_directory(number), staging_directory(number).with_extension("reference"));
+        let number = self
+            .environment
+            .snapshots
+            .next_placeholder
+            .fetch_add(1, Ordering::Relaxed);
+        let (files_dir, placeholder) = (
+            staging_directory(number),
+            staging_directory(number).with_extension("reference"),
+        );
         fs::create_dir(&files_dir)?;
         for file in fs::read_dir(&snapshot.directory)? {
             let name = file?.file_name();
             fs::hard_link(snapshot.directory.join(&name), files_dir.join(&name))?;
         }
         fs::create_dir(&placeholder)?;
-        fs::write(placeholder.join(PLACEHOLDER_FILE), format!("{number:PLACEHOLDER_BYTES$}"))?;
-        Ok(SnapshotFiles { directory: placeholder.into(), ..snapshot })
+        fs::write(
+            placeholder.join(PLACEHOLDER_FILE),
+            format!("{number:PLACEHOLDER_BYTES$}"),
+        )?;
+        Ok(SnapshotFiles {
+            directory: placeholder.into(),
+            ..snapshot
+        })
     }
 }
 
@@ -105,13 +120,17 @@ fn staging_directory(number: u64) -> PathBuf {
     std::env::temp_dir().join(format!("snapshot-{number}"))
 }
 
-/// Replaces a received placeholder with the snapshot's files, and syncs them as a real transfer would.
+/// Replaces a received placeholder with the snapshot's files, and syncs them as a real transfer
+/// would.
 fn resolve_placeholder(directory: &Path) -> io::Result<()> {
     let placeholder = directory.join(PLACEHOLDER_FILE);
     if !placeholder.exists() {
         return Ok(());
     }
-    let number = fs::read_to_string(&placeholder)?.trim().parse().map_err(io::Error::other)?;
+    let number = fs::read_to_string(&placeholder)?
+        .trim()
+        .parse()
+        .map_err(io::Error::other)?;
     fs::remove_file(placeholder)?;
     for file in fs::read_dir(staging_directory(number))? {
         let file = file?;
@@ -139,11 +158,16 @@ impl StateMachine for RecordingStateMachine {
         }
 
         for entry in &entries {
-            self.environment.invariants.entry_applied(self.member, entry);
+            self.environment
+                .invariants
+                .entry_applied(self.member, entry);
         }
         let can_apply = self.version.strip_new_field(&mut entries);
         self.inner.apply(entries, memberships)?;
-        assert!(can_apply, "a member on the older version ignored an unknown command field");
+        assert!(
+            can_apply,
+            "a member on the older version ignored an unknown command field"
+        );
         self.record_lease_expiries();
         Ok(())
     }
@@ -156,13 +180,22 @@ impl StateMachine for RecordingStateMachine {
 
     fn current_snapshot(&self) -> Option<SnapshotFiles> {
         if *self.snapshot_was_received.lock() {
-            self.environment.snapshots.forwarded.fetch_add(1, Ordering::Relaxed);
+            self.environment
+                .snapshots
+                .forwarded
+                .fetch_add(1, Ordering::Relaxed);
         }
-        self.inner.current_snapshot().map(|snapshot| self.prepare_for_sending(snapshot).unwrap())
+        self.inner
+            .current_snapshot()
+            .map(|snapshot| self.prepare_for_sending(snapshot).unwrap())
     }
 
     fn incoming_directory(&self) -> Result<PathBuf, StateMachineError> {
-        self.environment.snapshots.receivers.lock().push(self.member);
+        self.environment
+            .snapshots
+            .receivers
+            .lock()
+            .push(self.member);
         self.inner.incoming_directory()
     }
 
@@ -183,7 +216,10 @@ impl StateMachine for RecordingStateMachine {
         resolve_placeholder(directory).unwrap();
         self.inner.install_snapshot(directory, applied)?;
         *self.snapshot_was_received.lock() = true;
-        self.environment.snapshots.installed.fetch_add(1, Ordering::Relaxed);
+        self.environment
+            .snapshots
+            .installed
+            .fetch_add(1, Ordering::Relaxed);
         self.record_lease_expiries();
         Ok(())
     }

@@ -1,7 +1,8 @@
-//! Grants and revokes permissions during faults, while the user `guest` reads and writes keys through random members.
+//! Grants and revokes permissions during faults, while the user `guest` reads and writes keys
+//! through random members.
 //!
-//! Each round grants and then revokes the permission for a new key, so a change whose outcome is unknown cannot affect
-//! a later round.
+//! Each round grants and then revokes the permission for a new key, so a change whose outcome is
+//! unknown cannot affect a later round.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,11 +45,17 @@ struct PermissionWorkload {
 
 /// Enables authentication, and changes permissions until the faults end.
 pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
-    let workload =
-        PermissionWorkload { shared, random: StdRng::seed_from_u64(seed.rotate_left(17)).into() };
+    let workload = PermissionWorkload {
+        shared,
+        random: StdRng::seed_from_u64(seed.rotate_left(17)).into(),
+    };
     for name in ["root", GUEST].map(str::to_owned) {
         let options = Some(UserAddOptions { no_password: true });
-        let user = UserAddCommand { name: name.clone(), options, ..Default::default() };
+        let user = UserAddCommand {
+            name: name.clone(),
+            options,
+            ..Default::default()
+        };
         workload
             .propose_until_applied(Request::AuthUserAdd(user), EtcdError::UserAlreadyExist)
             .await;
@@ -56,22 +63,30 @@ pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
         workload
             .propose_until_applied(Request::AuthRoleAdd(role), EtcdError::RoleAlreadyExist)
             .await;
-        let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name };
+        let grant = pb::AuthUserGrantRoleRequest {
+            user: name.clone(),
+            role: name,
+        };
         while workload
             .propose(Request::AuthUserGrantRole(grant.clone()))
             .await
             .is_none_or(|r| r.is_err())
         {}
     }
-    while workload.propose(Request::AuthEnable(Default::default())).await.is_none_or(|r| r.is_err())
-    {
-    }
+    while workload
+        .propose(Request::AuthEnable(Default::default()))
+        .await
+        .is_none_or(|r| r.is_err())
+    {}
     let mut round = 0;
     while !workload.shared.membership.stop.load(Ordering::Relaxed) {
         round += 1;
         workload.round(&format!("guarded{round}")).await;
     }
-    workload.shared.changing_permissions.store(false, Ordering::Relaxed);
+    workload
+        .shared
+        .changing_permissions
+        .store(false, Ordering::Relaxed);
 }
 
 impl PermissionWorkload {
@@ -82,7 +97,10 @@ impl PermissionWorkload {
             key: key.to_owned().into(),
             ..Default::default()
         };
-        let grant = pb::AuthRoleGrantPermissionRequest { name: GUEST.into(), perm: Some(perm) };
+        let grant = pb::AuthRoleGrantPermissionRequest {
+            name: GUEST.into(),
+            perm: Some(perm),
+        };
         // Do not retry the grant, because its first attempt could be applied after the revocation.
         let Some(Ok(_)) = self.propose(Request::AuthRoleGrantPermission(grant)).await else {
             return;
@@ -97,11 +115,15 @@ impl PermissionWorkload {
             self.propose_until_applied(revoke, EtcdError::PermissionNotGranted),
             self.probe(key, Access::BeingRevoked)
         );
-        self.shared.revocations.lock().push((key.to_owned(), revision.unwrap_or(i64::MAX)));
+        self.shared
+            .revocations
+            .lock()
+            .push((key.to_owned(), revision.unwrap_or(i64::MAX)));
         self.probe(key, Access::Revoked).await;
     }
 
-    /// Proposes an auth change as root. Returns the revision at which it was applied, or `None` on a timeout or crash.
+    /// Proposes an auth change as root. Returns the revision at which it was applied, or `None` on
+    /// a timeout or crash.
     async fn propose(&self, request: Request) -> Option<Result<i64, RequestError>> {
         tokio::time::sleep(RETRY_DELAY).await;
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
@@ -111,7 +133,8 @@ impl PermissionWorkload {
         Some(response.await?.map(|applied| applied.revision))
     }
 
-    /// Retries a change until it succeeds or fails with `already_done`. Returns its revision, if known.
+    /// Retries a change until it succeeds or fails with `already_done`. Returns its revision, if
+    /// known.
     async fn propose_until_applied(
         &self,
         request: Request,
@@ -137,8 +160,9 @@ impl PermissionWorkload {
         futures::future::join_all((0..PROBES).map(|_| self.access_as_guest(key, access))).await;
     }
 
-    /// Reads or writes the key as the guest. Writes that were denied, or sent after the revocation, are not recorded
-    /// in the history, so the history check fails if a member applies such a write.
+    /// Reads or writes the key as the guest. Writes that were denied, or sent after the revocation,
+    /// are not recorded in the history, so the history check fails if a member applies such a
+    /// write.
     async fn access_as_guest(&self, key: &str, access: Access) {
         let guest = Credentials::CommonName(GUEST.into());
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
@@ -148,20 +172,35 @@ impl PermissionWorkload {
             (read(&endpoint, key, guest).await, None)
         } else {
             let (value, bytes) = self.shared.next_value();
-            let put =
-                pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
+            let put = pb::PutRequest {
+                key: key.to_owned().into(),
+                value: bytes,
+                ..Default::default()
+            };
             let response = invoke(&endpoint, move |member| {
                 Box::pin(async move {
                     let header = member.keyspace.propose(put, &guest).await?.header;
-                    Ok(Action::Put { value, revision: header.map(|header| header.revision) })
+                    Ok(Action::Put {
+                        value,
+                        revision: header.map(|header| header.revision),
+                    })
                 })
             });
-            (response.await, Some(Action::Put { value, revision: None }))
+            (
+                response.await,
+                Some(Action::Put {
+                    value,
+                    revision: None,
+                }),
+            )
         };
         let action = match response {
             Some(Ok(action)) => {
                 let is_allowed = matches!(access, Access::Granted | Access::BeingRevoked);
-                assert!(is_allowed, "the guest accessed {key} in state {access:?}: {action:?}");
+                assert!(
+                    is_allowed,
+                    "the guest accessed {key} in state {access:?}: {action:?}"
+                );
                 Some(action)
             }
             Some(Err(RequestError::Etcd(EtcdError::PermissionDenied))) => {

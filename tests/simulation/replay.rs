@@ -1,7 +1,7 @@
 //! Runs a scenario so that its seed determines every event.
 //!
-//! tokio, `futures` and `HashMap` use OS randomness and process-wide counters. So each run gets its own process, in
-//! which `getrandom` returns a seeded sequence.
+//! tokio, `futures` and `HashMap` use OS randomness and process-wide counters. So each run gets its
+//! own process, in which `getrandom` returns a seeded sequence.
 
 #![allow(unsafe_code, reason = "interposes a libc function")]
 
@@ -53,19 +53,26 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Returns the child's result line: the hash of the event trace, and the scenario's summary or the violation found.
+    /// Returns the child's result line: the hash of the event trace, and the scenario's summary or
+    /// the violation found.
     pub(crate) fn verdict(&self) -> &str {
-        let verdict = self.output.lines().rev().find(|line| line.starts_with("trace "));
+        let verdict = self
+            .output
+            .lines()
+            .rev()
+            .find(|line| line.starts_with("trace "));
         verdict.unwrap_or("the process crashed")
     }
 }
 
-/// Runs the scenario in a new process. Call it from the test's own thread: the child reruns the test up to this call.
+/// Runs the scenario in a new process. Call it from the test's own thread: the child reruns the
+/// test up to this call.
 pub(crate) fn run(seed: u64, scenario: Scenario) -> Run {
     run_in_child(&test_name_or_run_scenario(scenario), seed)
 }
 
-/// Runs the seeds in parallel until `on_result` returns false. Like [`run`], must be called from the test's own thread.
+/// Runs the seeds in parallel until `on_result` returns false. Like [`run`], must be called from
+/// the test's own thread.
 pub(crate) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     scenario: Scenario,
@@ -92,19 +99,36 @@ pub(crate) fn run_all(
 fn test_name_or_run_scenario(scenario: Scenario) -> String {
     match env::var(SEED_VARIABLE) {
         Ok(seed) => run_in_process(seed.parse().unwrap(), scenario),
-        Err(_) => thread::current().name().expect("test threads are named").to_owned(),
+        Err(_) => thread::current()
+            .name()
+            .expect("test threads are named")
+            .to_owned(),
     }
 }
 
 fn run_in_child(test: &str, seed: u64) -> Run {
     // Use tmpfs if possible, because real disk I/O would dominate the run time.
-    let disks = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let disks = tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .unwrap();
     let mut child = Command::new(env::current_exe().unwrap());
-    child.args([test, "--exact", "--include-ignored", "--nocapture", "--quiet"]);
-    child.env(SEED_VARIABLE, seed.to_string()).env("TMPDIR", disks.path());
+    child.args([
+        test,
+        "--exact",
+        "--include-ignored",
+        "--nocapture",
+        "--quiet",
+    ]);
+    child
+        .env(SEED_VARIABLE, seed.to_string())
+        .env("TMPDIR", disks.path());
     let output = child.output().unwrap();
     let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-    let mut run = Run { seed, passed: false, output: text };
+    let mut run = Run {
+        seed,
+        passed: false,
+        output: text,
+    };
     run.passed = output.status.success() && run.verdict().starts_with("trace ");
     run
 }
@@ -112,13 +136,17 @@ fn run_in_child(test: &str, seed: u64) -> Run {
 fn run_in_process(seed: u64, scenario: Scenario) -> ! {
     if let Ok(filter) = EnvFilter::try_from_default_env() {
         let timer: fn(&mut Writer<'_>) -> fmt::Result = |out| write!(out, "{:>6}", NOW.get());
-        tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_timer(timer).init();
+        tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_ansi(false)
+            .with_timer(timer)
+            .init();
     }
     // tokio would otherwise swallow a task's panic.
     panic::set_hook(Box::new(|info| {
         let message = info.to_string();
-        // This panic is expected after an injected disk failure. Ignoring it is safe: if no failure was injected, the
-        // member also returns an error, which fails the run.
+        // This panic is expected after an injected disk failure. Ignoring it is safe: if no failure
+        // was injected, the member also returns an error, which fails the run.
         if !message.contains("cannot append to the log") {
             finish(Err(message));
         }
@@ -141,7 +169,12 @@ fn finish(result: Result<String, String>) -> ! {
     let hash = TRACE.with_borrow(DefaultHasher::finish);
     let (Ok(text) | Err(text)) = &result;
     let line: Vec<&str> = text.split_whitespace().collect();
-    let _ = writeln!(io::stdout(), "trace {hash:016x} at {} ms: {}", NOW.get(), line.join(" "));
+    let _ = writeln!(
+        io::stdout(),
+        "trace {hash:016x} at {} ms: {}",
+        NOW.get(),
+        line.join(" ")
+    );
     _exit(i32::from(result.is_err()))
 }
 

@@ -1,7 +1,8 @@
-//! The simulated disk for a member's engine and snapshots. The files are real, but only synced data is sure to survive
-//! a power failure.
+//! The simulated disk for a member's engine and snapshots. The files are real, but only synced data
+//! is sure to survive a power failure.
 //!
-//! Syncs are tracked by interposing libc's `fsync`, so neither the server nor the engines know about the simulation.
+//! Syncs are tracked by interposing libc's `fsync`, so neither the server nor the engines know
+//! about the simulation.
 
 #![allow(unsafe_code, reason = "interposes libc functions")]
 
@@ -62,9 +63,13 @@ impl Contents {
             });
             // A background thread may delete obsolete files concurrently.
             let is_gone = |entry: &io::Result<Entry>| {
-                entry.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+                entry
+                    .as_ref()
+                    .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             };
-            let entries = entries.filter(|entry| !is_gone(entry)).collect::<io::Result<_>>()?;
+            let entries = entries
+                .filter(|entry| !is_gone(entry))
+                .collect::<io::Result<_>>()?;
             self.directories.insert(metadata.ino(), entries);
         } else {
             self.files.insert(metadata.ino(), fs::read(path)?);
@@ -81,8 +86,8 @@ impl Contents {
     }
 }
 
-/// A member's data directory. Each process gets a new path, so that leftover threads of the previous process cannot
-/// modify the new process's files.
+/// A member's data directory. Each process gets a new path, so that leftover threads of the
+/// previous process cannot modify the new process's files.
 pub(crate) struct StoreDisk {
     parent: PathBuf,
     restarts: u64,
@@ -91,7 +96,10 @@ pub(crate) struct StoreDisk {
 impl StoreDisk {
     /// Creates a disk in `parent` with an empty data directory.
     pub(crate) fn new(parent: PathBuf) -> io::Result<Self> {
-        let disk = Self { parent, restarts: 0 };
+        let disk = Self {
+            parent,
+            restarts: 0,
+        };
         fs::create_dir_all(disk.directory().join("member"))?;
         disk.mark_synced()?;
         Ok(disk)
@@ -110,15 +118,19 @@ impl StoreDisk {
 
     pub(crate) fn contents(&self) -> io::Result<Contents> {
         let root = fs::metadata(self.directory())?.ino();
-        let mut contents = Contents { root, ..Contents::default() };
+        let mut contents = Contents {
+            root,
+            ..Contents::default()
+        };
         contents.capture_tree(&self.directory())?;
         Ok(contents)
     }
 
-    /// The contents after a power failure: everything synced, either all or none of the unsynced directory entries,
-    /// and a random subset of the unsynced files.
+    /// The contents after a power failure: everything synced, either all or none of the unsynced
+    /// directory entries, and a random subset of the unsynced files.
     pub(crate) fn contents_after_power_failure(&self, random: &mut StdRng) -> io::Result<Contents> {
-        // The lock stops a background compaction at its next sync, so the files are a consistent snapshot.
+        // The lock stops a background compaction at its next sync, so the files are a consistent
+        // snapshot.
         let synced = SYNCED.lock();
         let mut written = Contents::default();
         written.capture_tree(&self.directory())?;
@@ -126,15 +138,22 @@ impl StoreDisk {
         if random.random_bool(0.5) {
             surviving.directories = written.directories;
         }
-        // Use one random number for all files, because background deletions make the file count nondeterministic.
+        // Use one random number for all files, because background deletions make the file count
+        // nondeterministic.
         let salt: u64 = random.random();
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let survives = |content: &[u8]| hasher.hash_one((salt, content)).is_multiple_of(2);
-        surviving.files.extend(written.files.into_iter().filter(|(_, content)| survives(content)));
+        surviving.files.extend(
+            written
+                .files
+                .into_iter()
+                .filter(|(_, content)| survives(content)),
+        );
         Ok(surviving)
     }
 
-    /// Prepares the data directory for a restart. `surviving` replaces its contents; `None` preserves them.
+    /// Prepares the data directory for a restart. `surviving` replaces its contents; `None`
+    /// preserves them.
     pub(crate) fn prepare_restart(&mut self, surviving: Option<&Contents>) -> io::Result<()> {
         let old = self.directory();
         SYNCED.lock().remove(&old);
@@ -171,11 +190,15 @@ impl Drop for StoreDisk {
     }
 }
 
-/// If the file is on a simulated disk, records its contents as synced. Otherwise calls the real `fsync`.
+/// If the file is on a simulated disk, records its contents as synced. Otherwise calls the real
+/// `fsync`.
 fn sync(descriptor: i32) -> io::Result<()> {
     let path = fs::read_link(format!("/proc/self/fd/{descriptor}"))?;
     let mut disks = SYNCED.lock();
-    match disks.iter_mut().find(|(directory, _)| path.starts_with(directory)) {
+    match disks
+        .iter_mut()
+        .find(|(directory, _)| path.starts_with(directory))
+    {
         Some((_, contents)) => contents.capture(&path),
         None => {
             // SAFETY: the caller has the file open.

@@ -1,5 +1,5 @@
-//! Simulates mixed versions. The older version is the current server, and the simulated newer version adds a field to
-//! commands.
+//! Simulates mixed versions. The older version is the current server, and the simulated newer
+//! version adds a field to commands.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -30,7 +30,8 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    /// Strips the new field from the entries if this version knows it. Returns whether the member can apply them all.
+    /// Strips the new field from the entries if this version knows it. Returns whether the member
+    /// can apply them all.
     pub(crate) fn strip_new_field(&self, entries: &mut [CommittedEntry]) -> bool {
         for entry in entries {
             if let EntryPayload::Command(command) = &mut entry.payload

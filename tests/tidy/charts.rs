@@ -86,7 +86,9 @@ fn generated_chart_pages_are_up_to_date() {
             fs::read_to_string(path).expect("a file of the chart")
         };
         let chart_yaml = read_file("Chart.yaml");
-        let description = chart_yaml.lines().find_map(|l| l.strip_prefix("description: "));
+        let description = chart_yaml
+            .lines()
+            .find_map(|l| l.strip_prefix("description: "));
         let mut page = format!(
             "<!-- Generated from Chart.yaml and values.yaml by `make fix`; a test fails when it is stale. -->\n\n\
              # {chart}\n\n{}.\n\n```sh\n{install}\n```\n\n{notes}\n\n## Values\n\n\

@@ -1,7 +1,8 @@
 //! Finds dependency cycles between the modules of a crate.
 //!
-//! To understand one module of a cycle, a reader has to read every module in the cycle. The usual fix is to move the
-//! shared part into its own module. A module and its own children may use each other.
+//! To understand one module of a cycle, a reader has to read every module in the cycle. The usual
+//! fix is to move the shared part into its own module. A module and its own children may use each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,8 +22,10 @@ struct References {
 
 /// Returns a cycle among these sources, if any. Each source comes with its path under `src`.
 pub fn find_cycle(sources: &[(&Path, String)]) -> Option<Vec<String>> {
-    let modules: BTreeMap<ModulePath, References> =
-        sources.iter().map(|(path, text)| (module(path), parse_references(text))).collect();
+    let modules: BTreeMap<ModulePath, References> = sources
+        .iter()
+        .map(|(path, text)| (module(path), parse_references(text)))
+        .collect();
     let reexports: BTreeMap<ModulePath, ModulePath> = modules
         .iter()
         .flat_map(|(module, references)| {
@@ -45,7 +48,10 @@ pub fn find_cycle(sources: &[(&Path, String)]) -> Option<Vec<String>> {
             let end = common_prefix.count() + 1;
             if end <= module.len() && end <= target.len() {
                 let dependency = target[..end].to_vec();
-                dependencies.entry(&module[..end]).or_default().insert(dependency);
+                dependencies
+                    .entry(&module[..end])
+                    .or_default()
+                    .insert(dependency);
             }
         }
     }
@@ -57,8 +63,11 @@ pub fn find_cycle(sources: &[(&Path, String)]) -> Option<Vec<String>> {
 
 /// Returns the module that a file defines.
 fn module(path: &Path) -> ModulePath {
-    let mut names: ModulePath =
-        path.with_extension("").iter().map(|part| part.to_string_lossy().into_owned()).collect();
+    let mut names: ModulePath = path
+        .with_extension("")
+        .iter()
+        .map(|part| part.to_string_lossy().into_owned())
+        .collect();
     names.pop_if(|last| matches!(last.as_str(), "mod" | "lib" | "main"));
     names
 }
@@ -72,7 +81,9 @@ fn parse_references(text: &str) -> References {
 fn is_cfg_test(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         attribute.path().is_ident("cfg")
-            && attribute.parse_args::<syn::Path>().is_ok_and(|path| path.is_ident("test"))
+            && attribute
+                .parse_args::<syn::Path>()
+                .is_ok_and(|path| path.is_ident("test"))
     })
 }
 
@@ -122,7 +133,8 @@ fn flatten_use_tree(tree: &UseTree, mut prefix: ModulePath, paths: &mut Vec<Modu
     }
 }
 
-/// Resolves a path used in `module` to one from the crate root. Returns `None` for local names and other crates.
+/// Resolves a path used in `module` to one from the crate root. Returns `None` for local names and
+/// other crates.
 fn resolve_path(
     path: &[String],
     module: &[String],
@@ -142,7 +154,9 @@ fn resolve_path(
         }
         _ => {
             let child = [module, std::slice::from_ref(first)].concat();
-            modules.contains_key(&child).then(|| [module, path].concat())
+            modules
+                .contains_key(&child)
+                .then(|| [module, path].concat())
         }
     }
 }
@@ -194,7 +208,10 @@ fn cycles_are_found_through_reexports() {
     let sources = |c_source: &str| {
         [
             ("lib.rs", "mod a; mod b; mod c; pub use c::C;"),
-            ("a.rs", "use crate::b::{self, B}; #[cfg(test)] mod tests { use crate::a; }"),
+            (
+                "a.rs",
+                "use crate::b::{self, B}; #[cfg(test)] mod tests { use crate::a; }",
+            ),
             ("b/mod.rs", "mod deep;"),
             ("b/deep.rs", "use crate::C;"),
             ("c.rs", c_source),
@@ -203,8 +220,10 @@ fn cycles_are_found_through_reexports() {
     };
     let find = |c_source: &str| {
         let sources = sources(c_source);
-        let sources: Vec<_> =
-            sources.iter().map(|(path, text)| (Path::new(*path), text.clone())).collect();
+        let sources: Vec<_> = sources
+            .iter()
+            .map(|(path, text)| (Path::new(*path), text.clone()))
+            .collect();
         find_cycle(&sources)
     };
     assert_eq!(find("use std::a; fn f() { b::g() }"), None);

@@ -1,8 +1,8 @@
-//! Repository lints, written as tests: the dependency rules between crates, forbidden constructs in the sources, links
-//! in the documentation, and generated pages.
+//! Repository lints, written as tests: the dependency rules between crates, forbidden constructs in
+//! the sources, links in the documentation, and generated pages.
 //!
-//! `METASTORE_WRITE_PAGES=1 cargo test -p metastore-tests --test tidy generated` (part of `make fix`)
-//! writes the generated pages instead of comparing them.
+//! `METASTORE_WRITE_PAGES=1 cargo test -p metastore-tests --test tidy generated` (part of `make
+//! fix`) writes the generated pages instead of comparing them.
 
 mod charts;
 mod cycles;
@@ -24,7 +24,8 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-/// Returns all files under `dir`, relative to the root. Skips build output, installed packages and hidden directories.
+/// Returns all files under `dir`, relative to the root. Skips build output, installed packages and
+/// hidden directories.
 fn files_under(dir: &str) -> Vec<PathBuf> {
     const SKIPPED_DIRS: &[&str] = &["target", "node_modules"];
     let mut found = Vec::new();
@@ -32,14 +33,22 @@ fn files_under(dir: &str) -> Vec<PathBuf> {
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).expect("a readable directory") {
             let path = entry.expect("a readable entry").path();
-            let name = path.file_name().expect("entries have names").to_string_lossy().into_owned();
+            let name = path
+                .file_name()
+                .expect("entries have names")
+                .to_string_lossy()
+                .into_owned();
             if path.is_dir() {
                 if !name.starts_with('.') && !SKIPPED_DIRS.contains(&name.as_str()) {
                     dirs.push(path);
                 }
             } else if name != ".git" {
                 // In a linked git worktree, `.git` is a file.
-                found.push(path.strip_prefix(root()).expect("below the root").to_owned());
+                found.push(
+                    path.strip_prefix(root())
+                        .expect("below the root")
+                        .to_owned(),
+                );
             }
         }
     }
@@ -68,8 +77,8 @@ fn assert_no_violations(problems: &[String], rule: &str) {
 // ---------------------------------------------------------------------------------------------
 // Dependencies between crates
 
-/// For each workspace crate, the workspace crates that it may depend on, without the `metastore-` prefix. Each crate
-/// is listed after its dependencies.
+/// For each workspace crate, the workspace crates that it may depend on, without the `metastore-`
+/// prefix. Each crate is listed after its dependencies.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // Used by all crates.
     ("proto", ""),
@@ -91,42 +100,63 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("network", "telemetry certificates"),
     ("options", "proto telemetry network"),
     ("tokens", "proto auth certificates"),
-    ("data-directory", "proto telemetry store store-rocksdb raft-log consensus"),
+    (
+        "data-directory",
+        "proto telemetry store store-rocksdb raft-log consensus",
+    ),
     ("etcd-format", ""),
-    ("etcd-files", "proto revision-model store auth raft-log consensus data-directory etcd-format"),
+    (
+        "etcd-convert",
+        "proto revision-model store auth raft-log consensus data-directory etcd-format",
+    ),
     ("object-stores", ""),
     // One etcd keyspace, and the member that hosts it.
-    ("replication", "proto telemetry consensus"),
-    ("keyspace", "proto telemetry store watch lease auth tokens replication"),
+    ("raft-client", "proto telemetry consensus"),
+    (
+        "keyspace",
+        "proto telemetry store watch lease auth tokens raft-client",
+    ),
     (
         "member",
-        "proto telemetry store watch auth raft-log consensus network data-directory replication keyspace",
+        "proto telemetry store watch auth raft-log consensus network data-directory raft-client keyspace",
     ),
     // Serving requests.
     ("grpc", "proto telemetry network"),
     // The client library, and live migration.
     ("client", "proto network grpc"),
     ("ui-proxy", "proto client"),
-    ("mirror", "proto telemetry store consensus data-directory etcd-files keyspace grpc client"),
+    (
+        "mirror",
+        "proto telemetry store consensus data-directory etcd-convert keyspace grpc client",
+    ),
     ("gateway", "proto revision-model grpc"),
     (
         "api",
-        "proto telemetry revision-model store watch lease auth network etcd-files keyspace mirror member grpc",
+        "proto telemetry revision-model store watch lease auth network etcd-convert keyspace mirror member grpc",
     ),
     // Binaries.
-    ("proxy", "proto telemetry revision-model network grpc gateway client"),
+    (
+        "proxy",
+        "proto telemetry revision-model network grpc gateway client",
+    ),
     (
         "server",
         "proto telemetry revision-model store watch lease raft-log consensus network options tokens data-directory \
-         etcd-files replication keyspace mirror member grpc gateway api proxy client",
+         etcd-convert raft-client keyspace mirror member grpc gateway api proxy client",
     ),
     (
         "metastoreutl",
-        "proto revision-model store lease auth raft-log consensus options data-directory etcd-files \
-         watch tokens replication keyspace member",
+        "proto revision-model store lease auth raft-log consensus options data-directory etcd-convert \
+         watch tokens raft-client keyspace member",
     ),
-    ("metastorectl", "proto revision-model network client ui-proxy"),
-    ("history", "proto revision-model network etcd-format object-stores client undo-planner"),
+    (
+        "metastorectl",
+        "proto revision-model network client ui-proxy",
+    ),
+    (
+        "history",
+        "proto revision-model network etcd-format object-stores client undo-planner",
+    ),
     // The operator uses the server only through its API.
     ("operator-api", ""),
     ("operator-core", "proto operator-api"),
@@ -142,7 +172,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
 /// The test crate may depend on anything.
 const TEST_CRATE: &str = "metastore-tests";
 
-/// Crates with no clock, threads, sockets or randomness of their own, so that a simulation can drive them.
+/// Crates with no clock, threads, sockets or randomness of their own, so that a simulation can
+/// drive them.
 const DETERMINISTIC_CRATES: &[&str] = &[
     "metastore-revision-model",
     "metastore-store",
@@ -161,7 +192,11 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .current_dir(root())
         .output()
         .expect("cargo runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let metadata: serde_json::Value =
         serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
     metadata["packages"]
@@ -169,7 +204,10 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .expect("a list of packages")
         .iter()
         .map(|package| {
-            let name = package["name"].as_str().expect("packages have names").to_owned();
+            let name = package["name"]
+                .as_str()
+                .expect("packages have names")
+                .to_owned();
             let crate_dependencies = package["dependencies"]
                 .as_array()
                 .expect("a list of dependencies")
@@ -196,7 +234,9 @@ fn crate_dependencies_follow_the_layers() {
         };
         for dependency in &crate_dependencies {
             if let Some(dependency) = dependency.strip_prefix("metastore-")
-                && !allowed.split_whitespace().any(|allowed| allowed == dependency)
+                && !allowed
+                    .split_whitespace()
+                    .any(|allowed| allowed == dependency)
             {
                 problems.push(format!("{name} uses metastore-{dependency}"));
             }
@@ -211,8 +251,9 @@ fn crate_dependencies_follow_the_layers() {
 #[test]
 fn modules_of_a_crate_form_no_cycle() {
     let mut crates: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
-    for path in
-        ["server", "operator", "proto"].iter().flat_map(|dir| files_with_extension(dir, "rs"))
+    for path in ["server", "operator", "proto"]
+        .iter()
+        .flat_map(|dir| files_with_extension(dir, "rs"))
     {
         let mut ancestors = path.ancestors();
         if let Some(sources) = ancestors.find(|dir| dir.ends_with("src")) {
@@ -244,7 +285,9 @@ fn only_consensus_depends_on_openraft() {
         .into_iter()
         .filter(|(name, _)| name != "metastore-consensus" && name != TEST_CRATE)
         .filter(|(_, crate_dependencies)| {
-            crate_dependencies.iter().any(|dependency| dependency.starts_with("openraft"))
+            crate_dependencies
+                .iter()
+                .any(|dependency| dependency.starts_with("openraft"))
         })
         .map(|(name, _)| name)
         .collect();
@@ -279,7 +322,10 @@ fn deterministic_crates_have_no_clock_thread_socket_or_randomness() {
         }
         let dir = match name.strip_prefix("metastore-operator-") {
             Some(part) => format!("operator/crates/{part}/src"),
-            None => format!("server/crates/{}/src", name.trim_start_matches("metastore-")),
+            None => format!(
+                "server/crates/{}/src",
+                name.trim_start_matches("metastore-")
+            ),
         };
         problems.extend(find_forbidden(&files_with_extension(&dir, "rs"), FORBIDDEN));
     }
@@ -289,8 +335,8 @@ fn deterministic_crates_have_no_clock_thread_socket_or_randomness() {
     );
 }
 
-/// A keyspace (one logical etcd: keys, watches, leases and auth) is independent of the machine it runs on, so that a
-/// member can host several keyspaces.
+/// A keyspace (one logical etcd: keys, watches, leases and auth) is independent of the machine it
+/// runs on, so that a member can host several keyspaces.
 #[test]
 fn keyspace_has_no_socket_file_or_process() {
     const FORBIDDEN: &[&str] = &[
@@ -304,13 +350,16 @@ fn keyspace_has_no_socket_file_or_process() {
         "std::env",
     ];
     assert_no_violations(
-        &find_forbidden(&files_with_extension("server/crates/keyspace/src", "rs"), FORBIDDEN),
+        &find_forbidden(
+            &files_with_extension("server/crates/keyspace/src", "rs"),
+            FORBIDDEN,
+        ),
         "sockets, files and processes belong to the member, not to the keyspace:",
     );
 }
 
-/// `authority.rs` routes each request to the authoritative cluster (this cluster, or the source cluster that it
-/// mirrors), so that handlers need not know about mirroring.
+/// `authority.rs` routes each request to the authoritative cluster (this cluster, or the source
+/// cluster that it mirrors), so that handlers need not know about mirroring.
 #[test]
 fn only_allowlisted_files_call_is_mirroring() {
     const FILES: &[&str] = &[
@@ -320,7 +369,8 @@ fn only_allowlisted_files_call_is_mirroring() {
         "server/crates/keyspace/src/auth/requests.rs",
         "server/crates/keyspace/src/authority.rs",
         "server/crates/keyspace/src/mirror.rs",
-        // Applies the Raft log. A cutover or rollback may be committed after a request has been routed.
+        // Applies the Raft log. A cutover or rollback may be committed after a request has been
+        // routed.
         "server/crates/keyspace/src/state.rs",
         // These two report the live migration state.
         "server/crates/member/src/recent.rs",
@@ -443,15 +493,20 @@ fn libraries_have_typed_errors() {
     for dir in ["proto", "server/crates", "operator/crates"] {
         for path in files_with_extension(dir, "rs") {
             let text = read(&path).replace("pub async fn ", "pub fn ");
-            let signatures =
-                text.split("pub fn ").skip(1).filter_map(|rest| rest.split('{').next());
+            let signatures = text
+                .split("pub fn ")
+                .skip(1)
+                .filter_map(|rest| rest.split('{').next());
             let results = signatures.filter_map(|signature| signature.split_once("Result<"));
             for (name, _) in results.filter(|(_, result)| result.ends_with(", String> ")) {
                 problems.push(format!("{}: {name}", path.display()));
             }
         }
     }
-    assert_no_violations(&problems, "A public function must return an error type, not a String:");
+    assert_no_violations(
+        &problems,
+        "A public function must return an error type, not a String:",
+    );
 }
 
 #[test]
@@ -486,12 +541,20 @@ fn every_crate_has_documentation() {
 #[test]
 fn no_todo_markers_are_left_in_the_sources() {
     // Assembled from parts, so that this file does not match itself.
-    let forbidden =
-        [["todo", "!("], ["unimplemented", "!("], ["dbg", "!("], ["FIX", "ME"], ["XX", "X"]]
-            .map(|parts| parts.concat());
+    let forbidden = [
+        ["todo", "!("],
+        ["unimplemented", "!("],
+        ["dbg", "!("],
+        ["FIX", "ME"],
+        ["XX", "X"],
+    ]
+    .map(|parts| parts.concat());
     let mut problems = Vec::new();
     for path in files_with_extension("", "rs") {
-        if path.components().any(|part| part.as_os_str() == "generated") {
+        if path
+            .components()
+            .any(|part| part.as_os_str() == "generated")
+        {
             continue;
         }
         for (position, line) in read(&path).lines().enumerate() {
@@ -500,20 +563,29 @@ fn no_todo_markers_are_left_in_the_sources() {
             }
         }
     }
-    assert_no_violations(&problems, "document missing features in docs/limitations.md instead:");
+    assert_no_violations(
+        &problems,
+        "document missing features in docs/limitations.md instead:",
+    );
 }
 
 #[test]
 fn no_machine_specific_paths_are_in_the_repository() {
-    let forbidden =
-        [format!("/{}/", "work"), format!("/{}/", "root"), format!("/{}/runner", "home")];
+    let forbidden = [
+        format!("/{}/", "work"),
+        format!("/{}/", "root"),
+        format!("/{}/runner", "home"),
+    ];
     let mut problems = Vec::new();
     for path in files_under("") {
         let Ok(text) = fs::read_to_string(root().join(&path)) else {
             continue;
         };
         for (position, line) in text.lines().enumerate() {
-            if forbidden.iter().any(|forbidden| line.contains(forbidden.as_str())) {
+            if forbidden
+                .iter()
+                .any(|forbidden| line.contains(forbidden.as_str()))
+            {
                 problems.push(format!("{}:{}", path.display(), position + 1));
             }
         }
@@ -527,8 +599,11 @@ fn shell_scripts_parse() {
     scripts.push(PathBuf::from(".ci/run"));
     let mut problems = Vec::new();
     for script in scripts {
-        let output =
-            Command::new("bash").arg("-n").arg(root().join(&script)).output().expect("bash runs");
+        let output = Command::new("bash")
+            .arg("-n")
+            .arg(root().join(&script))
+            .output()
+            .expect("bash runs");
         if !output.status.success() {
             problems.push(String::from_utf8_lossy(&output.stderr).into_owned());
         }
@@ -563,13 +638,16 @@ fn links_in_documents_resolve() {
     assert_no_violations(&problems, "broken links:");
 }
 
-/// Documents mentioned in sources and messages must exist, since users follow these references when in trouble.
+/// Documents mentioned in sources and messages must exist, since users follow these references when
+/// in trouble.
 #[test]
 fn documents_mentioned_in_sources_exist() {
     let mut problems = BTreeSet::new();
     for path in files_under("") {
         let is_source = path.extension().is_some_and(|extension| {
-            ["rs", "sh", "toml", "proto"].iter().any(|known| extension == *known)
+            ["rs", "sh", "toml", "proto"]
+                .iter()
+                .any(|known| extension == *known)
         });
         if !is_source || path.ends_with("tests/tidy/main.rs") {
             continue;
@@ -675,7 +753,9 @@ fn the_server_reads_every_supported_option() {
         let access = format!(".{field}");
         !field.is_empty()
             && sources.iter().any(|source| {
-                let mut ends = source.match_indices(&access).map(|(at, _)| at + access.len());
+                let mut ends = source
+                    .match_indices(&access)
+                    .map(|(at, _)| at + access.len());
                 ends.any(|end| {
                     !source[end..].starts_with(|c: char| c.is_alphanumeric() || c == '_')
                 })
@@ -708,10 +788,15 @@ fn generated_metrics_page_is_up_to_date() {
 #[test]
 fn generated_list_of_routes_is_up_to_date() {
     let page = read(Path::new("SECURITY.md"));
-    let (before, rest) = page.split_once(" by `make fix`. -->\n").expect("the start of the table");
+    let (before, rest) = page
+        .split_once(" by `make fix`. -->\n")
+        .expect("the start of the table");
     let (_, after) = rest.split_once("<!-- End").expect("the end of the table");
     let table = metastore_api::routes::markdown();
-    check_page("SECURITY.md", &format!("{before} by `make fix`. -->\n\n{table}\n<!-- End{after}"));
+    check_page(
+        "SECURITY.md",
+        &format!("{before} by `make fix`. -->\n\n{table}\n<!-- End{after}"),
+    );
 }
 
 fn check_page(path: &str, expected: &str) {
@@ -739,15 +824,23 @@ fn check_page(path: &str, expected: &str) {
 #[test]
 fn the_example_configuration_file_is_valid() {
     let path = root().join("examples/metastore.yml");
-    let arguments =
-        ["metastore".as_ref(), "--config-file".as_ref(), path.as_os_str()].map(ToOwned::to_owned);
+    let arguments = [
+        "metastore".as_ref(),
+        "--config-file".as_ref(),
+        path.as_os_str(),
+    ]
+    .map(ToOwned::to_owned);
     match config::Config::from_process(arguments, []) {
         Ok(config::Parsed::Start { config, notices }) => {
             assert!(
-                !notices.iter().any(|notice| notice.message.contains("unknown key")),
+                !notices
+                    .iter()
+                    .any(|notice| notice.message.contains("unknown key")),
                 "{notices:?}"
             );
-            config.initial_cluster().expect("the member is part of its cluster");
+            config
+                .initial_cluster()
+                .expect("the member is part of its cluster");
         }
         other => panic!("the example does not start a server: {other:?}"),
     }

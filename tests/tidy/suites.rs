@@ -15,7 +15,10 @@ fn suites() -> Vec<String> {
         .filter(|name| !name.is_empty())
         .collect();
 
-    assert!(suites.iter().any(|suite| suite == "operator"), "found only {suites:?}");
+    assert!(
+        suites.iter().any(|suite| suite == "operator"),
+        "found only {suites:?}"
+    );
     suites
 }
 
@@ -48,8 +51,14 @@ fn the_nightly_and_release_workflows_run_every_end_to_end_suite() {
 #[test]
 fn a_workflow_runs_every_part_of_the_operator_suite() {
     let script = read(Path::new("tests/e2e/operator/run.sh"));
-    let (_, defaults) = script.split_once("${PARTS:=").expect("run.sh lists its default parts");
-    let defaults: Vec<_> = defaults.split('}').take(1).flat_map(str::split_whitespace).collect();
+    let (_, defaults) = script
+        .split_once("${PARTS:=")
+        .expect("run.sh lists its default parts");
+    let defaults: Vec<_> = defaults
+        .split('}')
+        .take(1)
+        .flat_map(str::split_whitespace)
+        .collect();
     let words = workflow_words("e2e.yml");
     let core = read(Path::new("tests/e2e/operator/core.sh"));
 
@@ -61,7 +70,10 @@ fn a_workflow_runs_every_part_of_the_operator_suite() {
         .map(|part| format!("PARTS={part}"))
         .filter(|word| !words.contains(word))
         .collect();
-    assert_no_violations(&missing, "neither the default parts of run.sh nor e2e.yml include:");
+    assert_no_violations(
+        &missing,
+        "neither the default parts of run.sh nor e2e.yml include:",
+    );
 }
 
 #[test]
@@ -73,8 +85,10 @@ fn the_readme_lists_every_directory_and_suite() {
     });
     let suites = suites().into_iter().map(|suite| format!("| `{suite}` |"));
 
-    let mut missing: Vec<_> =
-        directories.chain(suites).filter(|text| !readme.contains(text)).collect();
+    let mut missing: Vec<_> = directories
+        .chain(suites)
+        .filter(|text| !readme.contains(text))
+        .collect();
     missing.dedup();
     assert_no_violations(&missing, "tests/README.md does not list:");
 }

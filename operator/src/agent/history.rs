@@ -14,7 +14,8 @@ use super::{
     AgentSettings, MAX_MESSAGE_BYTES, SnapshotStatus, connect, path_str, restore_and_compare,
 };
 
-/// How long a test restore waits for the current revision to be archived: twice the maximum upload interval.
+/// How long a test restore waits for the current revision to be archived: twice the maximum upload
+/// interval.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 const UPLOAD_RETRY_DELAY: Duration = Duration::from_secs(3);
 
@@ -29,7 +30,11 @@ pub(super) async fn export(
     let target = path_str(target)?;
     let exported: SnapshotStatus = run(settings, "export", &[flags, &[target]].concat()).await?;
     let artifact = settings.artifact.clone();
-    Ok(BackupReport { artifact, revision: exported.revision, ..BackupReport::default() })
+    Ok(BackupReport {
+        artifact,
+        revision: exported.revision,
+        ..BackupReport::default()
+    })
 }
 
 /// Restores the cluster's current revision from the archive and compares it with the live data.
@@ -67,12 +72,18 @@ pub(super) async fn undo(settings: &AgentSettings) -> anyhow::Result<String> {
         // Drop lines from the middle: the plan is at the start and the outcome at the end.
         lines.remove(lines.len() / 2);
         let (first, last) = lines.split_at(lines.len().div_ceil(2));
-        report.text =
-            [first, &["  … see the Job's log for the omitted lines"], last].concat().join("\n");
+        report.text = [
+            first,
+            &["  … see the Job's log for the omitted lines"],
+            last,
+        ]
+        .concat()
+        .join("\n");
     }
 }
 
-/// Runs `metastore-history` and parses its JSON output, ignoring the exit status: a partial undo also prints a report.
+/// Runs `metastore-history` and parses its JSON output, ignoring the exit status: a partial undo
+/// also prints a report.
 async fn run<T: DeserializeOwned>(
     settings: &AgentSettings,
     command: &str,
@@ -102,6 +113,10 @@ async fn run<T: DeserializeOwned>(
     let (output, log) = tokio::try_join!(process.wait_with_output(), log)?;
     serde_json::from_slice(&output.stdout).map_err(|_| match log.rsplit_once("Error: ") {
         Some((_, error)) => anyhow!("{}", error.trim()),
-        None => anyhow!("metastore-history {command}: {}: {}", output.status, log.trim()),
+        None => anyhow!(
+            "metastore-history {command}: {}: {}",
+            output.status,
+            log.trim()
+        ),
     })
 }

@@ -17,10 +17,17 @@ use super::Applier;
 use crate::kubernetes::{apply, ignore_not_found, merge, merge_annotations, merge_metadata};
 use crate::observe::RETIRED_LABEL;
 
-/// The merge patch that sets the replicas of a StatefulSet. Its empty selector and template change nothing.
+/// The merge patch that sets the replicas of a StatefulSet. Its empty selector and template change
+/// nothing.
 fn replicas_patch(replicas: i32) -> StatefulSet {
-    let spec = StatefulSetSpec { replicas: Some(replicas), ..Default::default() };
-    StatefulSet { spec: Some(spec), ..Default::default() }
+    let spec = StatefulSetSpec {
+        replicas: Some(replicas),
+        ..Default::default()
+    };
+    StatefulSet {
+        spec: Some(spec),
+        ..Default::default()
+    }
 }
 
 impl Applier<'_> {
@@ -28,10 +35,12 @@ impl Applier<'_> {
         let token = || anyhow::Ok(self.persisted()?.token.clone());
         Ok(match start {
             StartMode::Bootstrap => MemberStart::Bootstrap { token: token()? },
-            StartMode::Join(members) => {
-                MemberStart::Join { token: token()?, members: members.clone() }
-            }
-            // Needs no initial cluster token, so members can still start after the identity ConfigMap is lost.
+            StartMode::Join(members) => MemberStart::Join {
+                token: token()?,
+                members: members.clone(),
+            },
+            // Needs no initial cluster token, so members can still start after the identity
+            // ConfigMap is lost.
             StartMode::Run => MemberStart::Run,
         })
     }
@@ -43,11 +52,20 @@ impl Applier<'_> {
             StartMode::Join(_) => (MemberPhase::Joining, None),
             StartMode::Run => (MemberPhase::Running, None),
         };
-        // Write the config first, since it controls how the member may bootstrap. Leave an existing PVC alone, since
-        // most of its spec is immutable.
-        apply(client, &config_map(self.cluster, name, &self.member_start(start)?)).await?;
+        // Write the config first, since it controls how the member may bootstrap. Leave an existing
+        // PVC alone, since most of its spec is immutable.
+        apply(
+            client,
+            &config_map(self.cluster, name, &self.member_start(start)?),
+        )
+        .await?;
         if *start != StartMode::Run
-            && !self.observed.observation.orphan_claims.iter().any(|other| other == name)
+            && !self
+                .observed
+                .observation
+                .orphan_claims
+                .iter()
+                .any(|other| other == name)
         {
             apply(client, &claim(self.cluster, name)).await?;
         }
@@ -62,8 +80,11 @@ impl Applier<'_> {
         start: &StartMode,
         member_id: Option<u64>,
     ) -> anyhow::Result<()> {
-        apply(&self.context.client, &config_map(self.cluster, name, &self.member_start(start)?))
-            .await?;
+        apply(
+            &self.context.client,
+            &config_map(self.cluster, name, &self.member_start(start)?),
+        )
+        .await?;
         let phase = match start {
             StartMode::Bootstrap => MemberPhase::Bootstrapping,
             StartMode::Join(_) => MemberPhase::Joining,
@@ -82,13 +103,18 @@ impl Applier<'_> {
     }
 
     pub(crate) async fn roll(&self, name: &str) -> anyhow::Result<()> {
-        let member = self.member(name).ok_or_else(|| anyhow!("{name} no longer exists"))?;
+        let member = self
+            .member(name)
+            .ok_or_else(|| anyhow!("{name} no longer exists"))?;
         let (start, restore) = match member.phase {
-            MemberPhase::Bootstrapping => {
-                (self.member_start(&StartMode::Bootstrap)?, self.observed.restore.as_ref())
-            }
+            MemberPhase::Bootstrapping => (
+                self.member_start(&StartMode::Bootstrap)?,
+                self.observed.restore.as_ref(),
+            ),
             MemberPhase::Joining => (
-                self.member_start(&StartMode::Join(member.initial_cluster_for_new_member.clone()))?,
+                self.member_start(&StartMode::Join(
+                    member.initial_cluster_for_new_member.clone(),
+                ))?,
                 None,
             ),
             MemberPhase::Running => (MemberStart::Run, None),
@@ -96,7 +122,10 @@ impl Applier<'_> {
         };
         let client = &self.context.client;
         apply(client, &config_map(self.cluster, name, &start)).await?;
-        let lacks_annotation = member.claim.as_ref().is_some_and(|claim| !claim.requires_peer_tls);
+        let lacks_annotation = member
+            .claim
+            .as_ref()
+            .is_some_and(|claim| !claim.requires_peer_tls);
         if lacks_annotation && self.cluster.spec.tls.peer.mode == TlsMode::Required {
             let annotations = string_map([(names::PEER_TLS_ANNOTATION, "true")]);
             merge_annotations(
@@ -115,12 +144,18 @@ impl Applier<'_> {
     pub(crate) async fn force_new_cluster(&self, name: &str) -> anyhow::Result<()> {
         let client = &self.context.client;
         let phase = MemberPhase::Recovering.into();
-        // Set the phase annotation first. The config below forces a new cluster on every start, and the operator
-        // reverts that config only for members in the Recovering phase.
-        self.annotate(name, string_map([(names::PHASE_ANNOTATION, phase)])).await?;
-        apply(client, &config_map(self.cluster, name, &MemberStart::ForceNewCluster)).await?;
+        // Set the phase annotation first. The config below forces a new cluster on every start, and
+        // the operator reverts that config only for members in the Recovering phase.
+        self.annotate(name, string_map([(names::PHASE_ANNOTATION, phase)]))
+            .await?;
+        apply(
+            client,
+            &config_map(self.cluster, name, &MemberStart::ForceNewCluster),
+        )
+        .await?;
         let mut set = stateful_set(self.cluster, name, phase, 1, None);
-        // Use a special template hash, so that the member restarts now, and again later without `force-new-cluster`.
+        // Use a special template hash, so that the member restarts now, and again later without
+        // `force-new-cluster`.
         set_template_hash(&mut set, FORCE_NEW_CLUSTER_HASH);
         apply(client, &set).await?;
         Ok(())
@@ -134,7 +169,10 @@ impl Applier<'_> {
         let mut set = stateful_set(self.cluster, name, phase, 1, None);
         mount_root_password(self.cluster, &mut set);
         let version = &self.observed.observation.root_secret_version;
-        set_template_hash(&mut set, &format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{version}"));
+        set_template_hash(
+            &mut set,
+            &format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{version}"),
+        );
         apply(client, &set).await?;
         Ok(())
     }
@@ -156,9 +194,14 @@ impl Applier<'_> {
         name: &str,
         deletes_claim: bool,
     ) -> anyhow::Result<()> {
-        // Handle the PVC first: after a crash, the remaining StatefulSet shows that cleanup is unfinished.
+        // Handle the PVC first: after a crash, the remaining StatefulSet shows that cleanup is
+        // unfinished.
         self.retire_claim(name, deletes_claim).await?;
-        ignore_not_found(self.api::<ConfigMap>().delete(name, &DeleteParams::default()).await)?;
+        ignore_not_found(
+            self.api::<ConfigMap>()
+                .delete(name, &DeleteParams::default())
+                .await,
+        )?;
         let parameters = DeleteParams::background();
         ignore_not_found(self.api::<StatefulSet>().delete(name, &parameters).await)?;
         Ok(())
@@ -171,7 +214,10 @@ impl Applier<'_> {
             ignore_not_found(api.delete(&claim, &DeleteParams::default()).await)?;
         } else {
             let labels = Some(string_map([(RETIRED_LABEL, "true")]));
-            let metadata = ObjectMeta { labels, ..Default::default() };
+            let metadata = ObjectMeta {
+                labels,
+                ..Default::default()
+            };
             ignore_not_found(merge_metadata(&api, &claim, metadata).await)?;
         }
         Ok(())
@@ -186,9 +232,20 @@ impl Applier<'_> {
             QuantityText::from_bytes(bytes)
         };
         let resources = Some(storage_request(&size));
-        let spec = Some(PersistentVolumeClaimSpec { resources, ..Default::default() });
-        let patch = PersistentVolumeClaim { spec, ..Default::default() };
-        merge(&self.api::<PersistentVolumeClaim>(), &names::claim(name), &patch).await?;
+        let spec = Some(PersistentVolumeClaimSpec {
+            resources,
+            ..Default::default()
+        });
+        let patch = PersistentVolumeClaim {
+            spec,
+            ..Default::default()
+        };
+        merge(
+            &self.api::<PersistentVolumeClaim>(),
+            &names::claim(name),
+            &patch,
+        )
+        .await?;
         Ok(())
     }
 }

@@ -24,7 +24,8 @@ use crate::redirect::{redirect, revert};
 
 /// Compares the members' data at one revision.
 async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) -> Outcome {
-    // Query all members concurrently: they compact independently, and the hash depends on the compact revision.
+    // Query all members concurrently: they compact independently, and the hash depends on the
+    // compact revision.
     let hashes = clients.iter().map(|(name, client)| async move {
         let hash = client.hash_kv(revision).await?;
         anyhow::Ok((name, hash))
@@ -36,9 +37,15 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
         bail!("a compaction is in progress; the comparison will be retried");
     }
     let all_equal = hashes.windows(2).all(|pair| pair[0].1 == pair[1].1);
-    let phase = if all_equal { JobPhase::Succeeded } else { JobPhase::Failed };
+    let phase = if all_equal {
+        JobPhase::Succeeded
+    } else {
+        JobPhase::Failed
+    };
     let text = hashes.iter();
-    let text: Vec<_> = text.map(|(name, hash)| format!("{name} {:08x}", hash.hash)).collect();
+    let text: Vec<_> = text
+        .map(|(name, hash)| format!("{name} {:08x}", hash.hash))
+        .collect();
     let result = format!("at revision {revision}: {}", text.join(", "));
     Ok((phase, result))
 }
@@ -48,21 +55,31 @@ impl Applier<'_> {
         let api = self.api::<MetaStoreTask>();
         let task = api.get(name).await?;
         // Mark the task as started before its first step takes effect.
-        if !task.annotations().contains_key(names::ORIGINAL_UID_ANNOTATION) {
+        if !task
+            .annotations()
+            .contains_key(names::ORIGINAL_UID_ANNOTATION)
+        {
             let annotations = string_map([(names::ORIGINAL_UID_ANNOTATION, &uid_of(&task))]);
             merge_annotations(&api, name, annotations).await?;
         }
         if let Some(record) = task_start_record(&task, step, self.persisted()?) {
             self.update_state(&record).await?;
         }
-        // Identify long-running calls by the task's UID, since an earlier task may have had the same name.
+        // Identify long-running calls by the task's UID, since an earlier task may have had the
+        // same name.
         let call_name = format!("task {}", uid_of(&task));
         let mut result = None;
         match step {
             TaskStep::Defragment(member) => {
-                // The operator may have been killed after defragmenting the member but before updating the task.
-                let start = task.status.as_ref().and_then(|status| status.started_at.as_ref());
-                let done_at = self.member(member).and_then(|observed| observed.defragmented_at);
+                // The operator may have been killed after defragmenting the member but before
+                // updating the task.
+                let start = task
+                    .status
+                    .as_ref()
+                    .and_then(|status| status.started_at.as_ref());
+                let done_at = self
+                    .member(member)
+                    .and_then(|observed| observed.defragmented_at);
                 let is_done = done_at.is_some_and(|at| start.is_some_and(|start| at >= start.0));
                 if !is_done && !self.defragment(member).await? {
                     return Ok(false);
@@ -141,21 +158,37 @@ impl Applier<'_> {
 
     fn restore_source(&self) -> anyhow::Result<&RestoreSource> {
         let restore = self.observed.observation.restore.as_ref();
-        let source = restore.ok_or_else(|| anyhow!("the task no longer exists"))?.source.as_ref();
+        let source = restore
+            .ok_or_else(|| anyhow!("the task no longer exists"))?
+            .source
+            .as_ref();
         source.map_err(|error| error.clone().into())
     }
 
     async fn start_test_restore(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
         let source = self.restore_source()?;
         let name = test_restore_job_name(self.cluster.name, &uid_of(task));
-        self.start_job(task, |builder| builder.for_artifact(&name, "test-restore", source)).await
+        self.start_job(task, |builder| {
+            builder.for_artifact(&name, "test-restore", source)
+        })
+        .await
     }
 
     async fn start_undo(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
-        let undo = task.spec.undo.as_ref().ok_or_else(|| anyhow!("the task no longer exists"))?;
+        let undo = task
+            .spec
+            .undo
+            .as_ref()
+            .ok_or_else(|| anyhow!("the task no longer exists"))?;
         let name = undo_job_name(self.cluster.name, &uid_of(task));
-        let uses_tls = self.observed.observation.service_uses_tls(self.cluster.spec);
-        self.start_job(task, |builder| builder.undo(&name, self.cluster, undo, uses_tls)).await
+        let uses_tls = self
+            .observed
+            .observation
+            .service_uses_tls(self.cluster.spec);
+        self.start_job(task, |builder| {
+            builder.undo(&name, self.cluster, undo, uses_tls)
+        })
+        .await
     }
 
     /// Starts a Job owned by the task.
@@ -186,8 +219,11 @@ impl Applier<'_> {
     async fn start_safety_backup(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
         let name = safety_backup_name(self.cluster.name, &uid_of(task));
         let store_ref = self.restore_store_ref(task).await?;
-        let spec =
-            BackupSpec { cluster_ref: task.spec.cluster_ref.clone(), store_ref, verify: false };
+        let spec = BackupSpec {
+            cluster_ref: task.spec.cluster_ref.clone(),
+            store_ref,
+            verify: false,
+        };
         let mut object = MetaStoreBackup::new(&name, spec);
         object.metadata.namespace = task.namespace();
         object.metadata.labels = Some(string_map([(names::CLUSTER_LABEL, self.cluster.name)]));
@@ -200,9 +236,12 @@ impl Applier<'_> {
         let request = task.spec.restore_in_place.as_ref();
         match request.map(|request| (&request.source, &request.backup_ref)) {
             Some((Some(source), _)) => Ok(source.store_ref.clone()),
-            Some((None, Some(backup))) => {
-                Ok(self.api::<MetaStoreBackup>().get(&backup.name).await?.spec.store_ref)
-            }
+            Some((None, Some(backup))) => Ok(self
+                .api::<MetaStoreBackup>()
+                .get(&backup.name)
+                .await?
+                .spec
+                .store_ref),
             _ => bail!("the task names no backup"),
         }
     }

@@ -89,7 +89,10 @@ struct Connection {
 
 impl Connection {
     async fn client(&self) -> anyhow::Result<Client> {
-        let options = KubeConfigOptions { context: self.context.clone(), ..Default::default() };
+        let options = KubeConfigOptions {
+            context: self.context.clone(),
+            ..Default::default()
+        };
         let mut config = match (&self.kubeconfig, &self.context) {
             (Some(path), _) => {
                 Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
@@ -106,8 +109,16 @@ impl Connection {
     /// Returns a kubectl command that targets the same Kubernetes cluster as this plugin.
     fn kubectl(&self) -> Command {
         let mut command = Command::new("kubectl");
-        command.args(self.kubeconfig.iter().map(|path| format!("--kubeconfig={}", path.display())));
-        command.args(self.context.iter().map(|context| format!("--context={context}")));
+        command.args(
+            self.kubeconfig
+                .iter()
+                .map(|path| format!("--kubeconfig={}", path.display())),
+        );
+        command.args(
+            self.context
+                .iter()
+                .map(|context| format!("--context={context}")),
+        );
         command.args(self.impersonate.iter().map(|user| format!("--as={user}")));
         command
     }
@@ -151,7 +162,8 @@ enum Verb {
         #[arg(long)]
         wait: bool,
     },
-    /// List the backups in a bucket, oldest first. Needs no cluster, but this machine must reach the bucket.
+    /// List the backups in a bucket, oldest first. Needs no cluster, but this machine must reach
+    /// the bucket.
     Backups {
         /// The MetaStoreBackupStore.
         store: String,
@@ -164,7 +176,8 @@ enum Verb {
     },
     /// Restore a backup, either in place or into a new cluster.
     Restore(Restore),
-    /// List recent deletions and bulk edits, newest first. Without spec.history, metastore-history must be in your PATH.
+    /// List recent deletions and bulk edits, newest first. Without spec.history, metastore-history
+    /// must be in your PATH.
     Incidents {
         /// The cluster.
         cluster: String,
@@ -172,21 +185,23 @@ enum Verb {
         #[arg(long)]
         since: Option<String>,
     },
-    /// Restore deleted keys to the running cluster after you confirm the plan. Exits with 3 if the plan omits keys.
+    /// Restore deleted keys to the running cluster after you confirm the plan. Exits with 3 if the
+    /// plan omits keys.
     Undo(Box<Undo>),
     /// Print past values of keys. Without spec.history, metastore-history must be in your PATH.
     Show {
         #[command(flatten)]
         keys: Keys,
-        /// Point in time: a revision, an RFC 3339 timestamp, or an age such as 2h. Default: just before the last
-        /// deletion or edit.
+        /// Point in time: a revision, an RFC 3339 timestamp, or an age such as 2h. Default: just
+        /// before the last deletion or edit.
         #[arg(long)]
         at: Option<String>,
         /// Do not mask the contents of Secrets.
         #[arg(long)]
         show_secrets: bool,
     },
-    /// Show changes to keys, oldest first. Without spec.history, metastore-history must be in your PATH.
+    /// Show changes to keys, oldest first. Without spec.history, metastore-history must be in your
+    /// PATH.
     Log {
         #[command(flatten)]
         keys: Keys,
@@ -254,9 +269,11 @@ enum Verb {
     },
     /// Check that all members have the same data.
     Verify(TaskOptions),
-    /// Recover from permanent quorum loss using one surviving member. Writes that it has not received are lost.
+    /// Recover from permanent quorum loss using one surviving member. Writes that it has not
+    /// received are lost.
     Recover {
-        /// The intact voter with the highest Raft index. If you choose another, the operator names it.
+        /// The intact voter with the highest Raft index. If you choose another, the operator names
+        /// it.
         #[arg(long)]
         survivor: String,
         /// The cluster ID, as shown by `status`, to confirm that you accept the data loss.
@@ -274,17 +291,23 @@ struct Restore {
     /// The MetaStoreBackupStore that has the artifact. Use this if the MetaStoreBackup is lost.
     #[arg(long, conflicts_with = "in_place")]
     store: Option<String>,
-    /// With --store: the URL at which this machine reaches the bucket. Default: the store's endpoint.
+    /// With --store: the URL at which this machine reaches the bucket. Default: the store's
+    /// endpoint.
     #[arg(long, requires = "store")]
     endpoint: Option<String>,
-    /// Name of the new cluster. It gets the settings of the original, or with --store its size, TLS,
-    /// authentication and network policy.
-    #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
+    /// Name of the new cluster. It gets the settings of the original, or with --store its size,
+    /// TLS, authentication and network policy.
+    #[arg(
+        long,
+        required_unless_present = "in_place",
+        conflicts_with = "in_place"
+    )]
     to: Option<String>,
     /// With --to: changes to the spec, as in kubectl patch --type=merge: `{"replicas": 5}`.
     #[arg(long, requires = "to")]
     spec: Option<String>,
-    /// Restore into the original cluster, keeping its name, Service and password. Later writes are lost.
+    /// Restore into the original cluster, keeping its name, Service and password. Later writes are
+    /// lost.
     #[arg(long)]
     in_place: bool,
     /// With --in-place: the cluster ID, as shown by `status`. Default: prompt for it.
@@ -311,18 +334,24 @@ struct TaskOptions {
 struct Keys {
     /// The cluster.
     cluster: String,
-    /// The keys: incident/ID, key=KEY, prefix=PREFIX, namespace/NAME, crd/NAME, or objects such as deployment/front.
+    /// The keys: incident/ID, key=KEY, prefix=PREFIX, namespace/NAME, crd/NAME, or objects such as
+    /// deployment/front.
     target: String,
-    /// The namespace of the stored Kubernetes objects, as opposed to --namespace, which is the MetaStore cluster's
-    /// namespace.
+    /// The namespace of the stored Kubernetes objects, as opposed to --namespace, which is the
+    /// MetaStore cluster's namespace.
     #[arg(long)]
     object_namespace: Option<String>,
 }
 
 impl Keys {
     fn arguments(&self) -> Vec<String> {
-        let namespace = self.object_namespace.as_ref().map(|name| format!("--namespace={name}"));
-        std::iter::once(self.target.clone()).chain(namespace).collect()
+        let namespace = self
+            .object_namespace
+            .as_ref()
+            .map(|name| format!("--namespace={name}"));
+        std::iter::once(self.target.clone())
+            .chain(namespace)
+            .collect()
     }
 }
 
@@ -330,17 +359,19 @@ impl Keys {
 struct Undo {
     #[command(flatten)]
     keys: Keys,
-    /// Point in time to restore: a revision, an RFC 3339 timestamp, or an age such as 2h. Default: just before the
-    /// incident.
+    /// Point in time to restore: a revision, an RFC 3339 timestamp, or an age such as 2h. Default:
+    /// just before the incident.
     #[arg(long)]
     at: Option<String>,
     /// Also revert existing keys to the restore point. Nothing is deleted.
     #[arg(long)]
     overwrite: bool,
-    /// Protected objects that may be deleted: claims, volumes, namespaces, crds, nodes, finalizers.
+    /// Protected objects that may be deleted: claims, volumes, namespaces, crds, nodes,
+    /// finalizers.
     #[arg(long, value_delimiter = ',')]
     allow_delete: Vec<String>,
-    /// First show a diff, with Secrets masked. Without spec.history, metastore-history must be in your PATH.
+    /// First show a diff, with Secrets masked. Without spec.history, metastore-history must be in
+    /// your PATH.
     #[arg(long)]
     diff: bool,
     /// Restore only these Kubernetes resources, such as configmaps.
@@ -352,7 +383,8 @@ struct Undo {
     /// Also write and delete keys with leases, such as locks.
     #[arg(long)]
     with_leases: bool,
-    /// Also write Kubernetes objects that the safety checks cannot read, usually because they are encrypted.
+    /// Also write Kubernetes objects that the safety checks cannot read, usually because they are
+    /// encrypted.
     #[arg(long)]
     with_unchecked: bool,
     /// Also change and delete keys, so that all selected keys match the restore point.
@@ -394,31 +426,75 @@ async fn main() -> ExitCode {
 async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let Arguments { connection, verb } = arguments;
     let client = connection.client().await?;
-    let namespace =
-        connection.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
-    let plugin = Plugin { client, connection, namespace };
+    let namespace = connection
+        .namespace
+        .as_deref()
+        .unwrap_or(client.default_namespace())
+        .to_owned();
+    let plugin = Plugin {
+        client,
+        connection,
+        namespace,
+    };
     match verb {
-        Verb::Status { cluster, all_namespaces, output: Some(format) } => {
+        Verb::Status {
+            cluster,
+            all_namespaces,
+            output: Some(format),
+        } => {
             let mut kubectl = plugin.connection.kubectl();
             kubectl.args(["get", "metastoreclusters"]);
             kubectl.args(["--namespace", &plugin.namespace, "--output", &format]);
-            kubectl.args(all_namespaces.then_some("--all-namespaces")).args(cluster);
-            return Ok(exit_code(kubectl.status().context("failed to run kubectl")?));
+            kubectl
+                .args(all_namespaces.then_some("--all-namespaces"))
+                .args(cluster);
+            return Ok(exit_code(
+                kubectl.status().context("failed to run kubectl")?,
+            ));
         }
-        Verb::Status { cluster: Some(cluster), .. } => plugin.status(&cluster).await?,
+        Verb::Status {
+            cluster: Some(cluster),
+            ..
+        } => plugin.status(&cluster).await?,
         Verb::Status { all_namespaces, .. } => plugin.list(all_namespaces).await?,
-        Verb::Plan { cluster, spec, operator_namespace, local } => {
-            return plugin.plan(&cluster, spec.as_deref(), operator_namespace, local).await;
+        Verb::Plan {
+            cluster,
+            spec,
+            operator_namespace,
+            local,
+        } => {
+            return plugin
+                .plan(&cluster, spec.as_deref(), operator_namespace, local)
+                .await;
         }
-        Verb::Backup { cluster, store, wait } => plugin.backup(&cluster, &store, wait).await?,
-        Verb::Backups { store, cluster, endpoint } => {
-            return plugin.list_backups(&store, cluster, endpoint.as_deref()).await;
+        Verb::Backup {
+            cluster,
+            store,
+            wait,
+        } => plugin.backup(&cluster, &store, wait).await?,
+        Verb::Backups {
+            store,
+            cluster,
+            endpoint,
+        } => {
+            return plugin
+                .list_backups(&store, cluster, endpoint.as_deref())
+                .await;
         }
-        Verb::Restore(ref options @ Restore { to: Some(ref to), .. }) => {
-            plugin.restore(options, to).await?
-        }
-        Verb::Restore(Restore { backup, accept_data_loss, no_safety_backup, .. }) => {
-            plugin.restore_in_place(&backup, accept_data_loss, !no_safety_backup).await?;
+        Verb::Restore(
+            ref options @ Restore {
+                to: Some(ref to), ..
+            },
+        ) => plugin.restore(options, to).await?,
+        Verb::Restore(Restore {
+            backup,
+            accept_data_loss,
+            no_safety_backup,
+            ..
+        }) => {
+            plugin
+                .restore_in_place(&backup, accept_data_loss, !no_safety_backup)
+                .await?;
         }
         Verb::Undo(undo) => return plugin.undo(*undo).await,
         Verb::Incidents { cluster, since } => {
@@ -430,42 +506,79 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             arguments.extend(since.map(|since| format!("--since={since}")));
             return plugin.read_history(&keys.cluster, "log", arguments).await;
         }
-        Verb::Show { keys, at, show_secrets } => {
+        Verb::Show {
+            keys,
+            at,
+            show_secrets,
+        } => {
             let mut arguments = keys.arguments();
             arguments.extend(at.map(|at| format!("--at={at}")));
             arguments.extend(show_secrets.then(|| "--show-secrets".to_owned()));
             return plugin.read_history(&keys.cluster, "show", arguments).await;
         }
-        Verb::Ui { cluster, user, port, no_browser } => {
-            let options = metastore_ui_proxy::Options { port, opens_browser: !no_browser };
+        Verb::Ui {
+            cluster,
+            user,
+            port,
+            no_browser,
+        } => {
+            let options = metastore_ui_proxy::Options {
+                port,
+                opens_browser: !no_browser,
+            };
             plugin.ui(&cluster, user.as_deref(), options).await?;
         }
-        Verb::Shell { cluster, user, command } => {
+        Verb::Shell {
+            cluster,
+            user,
+            command,
+        } => {
             return plugin.shell(&cluster, user.as_deref(), &command).await;
         }
         Verb::Restart { cluster, wait } => plugin.restart(&cluster, wait).await?,
         Verb::Defrag(options) => {
-            plugin.run_task("defrag", options, |spec| spec.defrag = Some(DefragTask {})).await?;
+            plugin
+                .run_task("defrag", options, |spec| spec.defrag = Some(DefragTask {}))
+                .await?;
         }
         Verb::Compact { options, revision } => {
             let task = CompactTask { revision };
-            plugin.run_task("compact", options, |spec| spec.compact = Some(task)).await?;
+            plugin
+                .run_task("compact", options, |spec| spec.compact = Some(task))
+                .await?;
         }
         Verb::MoveLeader { options, to } => {
             let task = MoveLeaderTask { to };
-            plugin.run_task("move-leader", options, |spec| spec.move_leader = Some(task)).await?;
+            plugin
+                .run_task("move-leader", options, |spec| spec.move_leader = Some(task))
+                .await?;
         }
         Verb::Replace { options, member } => {
             let task = ReplaceMemberTask { member };
-            plugin.run_task("replace", options, |spec| spec.replace_member = Some(task)).await?;
+            plugin
+                .run_task("replace", options, |spec| spec.replace_member = Some(task))
+                .await?;
         }
         Verb::Verify(options) => {
             let task = VerifyConsistencyTask {};
-            plugin.run_task("verify", options, |spec| spec.verify_consistency = Some(task)).await?;
+            plugin
+                .run_task("verify", options, |spec| {
+                    spec.verify_consistency = Some(task)
+                })
+                .await?;
         }
-        Verb::Recover { options, survivor, accept_data_loss } => {
-            let task = RecoverQuorumTask { accept_data_loss, survivor };
-            plugin.run_task("recover", options, |spec| spec.recover_quorum = Some(task)).await?;
+        Verb::Recover {
+            options,
+            survivor,
+            accept_data_loss,
+        } => {
+            let task = RecoverQuorumTask {
+                accept_data_loss,
+                survivor,
+            };
+            plugin
+                .run_task("recover", options, |spec| spec.recover_quorum = Some(task))
+                .await?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -473,7 +586,9 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
 
 fn base_task_spec(cluster: &str) -> TaskSpec {
     TaskSpec {
-        cluster_ref: LocalReference { name: cluster.to_owned() },
+        cluster_ref: LocalReference {
+            name: cluster.to_owned(),
+        },
         ttl_seconds_after_finished: 86400,
         ..TaskSpec::default()
     }
@@ -508,11 +623,18 @@ impl Plugin {
     }
 
     async fn list(&self, all_namespaces: bool) -> anyhow::Result<()> {
-        let api: Api<DeserializeGuard<MetaStoreCluster>> =
-            if all_namespaces { Api::all(self.client.clone()) } else { self.api() };
+        let api: Api<DeserializeGuard<MetaStoreCluster>> = if all_namespaces {
+            Api::all(self.client.clone())
+        } else {
+            self.api()
+        };
         let clusters = api.list(&ListParams::default()).await?.items;
         if clusters.is_empty() {
-            let scope = if all_namespaces { "any namespace" } else { &self.namespace };
+            let scope = if all_namespaces {
+                "any namespace"
+            } else {
+                &self.namespace
+            };
             eprintln!("No MetaStoreCluster found in {scope}.");
             return Ok(());
         }
@@ -522,7 +644,10 @@ impl Plugin {
                 Ok(cluster) => cluster.status.unwrap_or_default(),
                 Err(error) => {
                     eprintln!("warning: cannot decode {namespace}/{name}: {error}");
-                    ClusterStatus { phase: Phase::Rejected, ..ClusterStatus::default() }
+                    ClusterStatus {
+                        phase: Phase::Rejected,
+                        ..ClusterStatus::default()
+                    }
                 }
             };
             [
@@ -533,7 +658,10 @@ impl Plugin {
                 or_unknown(status.leader),
             ]
         });
-        print!("{}", table::format(["NAMESPACE", "NAME", "PHASE", "READY", "LEADER"], rows));
+        print!(
+            "{}",
+            table::format(["NAMESPACE", "NAME", "PHASE", "READY", "LEADER"], rows)
+        );
         Ok(())
     }
 
@@ -559,14 +687,23 @@ impl Plugin {
                 member.message.unwrap_or_default(),
             ]);
         }
-        let header = ["MEMBER", "ROLE", "STATE", "NODE", "ZONE", "REVISION", "MESSAGE"];
-        print!("{}\n{}", table::format(header, rows), table::conditions(&status.conditions));
+        let header = [
+            "MEMBER", "ROLE", "STATE", "NODE", "ZONE", "REVISION", "MESSAGE",
+        ];
+        print!(
+            "{}\n{}",
+            table::format(header, rows),
+            table::conditions(&status.conditions)
+        );
         Ok(())
     }
 
     /// Returns a node's zone. `None` if it has none or the user lacks permission to read nodes.
     async fn node_zone(&self, node: Option<&str>) -> Option<String> {
-        let node = Api::<Node>::all(self.client.clone()).get(node?).await.ok()?;
+        let node = Api::<Node>::all(self.client.clone())
+            .get(node?)
+            .await
+            .ok()?;
         node.metadata.labels?.remove(ZONE_LABEL)
     }
 
@@ -578,8 +715,13 @@ impl Plugin {
     ) -> anyhow::Result<ExitCode> {
         let mut kubectl = self.connection.kubectl();
         kubectl.args(["exec", "--container", container, "--namespace"]);
-        kubectl.args([pod.namespace().unwrap_or_default(), pod.name_any()]).arg("--").args(command);
-        Ok(exit_code(kubectl.status().context("failed to run kubectl")?))
+        kubectl
+            .args([pod.namespace().unwrap_or_default(), pod.name_any()])
+            .arg("--")
+            .args(command);
+        Ok(exit_code(
+            kubectl.status().context("failed to run kubectl")?,
+        ))
     }
 
     /// Runs `plan` in the operator's Pod, which can reach the members and read their Secrets.
@@ -597,7 +739,14 @@ impl Plugin {
         if local {
             let args = ["metastore-operator"].into_iter().chain(args);
             let settings = metastore_operator::settings::Settings::try_parse_from(args)?;
-            manager::plan(self.client.clone(), &settings, &self.namespace, cluster, spec).await?;
+            manager::plan(
+                self.client.clone(),
+                &settings,
+                &self.namespace,
+                cluster,
+                spec,
+            )
+            .await?;
             return Ok(ExitCode::SUCCESS);
         }
         let pods: Api<Pod> = match &operator_namespace {
@@ -611,7 +760,11 @@ impl Plugin {
         let pod = pods.iter().find(|pod| is_running(pod)).ok_or_else(|| {
             anyhow!("no operator Pod is running; use --local to plan on this machine")
         })?;
-        self.exec_in_container(pod, "operator", ["metastore-operator"].into_iter().chain(args))
+        self.exec_in_container(
+            pod,
+            "operator",
+            ["metastore-operator"].into_iter().chain(args),
+        )
     }
 
     /// Does a dry run, asks for confirmation, and then executes that plan.
@@ -638,7 +791,8 @@ impl Plugin {
             trust_encryption_keys: options.trust_encryption_keys,
             controllers_stopped: options.controllers_stopped,
         };
-        // Don't compute the diff in a task: a task's status is size-limited and must not contain object data.
+        // Don't compute the diff in a task: a task's status is size-limited and must not contain
+        // object data.
         if options.diff {
             let arguments = undo.arguments().into_iter().chain(["--diff".to_owned()]);
             let code = self.read_history(cluster, "undo", arguments).await?;
@@ -649,7 +803,11 @@ impl Plugin {
             }
         }
         let code = |report: &UndoStatus| {
-            ExitCode::from(if report.not_written > 0 { EXIT_INCOMPLETE } else { 0 })
+            ExitCode::from(if report.not_written > 0 {
+                EXIT_INCOMPLETE
+            } else {
+                0
+            })
         };
         let plan = self.run_undo(cluster, &undo).await?;
         if options.dry_run || plan.create + plan.change + plan.delete == 0 {
@@ -673,8 +831,13 @@ impl Plugin {
     /// Runs an undo task and prints its report.
     async fn run_undo(&self, cluster: &str, undo: &UndoTask) -> anyhow::Result<UndoStatus> {
         let verb = if undo.dry_run { "plan" } else { "undo" };
-        let spec = TaskSpec { undo: Some(undo.clone()), ..base_task_spec(cluster) };
-        let status = self.wait_for_task(&self.create_task(verb, spec).await?).await?;
+        let spec = TaskSpec {
+            undo: Some(undo.clone()),
+            ..base_task_spec(cluster)
+        };
+        let status = self
+            .wait_for_task(&self.create_task(verb, spec).await?)
+            .await?;
         if let Some(report) = &status.undo {
             println!("{}", report.text.trim_end());
         }
@@ -686,8 +849,8 @@ impl Plugin {
         }
     }
 
-    /// Runs a read-only `metastore-history` command in an archiver Pod, which has the archive credentials, or locally
-    /// if the cluster has no archive.
+    /// Runs a read-only `metastore-history` command in an archiver Pod, which has the archive
+    /// credentials, or locally if the cluster has no archive.
     async fn read_history(
         &self,
         name: &str,
@@ -704,7 +867,10 @@ impl Plugin {
             names::CLUSTER_LABEL,
             names::HISTORY
         );
-        let pods = self.api::<Pod>().list(&ListParams::default().labels(&labels)).await?;
+        let pods = self
+            .api::<Pod>()
+            .list(&ListParams::default().labels(&labels))
+            .await?;
         let pod = pods.iter().find(|pod| is_running(pod)).ok_or_else(|| {
             anyhow!(
                 "the Deployment {} has no running Pod; see `kubectl metastore status {name}`",
@@ -728,15 +894,22 @@ impl Plugin {
         self.get::<MetaStoreBackupStore>(store).await?;
 
         let spec = BackupSpec {
-            cluster_ref: LocalReference { name: cluster.to_owned() },
-            store_ref: LocalReference { name: store.to_owned() },
+            cluster_ref: LocalReference {
+                name: cluster.to_owned(),
+            },
+            store_ref: LocalReference {
+                name: store.to_owned(),
+            },
             verify: true,
         };
         let mut object = MetaStoreBackup::new("", spec);
         object.metadata.name = None;
         object.metadata.generate_name = Some(format!("{cluster}-"));
         let api = self.api::<MetaStoreBackup>();
-        let name = api.create(&PostParams::default(), &object).await?.name_any();
+        let name = api
+            .create(&PostParams::default(), &object)
+            .await?
+            .name_any();
         println!("metastorebackup/{name} created");
         if !wait {
             return Ok(());
@@ -744,7 +917,10 @@ impl Plugin {
         loop {
             let status = api.get(&name).await?.status.unwrap_or_default();
             let message = |kind: &str| {
-                let condition = status.conditions.iter().find(|condition| condition.type_ == kind);
+                let condition = status
+                    .conditions
+                    .iter()
+                    .find(|condition| condition.type_ == kind);
                 condition.map_or("", |condition| &condition.message)
             };
             match status.phase {
@@ -787,8 +963,12 @@ impl Plugin {
             Some(name) => self.get(name).await?,
             None => Secret::default(),
         };
-        let credential =
-            |key| Some((key, std::str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok()?));
+        let credential = |key| {
+            Some((
+                key,
+                std::str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok()?,
+            ))
+        };
         let credentials: Vec<_> = CREDENTIAL_KEYS.into_iter().filter_map(credential).collect();
         let ca_bundle = match store.ca_secret() {
             Some(name) => secret_value(&self.get(name).await?, "ca.crt")?,
@@ -797,7 +977,13 @@ impl Plugin {
 
         let location = backup_store::location(&store, "")?;
         let endpoint = endpoint.unwrap_or(location.endpoint);
-        Location { endpoint, ca_bundle: &ca_bundle, credentials: &credentials, ..location }.open()
+        Location {
+            endpoint,
+            ca_bundle: &ca_bundle,
+            credentials: &credentials,
+            ..location
+        }
+        .open()
     }
 
     /// Prints the backups in a bucket. Exits with 1 if some manifests are unreadable.
@@ -834,7 +1020,11 @@ impl Plugin {
             }
         }
         if backups.is_empty() {
-            let advice = if has_archive { "" } else { " Check its bucket and prefix." };
+            let advice = if has_archive {
+                ""
+            } else {
+                " Check its bucket and prefix."
+            };
             eprintln!("No backup found in {name}.{advice}");
             return Ok(code);
         }
@@ -848,12 +1038,20 @@ impl Plugin {
                 manifest.report.revision.to_string(),
                 manifest.report.size_bytes.to_string(),
                 manifest.is_verified.to_string(),
-                manifest.origin.schedule.unwrap_or_else(|| "<none>".to_owned()),
+                manifest
+                    .origin
+                    .schedule
+                    .unwrap_or_else(|| "<none>".to_owned()),
             ]
         });
         print!(
             "{}",
-            table::format(["ARTIFACT", "TAKEN", "REVISION", "BYTES", "VERIFIED", "SCHEDULE"], rows)
+            table::format(
+                [
+                    "ARTIFACT", "TAKEN", "REVISION", "BYTES", "VERIFIED", "SCHEDULE"
+                ],
+                rows
+            )
         );
         Ok(code)
     }
@@ -864,7 +1062,10 @@ impl Plugin {
         let source = self.clusters().get_opt(original).await?;
 
         // Prefer the last good spec, since members may be unable to start with the latest one.
-        let identity = self.api::<ConfigMap>().get_opt(&names::identity(original)).await?;
+        let identity = self
+            .api::<ConfigMap>()
+            .get_opt(&names::identity(original))
+            .await?;
         let good_spec = identity.and_then(|identity| identity.data?.remove("goodSpec"));
         let good_spec = good_spec.and_then(|text| serde_json::from_str(&text).ok());
         Ok(good_spec.or(source.map(|source| source.spec)))
@@ -887,15 +1088,21 @@ impl Plugin {
         )?;
 
         // Whoever can write to the bucket must not get to choose the image or the Pod's Secrets.
-        Ok((manifest.report.cluster, serde_json::from_value(restore_settings(&spec))?))
+        Ok((
+            manifest.report.cluster,
+            serde_json::from_value(restore_settings(&spec))?,
+        ))
     }
 
     /// Returns the name of the cluster that a backup is from, and the spec of its copy.
     async fn restored_spec(&self, options: &Restore) -> anyhow::Result<(String, ClusterSpec)> {
         if let Some(store) = &options.store {
-            let (original, spec) =
-                self.recorded_spec(store, &options.backup, options.endpoint.as_deref()).await?;
-            let store_ref = LocalReference { name: store.clone() };
+            let (original, spec) = self
+                .recorded_spec(store, &options.backup, options.endpoint.as_deref())
+                .await?;
+            let store_ref = LocalReference {
+                name: store.clone(),
+            };
             let source = RestoreSourceSpec {
                 store_ref,
                 artifact: Some(options.backup.clone()),
@@ -909,8 +1116,14 @@ impl Plugin {
         let spec = match self.original_spec(&backup).await? {
             Some(spec) => spec,
             None => {
-                let artifact = backup.status.and_then(|status| status.artifact).unwrap_or_default();
-                match self.recorded_spec(&backup.spec.store_ref.name, &artifact, None).await {
+                let artifact = backup
+                    .status
+                    .and_then(|status| status.artifact)
+                    .unwrap_or_default();
+                match self
+                    .recorded_spec(&backup.spec.store_ref.name, &artifact, None)
+                    .await
+                {
                     Ok((_, spec)) => spec,
                     // Deserializing applies the CRD's defaults, unlike `Default`.
                     Err(_) if options.spec.is_some() => serde_json::from_str("{}")?,
@@ -923,8 +1136,13 @@ impl Plugin {
                 }
             }
         };
-        let backup_ref = Some(LocalReference { name: options.backup.clone() });
-        Ok((backup.spec.cluster_ref.name, spec.restored_from(backup_ref, None)))
+        let backup_ref = Some(LocalReference {
+            name: options.backup.clone(),
+        });
+        Ok((
+            backup.spec.cluster_ref.name,
+            spec.restored_from(backup_ref, None),
+        ))
     }
 
     /// Fails unless a cluster with this name would start from the backup. It would prefer any
@@ -938,7 +1156,13 @@ impl Plugin {
 
         let selector = format!("{}={name}", names::CLUSTER_LABEL);
         let parameters = ListParams::default().labels(&selector);
-        if !self.api::<PersistentVolumeClaim>().list(&parameters).await?.items.is_empty() {
+        if !self
+            .api::<PersistentVolumeClaim>()
+            .list(&parameters)
+            .await?
+            .items
+            .is_empty()
+        {
             bail!(
                 "data from an earlier cluster with this name still exists. Choose another name, or \
                  delete that data with `kubectl delete pvc,configmap -n {} -l {selector}`",
@@ -954,7 +1178,11 @@ impl Plugin {
 
         // Only warn, because the user may have issued the certificates for both clusters.
         if to != original.as_str()
-            && spec.tls.issuer.as_ref().is_some_and(|issuer| issuer.secrets.is_some())
+            && spec
+                .tls
+                .issuer
+                .as_ref()
+                .is_some_and(|issuer| issuer.secrets.is_some())
         {
             eprintln!(
                 "Warning: {to} inherits spec.tls.issuer.secrets from {original}. TLS connections will fail unless \
@@ -971,26 +1199,45 @@ impl Plugin {
 
         // Decoding would drop a misspelt field of the change, so let the API server check it first.
         let check = PatchParams::apply(FIELD_MANAGER).force().dry_run();
-        self.clusters().patch(to, &check, &Patch::Apply(&object)).await?;
+        self.clusters()
+            .patch(to, &check, &Patch::Apply(&object))
+            .await?;
         let object = serde_json::from_value(object)?;
-        let cluster = self.clusters().create(&PostParams::default(), &object).await?;
+        let cluster = self
+            .clusters()
+            .create(&PostParams::default(), &object)
+            .await?;
         println!("metastorecluster/{to} created");
         eprintln!("Note: {to} is backed up only if a MetaStoreBackupSchedule names it.");
-        if options.wait { self.wait_for_rollout(&cluster).await } else { Ok(()) }
+        if options.wait {
+            self.wait_for_rollout(&cluster).await
+        } else {
+            Ok(())
+        }
     }
 
-    /// Annotates the Pod template, like `kubectl rollout restart`, so that all the usual rollout rules apply.
+    /// Annotates the Pod template, like `kubectl rollout restart`, so that all the usual rollout
+    /// rules apply.
     async fn restart(&self, name: &str, wait: bool) -> anyhow::Result<()> {
         let now = Timestamp::now().to_string();
         // Use raw JSON, since a typed object's defaults would overwrite the rest of the spec.
         let mut change = serde_json::Value::Null;
         change["spec"]["pods"]["annotations"][names::RESTARTED_ANNOTATION] = now.into();
         // Use our own field manager, so that GitOps tools do not remove the annotation.
-        let parameters =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-        let cluster = self.clusters().patch(name, &parameters, &Patch::Merge(&change)).await?;
+        let parameters = PatchParams {
+            field_manager: Some(FIELD_MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
+        let cluster = self
+            .clusters()
+            .patch(name, &parameters, &Patch::Merge(&change))
+            .await?;
         println!("metastorecluster/{name} restarted");
-        if wait { self.wait_for_rollout(&cluster).await } else { Ok(()) }
+        if wait {
+            self.wait_for_rollout(&cluster).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Waits until all members are ready with this generation of the spec, printing each step.
@@ -1010,7 +1257,10 @@ impl Plugin {
             }
             let kinds = ["Available", "AllMembersReady", "AllMembersUpdated"];
             if kinds.iter().all(|kind| find(kind, "True").is_some()) {
-                println!("metastorecluster/{name} is available: {} ready", status.ready);
+                println!(
+                    "metastorecluster/{name} is available: {} ready",
+                    status.ready
+                );
                 return Ok(());
             }
             let step = status.operation.map(|operation| operation.step);
@@ -1042,7 +1292,9 @@ impl Plugin {
                     "{name} will be restored to revision {}, from a backup that finished at {}. All writes after that \
                      revision will be lost.\nType the cluster ID, {id}, to continue:",
                     backup_status.revision.unwrap_or(0),
-                    backup_status.finished_at.map_or_else(String::new, |time| time.0.to_string()),
+                    backup_status
+                        .finished_at
+                        .map_or_else(String::new, |time| time.0.to_string()),
                 );
                 let mut line = String::new();
                 std::io::stdin().read_line(&mut line)?;
@@ -1057,7 +1309,9 @@ impl Plugin {
         let spec = TaskSpec {
             restore_in_place: Some(RestoreInPlaceTask {
                 accept_data_loss,
-                backup_ref: Some(LocalReference { name: backup.to_owned() }),
+                backup_ref: Some(LocalReference {
+                    name: backup.to_owned(),
+                }),
                 source: None,
                 safety_backup,
             }),
@@ -1066,7 +1320,12 @@ impl Plugin {
         let task = self.create_task("restore", spec).await?;
         let mut last_step = String::new();
         loop {
-            let status = self.api::<MetaStoreTask>().get(&task).await?.status.unwrap_or_default();
+            let status = self
+                .api::<MetaStoreTask>()
+                .get(&task)
+                .await?
+                .status
+                .unwrap_or_default();
             if status.finished_at.is_some() {
                 print_result(&status)?;
                 // The first member restarts once more to unmount the backup.
@@ -1105,7 +1364,12 @@ impl Plugin {
     async fn wait_for_task(&self, name: &str) -> anyhow::Result<TaskStatus> {
         let mut last_result = None;
         loop {
-            let status = self.api::<MetaStoreTask>().get(name).await?.status.unwrap_or_default();
+            let status = self
+                .api::<MetaStoreTask>()
+                .get(name)
+                .await?
+                .status
+                .unwrap_or_default();
             if status.finished_at.is_some() {
                 return Ok(status);
             }
@@ -1122,7 +1386,11 @@ impl Plugin {
         object.metadata.name = None;
         object.metadata.generate_name = Some(format!("{}-{verb}-", object.spec.cluster_ref.name));
         let parameters = PostParams::default();
-        let name = self.api::<MetaStoreTask>().create(&parameters, &object).await?.name_any();
+        let name = self
+            .api::<MetaStoreTask>()
+            .create(&parameters, &object)
+            .await?
+            .name_any();
         println!("metastoretask/{name} created");
         Ok(name)
     }
@@ -1134,12 +1402,16 @@ impl Plugin {
         user: Option<&str>,
     ) -> anyhow::Result<ClientSecrets> {
         let cluster = self.cluster(name).await?;
-        let mut secrets = ClientSecrets { tls_dir: None, login: None };
+        let mut secrets = ClientSecrets {
+            tls_dir: None,
+            login: None,
+        };
 
         if cluster.spec.tls.client.mode.is_encrypted() {
             let secret: Secret = self.get(&cluster.spec.tls_secrets(name).client).await?;
-            let dir =
-                tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
+            let dir = tempfile::Builder::new()
+                .permissions(Permissions::from_mode(0o700))
+                .tempdir()?;
             for key in TLS_FILES {
                 std::fs::write(dir.path().join(key), secret_value(&secret, key)?)?;
             }
@@ -1180,7 +1452,10 @@ impl Plugin {
             options.extend([("USER", user), ("PASSWORD", password)]);
         }
         let forward = PortForward::start(self.connection.kubectl(), &self.namespace, name)?;
-        options.push(("ENDPOINTS", format!("{}://localhost:{}", secrets.scheme(), forward.port)));
+        options.push((
+            "ENDPOINTS",
+            format!("{}://localhost:{}", secrets.scheme(), forward.port),
+        ));
         let shell = std::env::var("SHELL").unwrap_or_else(|_| "/bin/sh".into());
         let (binary, arguments) = match command.split_first() {
             Some((binary, arguments)) => (binary.as_str(), arguments),
@@ -1197,7 +1472,9 @@ impl Plugin {
         for (option, value) in &options {
             child.env(format!("ETCDCTL_{option}"), value);
         }
-        let status = child.status().with_context(|| format!("failed to run {binary}"))?;
+        let status = child
+            .status()
+            .with_context(|| format!("failed to run {binary}"))?;
         Ok(exit_code(status))
     }
 
@@ -1213,8 +1490,9 @@ impl Plugin {
         let pod = self.pod_of_service(name).await?;
 
         // Other users could connect to the TCP port of `kubectl port-forward`.
-        let directory =
-            tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
+        let directory = tempfile::Builder::new()
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir()?;
         let socket = directory.path().join("member");
         let listener = UnixListener::bind(&socket)?;
         let scheme = if dial.tls.is_some() { "unixs" } else { "unix" };
@@ -1229,16 +1507,34 @@ impl Plugin {
     /// A running Pod of a Service, preferably a ready one. None is ready without a quorum.
     async fn pod_of_service(&self, name: &str) -> anyhow::Result<String> {
         let service: Service = self.get(name).await?;
-        let labels = service.spec.and_then(|spec| spec.selector).into_iter().flatten();
-        let labels: Vec<_> = labels.map(|(key, value)| format!("{key}={value}")).collect();
-        let pods = self.api::<Pod>().list(&ListParams::default().labels(&labels.join(","))).await?;
+        let labels = service
+            .spec
+            .and_then(|spec| spec.selector)
+            .into_iter()
+            .flatten();
+        let labels: Vec<_> = labels
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
+        let pods = self
+            .api::<Pod>()
+            .list(&ListParams::default().labels(&labels.join(",")))
+            .await?;
 
         let running = pods.iter().filter_map(|pod| {
-            let status = pod.status.as_ref().filter(|it| it.phase.as_deref() == Some("Running"))?;
+            let status = pod
+                .status
+                .as_ref()
+                .filter(|it| it.phase.as_deref() == Some("Running"))?;
             let mut conditions = status.conditions.iter().flatten();
-            Some((conditions.any(|it| it.type_ == "Ready" && it.status == "True"), pod.name_any()))
+            Some((
+                conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+                pod.name_any(),
+            ))
         });
-        running.max().map(|(_, pod)| pod).with_context(|| format!("no Pod of {name} is running"))
+        running
+            .max()
+            .map(|(_, pod)| pod)
+            .with_context(|| format!("no Pod of {name} is running"))
     }
 }
 
@@ -1275,15 +1571,24 @@ struct ClientSecrets {
 
 impl ClientSecrets {
     fn scheme(&self) -> &'static str {
-        if self.tls_dir.is_some() { "https" } else { "http" }
+        if self.tls_dir.is_some() {
+            "https"
+        } else {
+            "http"
+        }
     }
 
     fn tls_files(&self) -> Option<[PathBuf; 3]> {
-        self.tls_dir.as_ref().map(|dir| TLS_FILES.map(|name| dir.path().join(name)))
+        self.tls_dir
+            .as_ref()
+            .map(|dir| TLS_FILES.map(|name| dir.path().join(name)))
     }
 
     fn dial_options(&self) -> anyhow::Result<DialOptions> {
-        let mut dial = DialOptions { dial_timeout: DIAL_TIMEOUT, ..DialOptions::default() };
+        let mut dial = DialOptions {
+            dial_timeout: DIAL_TIMEOUT,
+            ..DialOptions::default()
+        };
         if let Some([ca, cert, key]) = self.tls_files() {
             let tls = ClientTls::open(&TlsSettings {
                 trusted_ca_file: Some(ca),
@@ -1300,7 +1605,8 @@ impl ClientSecrets {
     }
 }
 
-/// Converts a relative age to a timestamp, so that the plan and the undo use the same point in time.
+/// Converts a relative age to a timestamp, so that the plan and the undo use the same point in
+/// time.
 fn resolve_age(point_in_time: String) -> String {
     let age = DurationText(point_in_time.clone()).parse();
     let time = age.and_then(|age| Timestamp::now().checked_sub(age).ok());
@@ -1308,7 +1614,10 @@ fn resolve_age(point_in_time: String) -> String {
 }
 
 fn is_running(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
     phase == Some("Running") && pod.metadata.deletion_timestamp.is_none()
 }
 
@@ -1349,7 +1658,10 @@ impl PortForward {
             .stdout(Stdio::piped())
             .spawn()
             .context("failed to run kubectl")?;
-        let output = child.stdout.take().context("kubectl's stdout was not captured")?;
+        let output = child
+            .stdout
+            .take()
+            .context("kubectl's stdout was not captured")?;
         let mut lines = BufReader::new(output).lines();
         // kubectl prints a line such as "Forwarding from 127.0.0.1:41231 -> 2379".
         let port = lines.find_map(|line| {

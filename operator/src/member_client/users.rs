@@ -108,7 +108,11 @@ fn to_proto_permission((key, range_end): KeyRange, access: Access) -> Permission
         Access::Write => Type::Write,
         Access::ReadWrite => Type::Readwrite,
     };
-    Permission { perm_type: kind.into(), key: key.into(), range_end: range_end.into() }
+    Permission {
+        perm_type: kind.into(),
+        key: key.into(),
+        range_end: range_end.into(),
+    }
 }
 
 fn from_proto_permission(permission: Permission) -> (KeyRange, Access) {

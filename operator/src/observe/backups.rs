@@ -32,12 +32,15 @@ pub(crate) async fn observe(
     let mut backups = list_decodable::<MetaStoreBackup>(&context.api(namespace), &all).await?;
     backups.retain(|backup| backup.spec.cluster_ref.name == cluster.name);
 
-    let cluster_id =
-        persisted.and_then(|persisted| persisted.cluster_id).map(|id| format!("{id:x}"));
+    let cluster_id = persisted
+        .and_then(|persisted| persisted.cluster_id)
+        .map(|id| format!("{id:x}"));
     let mut observed = summarize(backups, &schedules, cluster_id.as_deref(), now);
 
     let active = schedules.iter().filter(|schedule| !schedule.spec.suspend);
-    let stores: BTreeSet<_> = active.map(|schedule| &schedule.spec.store_ref.name).collect();
+    let stores: BTreeSet<_> = active
+        .map(|schedule| &schedule.spec.store_ref.name)
+        .collect();
     for name in stores {
         if let Err(error) = context.backup_store(namespace, name).await? {
             observed.schedule_problem = Some((error.reason(), error.to_string()));
@@ -46,21 +49,29 @@ pub(crate) async fn observe(
     Ok(observed)
 }
 
-/// Summarizes the backups of the cluster with this ID. A schedule's failure is reported until that same
-/// schedule succeeds, since other schedules may use other backup stores.
+/// Summarizes the backups of the cluster with this ID. A schedule's failure is reported until that
+/// same schedule succeeds, since other schedules may use other backup stores.
 pub fn summarize(
     mut backups: Vec<MetaStoreBackup>,
     schedules: &[MetaStoreBackupSchedule],
     cluster_id: Option<&str>,
     now: Timestamp,
 ) -> BackupsObservation {
-    // Prefer the start time in the status: restoring a namespace, as Velero does, resets the creation timestamps.
+    // Prefer the start time in the status: restoring a namespace, as Velero does, resets the
+    // creation timestamps.
     backups.sort_by_key(|backup| {
-        let started_at = backup.status.as_ref().and_then(|status| status.started_at.clone());
-        started_at.or_else(|| backup.creation_timestamp()).map(|time| time.0)
+        let started_at = backup
+            .status
+            .as_ref()
+            .and_then(|status| status.started_at.clone());
+        started_at
+            .or_else(|| backup.creation_timestamp())
+            .map(|time| time.0)
     });
     let all = Outcomes::of(backups.iter(), cluster_id, now);
-    let revisions = backups.iter().filter_map(|backup| backup.status.as_ref()?.revision);
+    let revisions = backups
+        .iter()
+        .filter_map(|backup| backup.status.as_ref()?.revision);
     let mut observed = BackupsObservation {
         has_schedule: !schedules.is_empty(),
         last_revision: revisions.max().unwrap_or(0),
@@ -72,24 +83,34 @@ pub fn summarize(
 
     // Backups must not stop unnoticed because their schedule was deleted.
     if schedules.is_empty() {
-        let last = backups
-            .iter()
-            .rfind(|backup| backup.annotations().contains_key(names::ABANDONED_AT_ANNOTATION));
+        let last = backups.iter().rfind(|backup| {
+            backup
+                .annotations()
+                .contains_key(names::ABANDONED_AT_ANNOTATION)
+        });
         let last = last.filter(|backup| backup.labels().contains_key(names::SCHEDULE_LABEL));
         observed.next_due = last.and_then(|backup| {
-            backup.annotations().get(names::ABANDONED_AT_ANNOTATION)?.parse().ok()
+            backup
+                .annotations()
+                .get(names::ABANDONED_AT_ANNOTATION)?
+                .parse()
+                .ok()
         });
     }
 
     // If all schedules are suspended, their backups are missing.
     let are_all_suspended = schedules.iter().all(|schedule| schedule.spec.suspend);
-    for schedule in schedules.iter().filter(|schedule| are_all_suspended || !schedule.spec.suspend)
+    for schedule in schedules
+        .iter()
+        .filter(|schedule| are_all_suspended || !schedule.spec.suspend)
     {
         let name = schedule.name_any();
         // A manual backup is treated as part of every schedule with the same store.
         let counts_for_schedule = |backup: &&MetaStoreBackup| {
             let label = backup.labels().get(names::SCHEDULE_LABEL);
-            label.map_or(backup.spec.store_ref == schedule.spec.store_ref, |label| *label == name)
+            label.map_or(backup.spec.store_ref == schedule.spec.store_ref, |label| {
+                *label == name
+            })
         };
         let outcomes = Outcomes::of(backups.iter().filter(counts_for_schedule), cluster_id, now);
         add_schedule(&mut observed, schedule, outcomes);
@@ -103,8 +124,10 @@ fn add_schedule(
     outcomes: Outcomes,
 ) {
     observed.last_failed = observed.last_failed.take().or(outcomes.last_failed);
-    observed.verification_failed =
-        observed.verification_failed.take().or(outcomes.verification_failed);
+    observed.verification_failed = observed
+        .verification_failed
+        .take()
+        .or(outcomes.verification_failed);
 
     let spec = &schedule.spec;
     let cron_schedule = match Schedule::parse(&spec.schedule, &spec.time_zone) {
@@ -116,13 +139,20 @@ fn add_schedule(
         }
     };
 
-    let last = if spec.verify { outcomes.verified_at } else { outcomes.succeeded_at };
+    let last = if spec.verify {
+        outcomes.verified_at
+    } else {
+        outcomes.succeeded_at
+    };
     let since = last.max(schedule.creation_timestamp().map(|time| time.0));
     let due = since.and_then(|since| cron_schedule.next_after(since));
     observed.next_due = observed.next_due.into_iter().chain(due).min();
 
     // A schedule without verification does not make the verified backup of another one stale.
-    let verified_at = observed.last_verified.as_ref().map(|backup| backup.recovery_point.0);
+    let verified_at = observed
+        .last_verified
+        .as_ref()
+        .map(|backup| backup.recovery_point.0);
     let until = verified_at.and_then(|time| cron_schedule.next_after(time));
     observed.last_verified_until = observed.last_verified_until.max(until);
 }
@@ -147,7 +177,9 @@ impl Outcomes {
     ) -> Self {
         let mut outcomes = Self::default();
         for backup in backups {
-            let Some(status) = &backup.status else { continue };
+            let Some(status) = &backup.status else {
+                continue;
+            };
             let is_expired = backup
                 .annotations()
                 .get(names::EXPIRED_ANNOTATION)
@@ -182,7 +214,8 @@ impl Outcomes {
     }
 }
 
-/// Resolves the backup to bootstrap from, or explains why it is unavailable. `None` if no restore is configured.
+/// Resolves the backup to bootstrap from, or explains why it is unavailable. `None` if no restore
+/// is configured.
 pub(crate) async fn seed_restore(
     context: &Context,
     cluster: &Cluster<'_>,
@@ -194,10 +227,20 @@ pub(crate) async fn seed_restore(
     let latest = restore.latest_or_empty.as_ref().map(|latest| {
         let own_directory = format!("{}/{}", cluster.namespace, cluster.name);
         let artifact = Some(latest.cluster.clone().unwrap_or(own_directory));
-        RestoreSourceSpec { store_ref: latest.store_ref.clone(), artifact, history: None, at: None }
+        RestoreSourceSpec {
+            store_ref: latest.store_ref.clone(),
+            artifact,
+            history: None,
+            at: None,
+        }
     });
     let source = restore.source.as_ref().or(latest.as_ref());
-    let source = resolve_source(context, cluster.namespace, restore.backup_ref.as_ref(), source);
+    let source = resolve_source(
+        context,
+        cluster.namespace,
+        restore.backup_ref.as_ref(),
+        source,
+    );
     Ok(Some(source.await?.map(|source| SeedRestore {
         source,
         bump_revision: restore.bump_revision,
@@ -206,7 +249,8 @@ pub(crate) async fn seed_restore(
     })))
 }
 
-/// Resolves the location of the data to restore, which is given directly or as a reference to a MetaStoreBackup.
+/// Resolves the location of the data to restore, which is given directly or as a reference to a
+/// MetaStoreBackup.
 pub(crate) async fn resolve_source(
     context: &Context,
     namespace: &str,
@@ -233,6 +277,8 @@ pub(crate) async fn resolve_source(
         }
     };
 
-    let store = context.backup_store(namespace, &source.store_ref.name).await?;
+    let store = context
+        .backup_store(namespace, &source.store_ref.name)
+        .await?;
     Ok(store.map(|store| source.resolve(store)))
 }

@@ -25,12 +25,20 @@ pub(crate) fn member_clients(
         .filter_map(|member| {
             let pod = pods.get(&names::pod(&member.name))?;
             let address = pod.status.as_ref()?.pod_ip.clone()?;
-            let address = if address.contains(':') { format!("[{address}]") } else { address };
-            // Use the URL scheme from the member's own config, which may lag behind the spec. Prefer TLS if the member
-            // serves both TLS and plaintext.
+            let address = if address.contains(':') {
+                format!("[{address}]")
+            } else {
+                address
+            };
+            // Use the URL scheme from the member's own config, which may lag behind the spec.
+            // Prefer TLS if the member serves both TLS and plaintext.
             let is_encrypted =
                 serves_tls(&member.name, config_maps).unwrap_or(cluster.client_scheme() == "https");
-            let (scheme, tls) = if is_encrypted { ("https", tls) } else { ("http", None) };
+            let (scheme, tls) = if is_encrypted {
+                ("https", tls)
+            } else {
+                ("http", None)
+            };
             let url = format!("{scheme}://{address}:{}", context.client_port);
             let client = MemberClient::new(&url, &cluster.host(&member.name), tls).ok()?;
             Some((member.name.clone(), client))
@@ -44,14 +52,19 @@ pub(crate) fn serves_tls(member: &str, config_maps: &BTreeMap<String, ConfigMap>
     Some(file.contains("listen-client-urls: \"https"))
 }
 
-/// Authenticates the clients, trying each known password. Returns whether the cluster has auth enabled (`None` if
-/// unknown), and which credentials were accepted.
+/// Authenticates the clients, trying each known password. Returns whether the cluster has auth
+/// enabled (`None` if unknown), and which credentials were accepted.
 pub(crate) async fn log_in(
     cluster: &Cluster<'_>,
     passwords: &Passwords,
     clients: &mut BTreeMap<String, MemberClient>,
 ) -> (Option<bool>, LoginState) {
-    let Passwords { operator, desired_root, applied_root, root_secret_version: _ } = passwords;
+    let Passwords {
+        operator,
+        desired_root,
+        applied_root,
+        root_secret_version: _,
+    } = passwords;
     // Even an empty password reveals whether authentication is enabled.
     let has_no_password = operator.is_none() && desired_root.is_none();
     let empty_password = (has_no_password && cluster.spec.auth.enabled).then(String::new);
@@ -67,7 +80,8 @@ pub(crate) async fn log_in(
         ("root", &empty_password, LoginState::Rejected),
     ];
     let mut is_auth_enabled = None;
-    // `OnlyRoot` and `Rejected` trigger password resets, so a transient failure must not count as a rejection.
+    // `OnlyRoot` and `Rejected` trigger password resets, so a transient failure must not count as a
+    // rejection.
     let mut all_rejected = true;
     'attempts: for (user, password, login) in attempts {
         let Some(password) = password else { continue };
@@ -78,7 +92,14 @@ pub(crate) async fn log_in(
                     for client in clients.values_mut() {
                         *client = client.with_token(Some(token.clone()));
                     }
-                    return (Some(true), if all_rejected { login } else { LoginState::Unknown });
+                    return (
+                        Some(true),
+                        if all_rejected {
+                            login
+                        } else {
+                            LoginState::Unknown
+                        },
+                    );
                 }
                 Err(error) if error.is_password_rejected() => {
                     is_auth_enabled = Some(true);
@@ -91,7 +112,14 @@ pub(crate) async fn log_in(
         all_rejected = false;
     }
     let is_locked_out = all_rejected && is_auth_enabled == Some(true);
-    (is_auth_enabled, if is_locked_out { LoginState::Rejected } else { LoginState::Unknown })
+    (
+        is_auth_enabled,
+        if is_locked_out {
+            LoginState::Rejected
+        } else {
+            LoginState::Unknown
+        },
+    )
 }
 
 pub(crate) async fn probe(
@@ -114,15 +142,22 @@ pub(crate) async fn probe(
     probe_through_peers(members, clients).await;
 }
 
-/// A member closes its client port while repairing its storage, so query its status through its peers.
+/// A member closes its client port while repairing its storage, so query its status through its
+/// peers.
 async fn probe_through_peers(
     members: &mut [MemberObservation],
     clients: &BTreeMap<String, MemberClient>,
 ) {
-    let peers = members.iter().filter(|member| member.probe.response().is_some());
-    let peers: Vec<_> = peers.filter_map(|member| clients.get(&member.name)).collect();
+    let peers = members
+        .iter()
+        .filter(|member| member.probe.response().is_some());
+    let peers: Vec<_> = peers
+        .filter_map(|member| clients.get(&member.name))
+        .collect();
     let peers = &peers;
-    let failed = members.iter_mut().filter(|member| matches!(member.probe, Probe::Failed(_)));
+    let failed = members
+        .iter_mut()
+        .filter(|member| matches!(member.probe, Probe::Failed(_)));
     let probes = failed.map(|member| async move {
         if let Some(id) = member.recorded_id {
             let reports = join_all(peers.iter().map(|peer| peer.peer_storage_state(id))).await;
@@ -132,12 +167,16 @@ async fn probe_through_peers(
     join_all(probes.collect::<Vec<_>>()).await;
 }
 
-/// Fetches the member list and alarms from the first member that can serve them. If the alarms cannot be fetched,
-/// takes them from the status of the most up-to-date member: a lagging member may still report an alarm that was disarmed.
+/// Fetches the member list and alarms from the first member that can serve them. If the alarms
+/// cannot be fetched, takes them from the status of the most up-to-date member: a lagging member
+/// may still report an alarm that was disarmed.
 pub(crate) async fn list_members_and_alarms(
     members: &[MemberObservation],
     clients: &BTreeMap<String, MemberClient>,
-) -> (Option<Vec<metastore_operator_core::ListedMember>>, Vec<metastore_operator_core::Alarm>) {
+) -> (
+    Option<Vec<metastore_operator_core::ListedMember>>,
+    Vec<metastore_operator_core::Alarm>,
+) {
     // Try voters first, since learners reject these requests.
     let mut candidates: Vec<_> = members
         .iter()
@@ -146,7 +185,9 @@ pub(crate) async fn list_members_and_alarms(
     candidates.sort_by_key(|(response, _)| response.is_learner);
     let responses = members.iter().filter_map(|member| member.probe.response());
     let freshest = responses.max_by_key(|response| response.raft_applied_index);
-    let status_alarms = freshest.map(|response| response.alarms.clone()).unwrap_or_default();
+    let status_alarms = freshest
+        .map(|response| response.alarms.clone())
+        .unwrap_or_default();
     for (response, client) in candidates {
         match client.members().await {
             Ok(list) => return (Some(list), client.alarms().await.unwrap_or(status_alarms)),
@@ -172,5 +213,10 @@ pub(crate) async fn mirror_status(
     if cluster.spec.bootstrap.mirror.is_none() && !response.is_mirroring {
         return None;
     }
-    clients.get(&leader.name)?.mirror_status().await.ok().flatten()
+    clients
+        .get(&leader.name)?
+        .mirror_status()
+        .await
+        .ok()
+        .flatten()
 }

@@ -1,4 +1,5 @@
-//! Observes the Pods that archive a cluster's history, and the Job that tests restoring from their archive.
+//! Observes the Pods that archive a cluster's history, and the Job that tests restoring from their
+//! archive.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,10 +22,12 @@ use crate::job_state::job_state;
 use crate::kubernetes::short_hash;
 use crate::waiting::detailed_waiting_reason;
 
-/// Timeout of a status request to an archiver Pod. It is short, because the archiver responds from memory.
+/// Timeout of a status request to an archiver Pod. It is short, because the archiver responds from
+/// memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_STATUS_BYTES: usize = 1 << 20;
-/// Maximum length of an archiver's error message when it is copied into the MetaStoreCluster's status.
+/// Maximum length of an archiver's error message when it is copied into the MetaStoreCluster's
+/// status.
 const MAX_ERROR_CHARS: usize = 600;
 
 pub(crate) async fn observe(
@@ -42,13 +45,18 @@ pub(crate) async fn observe(
 
     let is_archiver = |pod: &&Pod| {
         let component = pod.labels().get("app.kubernetes.io/component");
-        let has_failed = pod.status.as_ref().is_some_and(|s| s.phase.as_deref() == Some("Failed"));
+        let has_failed = pod
+            .status
+            .as_ref()
+            .is_some_and(|s| s.phase.as_deref() == Some("Failed"));
         component.is_some_and(|component| component == names::HISTORY)
             && pod.metadata.deletion_timestamp.is_none()
             && !has_failed
     };
     let pods: Vec<_> = pods.values().filter(is_archiver).collect();
-    for (pod, response) in pods.iter().zip(join_all(pods.iter().map(|pod| fetch_status(pod))).await)
+    for (pod, response) in pods
+        .iter()
+        .zip(join_all(pods.iter().map(|pod| fetch_status(pod))).await)
     {
         match response {
             Ok(report) => observed.reports.push(report),
@@ -64,15 +72,22 @@ pub(crate) async fn observe(
     }
     let secrets: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
     let mut contents = Vec::new();
-    let secret_names = cluster.history_store.map(|store| history_secrets(cluster, store));
+    let secret_names = cluster
+        .history_store
+        .map(|store| history_secrets(cluster, store));
     for name in secret_names.unwrap_or_default() {
         contents.push(secrets.get_opt(&name).await?.and_then(|secret| secret.data));
     }
     observed.secrets_hash = short_hash(&to_json(contents));
     let test_restore = names::history_test_restore(cluster.name);
-    observed.test_restore =
-        job_state(client, cluster.namespace, &test_restore, cluster.uid, JobPurpose::Verify)
-            .await?;
+    observed.test_restore = job_state(
+        client,
+        cluster.namespace,
+        &test_restore,
+        cluster.uid,
+        JobPurpose::Verify,
+    )
+    .await?;
     Ok(observed)
 }
 
@@ -80,7 +95,9 @@ async fn fetch_status(pod: &Pod) -> anyhow::Result<HistoryReport> {
     let address = status_address(pod).context("it has no IP address")?;
     let call = async {
         let client = HttpClient::builder(TokioExecutor::new()).build_http::<Body>();
-        let response = client.get(format!("http://{address}/status").parse()?).await?;
+        let response = client
+            .get(format!("http://{address}/status").parse()?)
+            .await?;
         anyhow::Ok(axum::body::to_bytes(Body::new(response.into_body()), MAX_STATUS_BYTES).await?)
     };
     let body = tokio::time::timeout(STATUS_TIMEOUT, call).await;
@@ -94,15 +111,25 @@ fn status_address(pod: &Pod) -> Option<SocketAddr> {
     let mut containers = pod.spec.as_ref()?.containers.iter();
     let container = containers.find(|container| container.name == names::HISTORY)?;
     let port = u16::try_from(container.ports.as_ref()?.first()?.container_port).ok()?;
-    Some(SocketAddr::new(pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?, port))
+    Some(SocketAddr::new(
+        pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?,
+        port,
+    ))
 }
 
-/// Explains why the archiver Deployment has no Pod, using its `ReplicaFailure` condition if present.
+/// Explains why the archiver Deployment has no Pod, using its `ReplicaFailure` condition if
+/// present.
 async fn missing_pod_reason(client: &Client, cluster: &Cluster<'_>) -> kube::Result<String> {
     let name = names::history(cluster.name);
     let api: Api<Deployment> = Api::namespaced(client.clone(), cluster.namespace);
-    let conditions = api.get_opt(&name).await?.and_then(|deployment| deployment.status?.conditions);
-    let failure = conditions.into_iter().flatten().find(|c| c.type_ == "ReplicaFailure");
+    let conditions = api
+        .get_opt(&name)
+        .await?
+        .and_then(|deployment| deployment.status?.conditions);
+    let failure = conditions
+        .into_iter()
+        .flatten()
+        .find(|c| c.type_ == "ReplicaFailure");
     let cause = failure.and_then(|failure| failure.message);
     Ok(cause.unwrap_or_else(|| format!("the Deployment {name} has no Pod")))
 }

@@ -32,8 +32,9 @@ pub(crate) fn member(
 ) -> MemberObservation {
     let name = set.name_any();
     let annotation = |key: &str| set.annotations().get(key).cloned();
-    let phase = annotation(names::PHASE_ANNOTATION)
-        .map_or(MemberPhase::Running, |text| text.parse().unwrap_or_default());
+    let phase = annotation(names::PHASE_ANNOTATION).map_or(MemberPhase::Running, |text| {
+        text.parse().unwrap_or_default()
+    });
     let initial_cluster_for_new_member = match phase {
         MemberPhase::Joining => config_maps
             .get(&name)
@@ -43,16 +44,24 @@ pub(crate) fn member(
         _ => Vec::new(),
     };
     MemberObservation {
-        desired_replicas: set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1),
+        desired_replicas: set
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.replicas)
+            .unwrap_or(1),
         template_hash: annotation(names::TEMPLATE_HASH_ANNOTATION).unwrap_or_default(),
         phase,
         recorded_id: annotation(names::MEMBER_ID_ANNOTATION)
             .and_then(|id| u64::from_str_radix(&id, 16).ok()),
         is_fenced: annotation(names::FENCED_ANNOTATION).is_some_and(|value| value == "true"),
-        // A StatefulSet that is owned by an earlier MetaStoreCluster of the same name is about to be garbage-collected.
+        // A StatefulSet that is owned by an earlier MetaStoreCluster of the same name is about to
+        // be garbage-collected.
         is_deleting: set.metadata.deletion_timestamp.is_some()
             || (!set.owner_references().is_empty()
-                && !set.owner_references().iter().any(|owner| owner.uid == cluster.uid)),
+                && !set
+                    .owner_references()
+                    .iter()
+                    .any(|owner| owner.uid == cluster.uid)),
         initial_cluster_for_new_member,
         has_config_drift: false,
         lacks_tls: serves_tls(&name, config_maps) == Some(false),
@@ -75,7 +84,10 @@ pub(crate) fn mark_outdated_restores(
     restore: &SeedRestore,
 ) {
     let store_hash = restore.store_hash();
-    for member in members.iter_mut().filter(|member| member.phase == MemberPhase::Bootstrapping) {
+    for member in members
+        .iter_mut()
+        .filter(|member| member.phase == MemberPhase::Bootstrapping)
+    {
         let set = sets.iter().find(|set| set.name_any() == member.name);
         let hash = set.and_then(|set| set.annotations().get(names::STORE_HASH_ANNOTATION));
         if hash.is_some_and(|hash| *hash != store_hash) {
@@ -95,15 +107,15 @@ pub(crate) fn has_config_drift(
     let Some(current) = map.and_then(|map| map.data.as_ref()?.get(CONFIG_FILE)) else {
         return true;
     };
-    // The config of a joining member is checked separately. A member with an outdated Pod template gets its new config
-    // when the rolling update restarts it.
+    // The config of a joining member is checked separately. A member with an outdated Pod template
+    // gets its new config when the rolling update restarts it.
     member.phase == MemberPhase::Running
         && member.template_hash == desired_template_hash
         && config_file(cluster, &member.name, &MemberStart::Run) != *current
 }
 
-/// When the operator last wrote the StatefulSet with server-side apply. The operator updates annotations with merge
-/// patches, which do not change this time.
+/// When the operator last wrote the StatefulSet with server-side apply. The operator updates
+/// annotations with merge patches, which do not change this time.
 fn template_applied_at(set: &StatefulSet) -> Option<Timestamp> {
     let mut entries = set.metadata.managed_fields.iter().flatten();
     let apply_entry = entries.find(|entry| {
@@ -113,7 +125,8 @@ fn template_applied_at(set: &StatefulSet) -> Option<Timestamp> {
     Some(apply_entry?.time.as_ref()?.0)
 }
 
-/// Records why members are pending, using warning Events when the Pod is missing or its status gives no cause.
+/// Records why members are pending, using warning Events when the Pod is missing or its status
+/// gives no cause.
 pub(crate) async fn add_waiting_reasons(
     client: &Client,
     children: &Children,
@@ -140,9 +153,13 @@ pub(crate) async fn add_waiting_reasons(
 
 pub(crate) fn observe_pod(pod: &Pod) -> PodObservation {
     let status = pod.status.as_ref();
-    let is_ready = status.and_then(|status| status.conditions.as_ref()).is_some_and(|conditions| {
-        conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
-    });
+    let is_ready = status
+        .and_then(|status| status.conditions.as_ref())
+        .is_some_and(|conditions| {
+            conditions
+                .iter()
+                .any(|condition| condition.type_ == "Ready" && condition.status == "True")
+        });
     PodObservation {
         is_ready,
         is_terminating: pod.metadata.deletion_timestamp.is_some(),
@@ -169,9 +186,23 @@ pub(crate) fn observe_pod(pod: &Pod) -> PodObservation {
 }
 
 fn restore_result(pod: &Pod) -> Option<RestoreReport> {
-    let mut containers = pod.status.as_ref()?.init_container_statuses.iter().flatten();
+    let mut containers = pod
+        .status
+        .as_ref()?
+        .init_container_statuses
+        .iter()
+        .flatten();
     let restore = containers.find(|container| container.name == names::RESTORE_CONTAINER)?;
-    serde_json::from_str(restore.state.as_ref()?.terminated.as_ref()?.message.as_ref()?).ok()
+    serde_json::from_str(
+        restore
+            .state
+            .as_ref()?
+            .terminated
+            .as_ref()?
+            .message
+            .as_ref()?,
+    )
+    .ok()
 }
 
 /// When the server container started. `None` if it is not running or has restarted.
@@ -183,9 +214,9 @@ fn first_start_time(pod: &Pod) -> Option<Timestamp> {
     (server.restart_count == 0).then_some(started_at)
 }
 
-/// Returns the time from which the kubelet counts as unresponsive: the deletion timestamp of a terminating Pod (which
-/// may be in the future), or the scheduling time of a Pod that the kubelet has not started. Only the Pod is used,
-/// because the operator may lack permission to read Nodes.
+/// Returns the time from which the kubelet counts as unresponsive: the deletion timestamp of a
+/// terminating Pod (which may be in the future), or the scheduling time of a Pod that the kubelet
+/// has not started. Only the Pod is used, because the operator may lack permission to read Nodes.
 fn node_unresponsive_since(pod: &Pod) -> Option<Timestamp> {
     if let Some(deadline) = &pod.metadata.deletion_timestamp {
         return Some(deadline.0);
@@ -200,11 +231,18 @@ fn node_unresponsive_since(pod: &Pod) -> Option<Timestamp> {
         .flat_map(|status| status.conditions.iter().flatten())
         .find(|condition| condition.type_ == "PodScheduled" && condition.status == "True")
         .and_then(|condition| condition.last_transition_time.clone());
-    scheduled_at.or_else(|| pod.creation_timestamp()).map(|time| time.0)
+    scheduled_at
+        .or_else(|| pod.creation_timestamp())
+        .map(|time| time.0)
 }
 
-/// Returns an image's tag, or `None` if the image is pinned by digest. A colon before the last slash belongs to a port.
+/// Returns an image's tag, or `None` if the image is pinned by digest. A colon before the last
+/// slash belongs to a port.
 pub fn image_tag(image: &str) -> Option<&str> {
-    let (_, tag) = image.rsplit_once('/').unwrap_or(("", image)).1.split_once(':')?;
+    let (_, tag) = image
+        .rsplit_once('/')
+        .unwrap_or(("", image))
+        .1
+        .split_once(':')?;
     (!tag.contains('@') && !image.contains('@')).then_some(tag)
 }

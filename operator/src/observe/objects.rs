@@ -1,4 +1,5 @@
-//! Observes the objects that members share, such as Services, PodDisruptionBudgets and NetworkPolicies.
+//! Observes the objects that members share, such as Services, PodDisruptionBudgets and
+//! NetworkPolicies.
 
 use futures::future::try_join_all;
 use metastore_operator_core::Observation;
@@ -17,8 +18,15 @@ pub(crate) fn desired_objects(
     let may_serve = observed.may_serve_clients(cluster.spec);
     let mut objects = shared_objects(cluster, min_available, may_serve, context.capabilities());
     let uses_tls = observed.service_uses_tls(cluster.spec);
-    objects.extend(history_objects(cluster, uses_tls, &observed.history.secrets_hash));
-    objects.into_iter().map(kubernetes::with_applied_hash).collect()
+    objects.extend(history_objects(
+        cluster,
+        uses_tls,
+        &observed.history.secrets_hash,
+    ));
+    objects
+        .into_iter()
+        .map(kubernetes::with_applied_hash)
+        .collect()
 }
 
 /// Returns the shared objects to delete if they exist.
@@ -35,15 +43,20 @@ pub(crate) fn obsolete_display_name(object: &serde_json::Value) -> String {
     format!("{} (no longer needed)", kubernetes::display_name(object))
 }
 
-/// Returns three lists of object names: stale, missing (a subset of stale), and foreign (not managed by us).
+/// Returns three lists of object names: stale, missing (a subset of stale), and foreign (not
+/// managed by us).
 pub(crate) async fn stale_objects(
     context: &Context,
     cluster: &Cluster<'_>,
     observed: &Observation,
     passwords: &Passwords,
 ) -> kube::Result<(Vec<String>, Vec<String>, Vec<String>)> {
-    let mut stale: Vec<_> =
-        observed.certificates.due.iter().map(|name| format!("Secret/{name}")).collect();
+    let mut stale: Vec<_> = observed
+        .certificates
+        .due
+        .iter()
+        .map(|name| format!("Secret/{name}"))
+        .collect();
     for (name, _, _) in missing_passwords(cluster, observed, passwords) {
         stale.push(format!("Secret/{name}"));
     }

@@ -24,11 +24,17 @@ pub(crate) struct Passwords {
 impl Passwords {
     pub(crate) async fn read(context: &Context, cluster: &Cluster<'_>) -> kube::Result<Self> {
         let secrets: Api<Secret> = context.api(cluster.namespace);
-        let operator_secret = secrets.get_opt(&names::operator_secret(cluster.name)).await?;
+        let operator_secret = secrets
+            .get_opt(&names::operator_secret(cluster.name))
+            .await?;
         let root = secrets.get_opt(&cluster.root_secret()).await?;
         Ok(Self {
-            operator: operator_secret.as_ref().and_then(|secret| secret_string(secret, "password")),
-            desired_root: root.as_ref().and_then(|secret| secret_string(secret, "password")),
+            operator: operator_secret
+                .as_ref()
+                .and_then(|secret| secret_string(secret, "password")),
+            desired_root: root
+                .as_ref()
+                .and_then(|secret| secret_string(secret, "password")),
             applied_root: operator_secret
                 .as_ref()
                 .and_then(|secret| secret_string(secret, names::ROOT_PASSWORD_KEY)),
@@ -39,10 +45,11 @@ impl Passwords {
     }
 }
 
-/// Returns the password Secrets to create as (name, user, password). A `None` password must be generated.
+/// Returns the password Secrets to create as (name, user, password). A `None` password must be
+/// generated.
 ///
-/// A deleted root Secret is recreated with the last applied password. A new root password is generated only if the
-/// operator can set it in the cluster.
+/// A deleted root Secret is recreated with the last applied password. A new root password is
+/// generated only if the operator can set it in the cluster.
 pub(crate) fn missing_passwords(
     cluster: &Cluster<'_>,
     observed: &Observation,
@@ -58,7 +65,11 @@ pub(crate) fn missing_passwords(
     }
     let is_safe = passwords.applied_root.is_some() || observed.can_set_root_password();
     if cluster.spec.auth.root_secret_ref.is_none() && passwords.desired_root.is_none() && is_safe {
-        missing.push((cluster.root_secret(), "root", passwords.applied_root.clone()));
+        missing.push((
+            cluster.root_secret(),
+            "root",
+            passwords.applied_root.clone(),
+        ));
     }
     missing
 }

@@ -27,11 +27,20 @@ pub(crate) async fn observe(
             task.spec.cluster_ref.name == cluster.name && !is_duplicate_task(task, persisted)
         })
         .filter(|task| {
-            let phase = task.status.as_ref().map(|status| status.phase).unwrap_or_default();
+            let phase = task
+                .status
+                .as_ref()
+                .map(|status| status.phase)
+                .unwrap_or_default();
             matches!(phase, JobPhase::Pending | JobPhase::Running)
         })
         .collect();
-    tasks.sort_by_key(|task| (task.creation_timestamp().map(|time| time.0), task.name_any()));
+    tasks.sort_by_key(|task| {
+        (
+            task.creation_timestamp().map(|time| time.0),
+            task.name_any(),
+        )
+    });
     let mut observed = Vec::new();
     for task in tasks {
         let uid = uid_of(&task);
@@ -79,8 +88,9 @@ pub(crate) async fn observe_restore(
     tasks: &[TaskObservation],
 ) -> kube::Result<Option<RestoreObservation>> {
     let in_progress = persisted.and_then(|persisted| persisted.restore.as_ref());
-    let mut tasks =
-        tasks.iter().filter(|task| in_progress.is_none_or(|record| record.task != task.name));
+    let mut tasks = tasks
+        .iter()
+        .filter(|task| in_progress.is_none_or(|record| record.task != task.name));
     let next = tasks.find_map(|task| Some((task, task.spec.restore_in_place.as_ref()?)));
     let Some((task, request)) = next else {
         return Ok(None);
@@ -92,14 +102,23 @@ pub(crate) async fn observe_restore(
         request.source.as_ref(),
     );
     let backups: Api<MetaStoreBackup> = context.api(cluster.namespace);
-    let backup = backups.get_opt(&safety_backup_name(cluster.name, &task.uid)).await?;
+    let backup = backups
+        .get_opt(&safety_backup_name(cluster.name, &task.uid))
+        .await?;
     let job = test_restore_job_name(cluster.name, &task.uid);
     let client = &context.client;
     let mut task_conditions = task.status.conditions.iter();
     let test_restore = if task_conditions.any(|condition| condition.type_ == conditions::VERIFIED) {
         JobState::Succeeded(JobReport::Verify(Default::default()))
     } else {
-        job_state(client, cluster.namespace, &job, &task.uid, JobPurpose::Verify).await?
+        job_state(
+            client,
+            cluster.namespace,
+            &job,
+            &task.uid,
+            JobPurpose::Verify,
+        )
+        .await?
     };
     let claim = claim(cluster, &format!("{}-new", cluster.name));
     Ok(Some(RestoreObservation {

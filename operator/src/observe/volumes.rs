@@ -22,9 +22,14 @@ pub(crate) fn observe_claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
         .spec
         .as_ref()
         .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
-    let capacity =
-        claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage"));
-    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+    let capacity = claim
+        .status
+        .as_ref()
+        .and_then(|status| status.capacity.as_ref()?.get("storage"));
+    let phase = claim
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
     ClaimObservation {
         requested_bytes: requested.and_then(|q| quantity_units(&q.0)).unwrap_or(0),
         capacity_bytes: capacity.and_then(|q| quantity_units(&q.0)).unwrap_or(0),
@@ -34,8 +39,13 @@ pub(crate) fn observe_claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
             .and_then(|status| status.conditions.as_ref())
             .and_then(|all| all.iter().find(|c| c.status == "True")?.message.clone())
             .filter(|message| !message.is_empty()),
-        storage_class: claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone()),
-        has_default_class: claim.annotations().contains_key(names::DEFAULT_CLASS_ANNOTATION),
+        storage_class: claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.storage_class_name.clone()),
+        has_default_class: claim
+            .annotations()
+            .contains_key(names::DEFAULT_CLASS_ANNOTATION),
         requires_peer_tls: claim.annotations().contains_key(names::PEER_TLS_ANNOTATION),
         node_affinity: None,
         is_lost: phase == Some("Lost"),
@@ -43,9 +53,9 @@ pub(crate) fn observe_claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
     }
 }
 
-/// Reads the PV's node affinity for each member whose Pod is unscheduled or on a cordoned node. In a single-member
-/// cluster, the affinity is always read: it determines whether the member needs a PodDisruptionBudget, which must exist
-/// before a drain begins.
+/// Reads the PV's node affinity for each member whose Pod is unscheduled or on a cordoned node. In
+/// a single-member cluster, the affinity is always read: it determines whether the member needs a
+/// PodDisruptionBudget, which must exist before a drain begins.
 pub(crate) async fn read_node_affinity(
     client: &Client,
     replicas: i32,
@@ -59,15 +69,23 @@ pub(crate) async fn read_node_affinity(
     }
     let volumes: Api<PersistentVolume> = Api::all(client.clone());
     for member in members {
-        let Some(claim) = &mut member.claim else { continue };
+        let Some(claim) = &mut member.claim else {
+            continue;
+        };
         let must_move = member.pod.as_ref().is_some_and(|pod| {
-            !nodes.iter().any(|node| Some(&node.name) == pod.node.as_ref() && !node.is_cordoned)
+            !nodes
+                .iter()
+                .any(|node| Some(&node.name) == pod.node.as_ref() && !node.is_cordoned)
         });
         if !must_move && replicas > 1 {
             continue;
         }
-        let spec = claims.get(&names::claim(&member.name)).and_then(|object| object.spec.as_ref());
-        let Some(name) = spec.and_then(|spec| spec.volume_name.as_ref()) else { continue };
+        let spec = claims
+            .get(&names::claim(&member.name))
+            .and_then(|object| object.spec.as_ref());
+        let Some(name) = spec.and_then(|spec| spec.volume_name.as_ref()) else {
+            continue;
+        };
         claim.node_affinity = match volumes.get(name).await {
             Ok(volume) => volume.spec.and_then(|spec| spec.node_affinity?.required),
             // A custom ClusterRole may not allow reading PVs. Keep managing the members anyway.
@@ -78,8 +96,8 @@ pub(crate) async fn read_node_affinity(
     Ok(())
 }
 
-/// Infers member names from PVCs that have lost their labels. This prevents bootstrapping an empty cluster while the
-/// old data still exists.
+/// Infers member names from PVCs that have lost their labels. This prevents bootstrapping an empty
+/// cluster while the old data still exists.
 pub(crate) async fn unlabelled_members(
     client: &Client,
     namespace: &str,

@@ -57,25 +57,39 @@ async fn run_agent(dir: &Path, command: &str, mut settings: Value) -> Result<Str
     json_patch::merge(&mut settings, &common);
 
     let mut agent = tokio::process::Command::new("metastore-operator");
-    agent.args(["agent", command]).env("PATH", server_under_test().path().parent().unwrap());
+    agent
+        .args(["agent", command])
+        .env("PATH", server_under_test().path().parent().unwrap());
     agent.env("METASTORE_AGENT_SETTINGS", settings.to_string());
     agent.env("METASTORE_BACKUP_DIRECTORY", dir);
     agent.env("METASTORE_TERMINATION_LOG", dir.join("message"));
     let status = agent.output().await.unwrap().status;
     let message = std::fs::read_to_string(dir.join("message")).unwrap();
-    if status.success() { Ok(message) } else { Err(message) }
+    if status.success() {
+        Ok(message)
+    } else {
+        Err(message)
+    }
 }
 
 #[test]
 fn hashes_are_compared_only_at_the_same_compact_revision() {
-    let report = BackupReport { revision: 9, compact_revision: Some(3), ..BackupReport::default() };
+    let report = BackupReport {
+        revision: 9,
+        compact_revision: Some(3),
+        ..BackupReport::default()
+    };
     let outcome = |hash, compact_revision| {
-        let actual = HashKv { hash, compact_revision };
+        let actual = HashKv {
+            hash,
+            compact_revision,
+        };
         compare_hashes(&report, 7, &actual).map_err(|error| error.to_string())
     };
     assert!(matches!(outcome(7, 3), Ok((true, text)) if text.contains("matches the live data")));
     assert!(outcome(8, 3).unwrap_err().contains("the data differs"));
-    // kube-apiserver compacts every five minutes, possibly between the snapshot and the HashKV request.
+    // kube-apiserver compacts every five minutes, possibly between the snapshot and the HashKV
+    // request.
     assert!(matches!(outcome(8, 4), Ok((false, text)) if text.contains("was compacted")));
 }
 
@@ -88,7 +102,9 @@ async fn truncated_or_stalled_snapshot_download_fails() {
     assert!(outcome.is_err(), "{outcome:?}");
 
     let client = faulty_member(false).await;
-    let error = download_snapshot(&client, &file, SHORT_IDLE_TIMEOUT).await.unwrap_err();
+    let error = download_snapshot(&client, &file, SHORT_IDLE_TIMEOUT)
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("has sent nothing"), "{error:#}");
 }
 
@@ -100,7 +116,9 @@ async fn new_pod_retries_until_the_member_is_reachable() {
         drop(listener.accept().await);
         axum::serve(listener, axum::Router::new()).await.unwrap();
     });
-    wait_until_reachable(&MemberClient::new(&url, "localhost", None).unwrap()).await.unwrap();
+    wait_until_reachable(&MemberClient::new(&url, "localhost", None).unwrap())
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -112,25 +130,50 @@ async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, content).unwrap();
     };
-    assert_eq!(bootstrap_artifact(&store, "n/c", "n/c").await.unwrap(), None);
-    // Write the newer backup of `n/c` first. File times can be out of order after a backup store has been copied.
+    assert_eq!(
+        bootstrap_artifact(&store, "n/c", "n/c").await.unwrap(),
+        None
+    );
+    // Write the newer backup of `n/c` first. File times can be out of order after a backup store
+    // has been copied.
     for (artifact, second) in [("n/c/1/a.db", 30), ("n/c/2/b.db", 20), ("n/c2/3/c.db", 40)] {
         let created_at = jiff::Timestamp::from_second(second).ok();
-        let report = BackupReport { created_at, ..BackupReport::default() };
-        write(&format!("{artifact}.manifest.json"), &serde_json::to_string(&report).unwrap());
+        let report = BackupReport {
+            created_at,
+            ..BackupReport::default()
+        };
+        write(
+            &format!("{artifact}.manifest.json"),
+            &serde_json::to_string(&report).unwrap(),
+        );
     }
     write("n/c/2/incomplete.db", "");
     assert_eq!(
-        bootstrap_artifact(&store, "n/c", "n/c").await.unwrap().as_deref(),
+        bootstrap_artifact(&store, "n/c", "n/c")
+            .await
+            .unwrap()
+            .as_deref(),
         Some("n/c/1/a.db")
     );
     let choose_backup =
         async |own_directory| bootstrap_artifact(&store, own_directory, "n/c2").await;
     write("n/new/history/retention.json", "");
-    assert_eq!(choose_backup("n/new").await.unwrap().as_deref(), Some("n/c2/3/c.db"));
-    assert_eq!(choose_backup("n/c").await.unwrap().as_deref(), Some("n/c/1/a.db"));
+    assert_eq!(
+        choose_backup("n/new").await.unwrap().as_deref(),
+        Some("n/c2/3/c.db")
+    );
+    assert_eq!(
+        choose_backup("n/c").await.unwrap().as_deref(),
+        Some("n/c/1/a.db")
+    );
     write("n/new/history/1/segment", "");
-    assert!(choose_backup("n/new").await.unwrap_err().to_string().contains("history archive"));
+    assert!(
+        choose_backup("n/new")
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("history archive")
+    );
     assert!(bootstrap_artifact(&store, "n/new", "n/new").await.is_err());
     write("n/c/2/damaged.db.manifest.json", "{");
     assert!(bootstrap_artifact(&store, "n/c", "n/c").await.is_err());
@@ -153,7 +196,10 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
     let manifest = dir.join("n/c/1/a.db.manifest.json");
     std::fs::write(&manifest, serde_json::to_string(&report).unwrap()).unwrap();
     let error = agent("restore", "n/c").await.unwrap_err();
-    assert!(error.contains("n/c/1/a.db, is unusable: the data differs"), "{error}");
+    assert!(
+        error.contains("n/c/1/a.db, is unusable: the data differs"),
+        "{error}"
+    );
     assert!(!dir.join("data").exists());
 
     std::fs::write(&manifest, valid_manifest).unwrap();
@@ -188,8 +234,12 @@ async fn backup_store_alone_supports_restore_and_retention() {
         serde_json::from_slice(&std::fs::read(manifest_path(artifact)).unwrap()).unwrap()
     };
 
-    let [pinned, old, foreign, own] =
-        ["n/c/a1/pinned.db", "n/c/a1/old.db", "n/c/f1/a.db", "n/c/c1/a.db"];
+    let [pinned, old, foreign, own] = [
+        "n/c/a1/pinned.db",
+        "n/c/a1/old.db",
+        "n/c/f1/a.db",
+        "n/c/c1/a.db",
+    ];
     for artifact in [pinned, old, foreign] {
         agent("backup", artifact).await;
     }
@@ -201,7 +251,14 @@ async fn backup_store_alone_supports_restore_and_retention() {
     assert_eq!(manifest(pinned).origin.schedule, None);
 
     let report: RestoreReport = serde_json::from_str(&agent("restore", old).await).unwrap();
-    assert_eq!(report.predecessors.iter().map(|it| &it.id).collect::<Vec<_>>(), ["a1"]);
+    assert_eq!(
+        report
+            .predecessors
+            .iter()
+            .map(|it| &it.id)
+            .collect::<Vec<_>>(),
+        ["a1"]
+    );
     agent("backup", own).await;
     agent("verify", own).await;
 
@@ -225,5 +282,9 @@ async fn backup_store_alone_supports_restore_and_retention() {
     );
     assert_eq!(agent("check", old).await, "false");
     std::fs::remove_file(dir.join(pinned)).unwrap();
-    assert_eq!(agent("check", pinned).await, "false", "only the manifest is left");
+    assert_eq!(
+        agent("check", pinned).await,
+        "false",
+        "only the manifest is left"
+    );
 }

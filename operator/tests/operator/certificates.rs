@@ -14,7 +14,10 @@ use metastore_operator_resources::{Cluster, PlatformSettings};
 fn with_cluster(rotation: i64, body: impl FnOnce(&Cluster<'_>)) {
     let mut spec = ClusterSpec::default();
     spec.tls.issuer = Some(TlsIssuer {
-        operator_ca: Some(OperatorCa { rotation, rotation_pause: "1h".into() }),
+        operator_ca: Some(OperatorCa {
+            rotation,
+            rotation_pause: "1h".into(),
+        }),
         ..TlsIssuer::default()
     });
     let platform = PlatformSettings {
@@ -42,7 +45,10 @@ fn new_certificate_is_not_immediately_due_for_renewal() {
         let mut spec = cluster.spec.clone();
         spec.tls.duration = "24h".into();
         spec.tls.renew_before = "24h".into();
-        let cluster = Cluster { spec: &spec, ..cluster.clone() };
+        let cluster = Cluster {
+            spec: &spec,
+            ..cluster.clone()
+        };
         assert_eq!(renew_before(&cluster), Duration::from_secs(16 * 3600));
     });
 }
@@ -69,7 +75,11 @@ fn leaf(names: &[&str]) -> LeafCertificate {
 fn leaf_secret(ca: &CertificateAuthority) -> Secret {
     let issuer = ca.issuer().unwrap();
     let (certificate, key) = sign(&leaf(&["c.n.svc"]), &issuer, Duration::from_secs(3600)).unwrap();
-    let entries = [("tls.crt", certificate), ("tls.key", key), ("ca.crt", ca.trust_bundle())];
+    let entries = [
+        ("tls.crt", certificate),
+        ("tls.key", key),
+        ("ca.crt", ca.trust_bundle()),
+    ];
     secret_object(Default::default(), &entries)
 }
 
@@ -103,7 +113,10 @@ fn not_yet_valid_certificates_are_reissued() {
         {
             let now = hours_ago(hours);
             let leaf = leaf(&["c.n.svc"]);
-            assert_eq!(leaf.needs_issuing(Some(&secret), Some(&ca), now, now), needs_issuing);
+            assert_eq!(
+                leaf.needs_issuing(Some(&secret), Some(&ca), now, now),
+                needs_issuing
+            );
             assert_eq!(ca.next_step(cluster, now), step);
         }
     });
@@ -112,13 +125,18 @@ fn not_yet_valid_certificates_are_reissued() {
 #[test]
 fn rotation_requested_during_a_rotation_runs_afterwards() {
     with_cluster(1, |cluster| {
-        let mut ca = test_ca(cluster).after_step(RotationStep::TrustNew, cluster).unwrap();
+        let mut ca = test_ca(cluster)
+            .after_step(RotationStep::TrustNew, cluster)
+            .unwrap();
         with_cluster(2, |cluster| {
             let now = Timestamp::now();
             for step in [RotationStep::SignWithNew, RotationStep::DistrustOld] {
                 ca = ca.after_step(step, cluster).unwrap();
                 let patch = ca.patch(None, now);
-                assert_eq!(patch["metadata"]["annotations"]["metastore.io/ca-rotation"], "1");
+                assert_eq!(
+                    patch["metadata"]["annotations"]["metastore.io/ca-rotation"],
+                    "1"
+                );
             }
             assert_eq!(ca.next_step(cluster, now), Some(RotationStep::TrustNew));
         });
@@ -139,25 +157,46 @@ fn ca_rotates_in_three_steps_with_delays() {
             secret["metadata"]["resourceVersion"].take();
             CertificateAuthority::read(&serde_json::from_value(secret).unwrap()).unwrap()
         };
-        assert_eq!(original_ca.next_step(cluster, later(0)), Some(RotationStep::TrustNew));
+        assert_eq!(
+            original_ca.next_step(cluster, later(0)),
+            Some(RotationStep::TrustNew)
+        );
         let old_leaf = leaf_secret(&original_ca);
         assert!(original_ca.is_leaf_current(&old_leaf));
 
         let trusting_both = step(&original_ca, RotationStep::TrustNew, 0);
         assert_eq!(trusting_both.next_step(cluster, later(0)), None);
-        assert_eq!(trusting_both.next_step(cluster, later(2)), Some(RotationStep::SignWithNew));
+        assert_eq!(
+            trusting_both.next_step(cluster, later(2)),
+            Some(RotationStep::SignWithNew)
+        );
         // The signer is unchanged but the trust bundle has grown, so the Secret must be rewritten.
         assert_eq!(trusting_both.current, original_ca.current);
         assert!(!trusting_both.is_leaf_current(&old_leaf));
-        assert_eq!(trusting_both.trust_bundle().matches("BEGIN CERTIFICATE").count(), 2);
+        assert_eq!(
+            trusting_both
+                .trust_bundle()
+                .matches("BEGIN CERTIFICATE")
+                .count(),
+            2
+        );
 
         let new_signer = step(&trusting_both, RotationStep::SignWithNew, 2);
         assert_eq!(new_signer.next_step(cluster, later(2)), None);
-        assert_eq!(new_signer.next_step(cluster, later(4)), Some(RotationStep::DistrustOld));
+        assert_eq!(
+            new_signer.next_step(cluster, later(4)),
+            Some(RotationStep::DistrustOld)
+        );
         assert_ne!(new_signer.current, original_ca.current);
-        assert!(!new_signer.is_leaf_current(&leaf_secret(&trusting_both)), "signed by the old CA");
+        assert!(
+            !new_signer.is_leaf_current(&leaf_secret(&trusting_both)),
+            "signed by the old CA"
+        );
         let trust_bundle = trusting_both.trust_bundle();
-        assert!(trust_bundle.contains(&new_signer.current.0), "the new CA was already trusted");
+        assert!(
+            trust_bundle.contains(&new_signer.current.0),
+            "the new CA was already trusted"
+        );
         assert!(new_signer.trust_bundle().contains(&original_ca.current.0));
 
         let rotated_ca = step(&new_signer, RotationStep::DistrustOld, 4);
@@ -169,7 +208,10 @@ fn ca_rotates_in_three_steps_with_delays() {
         );
         // The CA also rotates automatically before it expires.
         let nine_years = 9 * 366 * 24;
-        assert_eq!(rotated_ca.next_step(cluster, later(nine_years)), Some(RotationStep::TrustNew));
+        assert_eq!(
+            rotated_ca.next_step(cluster, later(nine_years)),
+            Some(RotationStep::TrustNew)
+        );
     });
 }
 
@@ -183,7 +225,10 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
         ..TlsIssuer::default()
     });
     with_cluster(0, |cluster| {
-        let cluster = Cluster { spec: &spec, ..cluster.clone() };
+        let cluster = Cluster {
+            spec: &spec,
+            ..cluster.clone()
+        };
         let other_ca = test_ca(&cluster);
         let mut secret = leaf_secret(&other_ca);
         let leaf = leaf(&["c.n.svc"]);
@@ -197,22 +242,40 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
             last_step_at: Some(later(0)),
             ..other_ca.clone()
         };
-        assert!(needs_issuing(&secret, &trusting_both), "the trust bundle lacks the new CA");
+        assert!(
+            needs_issuing(&secret, &trusting_both),
+            "the trust bundle lacks the new CA"
+        );
         let trust_bundle = ByteString(trusting_both.trust_bundle().into_bytes());
-        secret.data.as_mut().unwrap().insert("ca.crt".into(), trust_bundle);
-        assert!(!needs_issuing(&secret, &trusting_both), "the certificate is not reissued yet");
+        secret
+            .data
+            .as_mut()
+            .unwrap()
+            .insert("ca.crt".into(), trust_bundle);
+        assert!(
+            !needs_issuing(&secret, &trusting_both),
+            "the certificate is not reissued yet"
+        );
         assert_eq!(trusting_both.next_step(&cluster, later(5)), None);
-        assert_eq!(trusting_both.next_step(&cluster, later(11)), Some(RotationStep::SignWithNew));
+        assert_eq!(
+            trusting_both.next_step(&cluster, later(11)),
+            Some(RotationStep::SignWithNew)
+        );
 
-        let new_signer = trusting_both.after_step(RotationStep::SignWithNew, &cluster).unwrap();
-        assert!(needs_issuing(&secret, &new_signer), "the new CA must reissue the certificate");
+        let new_signer = trusting_both
+            .after_step(RotationStep::SignWithNew, &cluster)
+            .unwrap();
+        assert!(
+            needs_issuing(&secret, &new_signer),
+            "the new CA must reissue the certificate"
+        );
         assert!(new_signer.trust_bundle().contains(&other_ca.current.0));
         assert!(!needs_issuing(&leaf_secret(&new_signer), &new_signer));
     });
 }
 
-/// The user switched from the operator's CA to cert-manager and is now switching back. The members no longer trust the
-/// operator's old CA, so it must not sign their certificates.
+/// The user switched from the operator's CA to cert-manager and is now switching back. The members
+/// no longer trust the operator's old CA, so it must not sign their certificates.
 #[test]
 fn untrusted_ca_is_rotated_before_signing() {
     with_cluster(0, |cluster| {
@@ -221,12 +284,15 @@ fn untrusted_ca_is_rotated_before_signing() {
             former.rotate_if_untrusted(trust_bundle, cluster).unwrap()
         };
         assert_eq!(rotate_for_bundle(None), None);
-        assert_eq!(rotate_for_bundle(Some(other_ca.trust_bundle() + &former.trust_bundle())), None);
+        assert_eq!(
+            rotate_for_bundle(Some(other_ca.trust_bundle() + &former.trust_bundle())),
+            None
+        );
         let successor = rotate_for_bundle(Some(other_ca.trust_bundle())).unwrap();
         assert!(successor.trust_bundle().contains(&other_ca.current.0));
         assert!(!successor.has_signing_key());
-        // The operator repeats the call if it crashes before writing the certificates. That must not start a second
-        // rotation.
+        // The operator repeats the call if it crashes before writing the certificates. That must
+        // not start a second rotation.
         let again = successor.rotate_if_untrusted(Some(other_ca.trust_bundle()), cluster);
         assert_eq!(again.unwrap(), None);
     });

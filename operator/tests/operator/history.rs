@@ -1,5 +1,5 @@
-//! Runs the commands of the operator's point-in-time recovery containers, with a real member and the real
-//! `metastore-history`.
+//! Runs the commands of the operator's point-in-time recovery containers, with a real member and
+//! the real `metastore-history`.
 
 use std::fs;
 use std::process::Stdio;
@@ -22,10 +22,12 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Contains `$$` to test escaping: Kubernetes expands `$$` to `$` in container arguments and environment variables.
+/// Contains `$$` to test escaping: Kubernetes expands `$$` to `$` in container arguments and
+/// environment variables.
 const PREFIX: &str = "shop$$/";
 
-/// A fake node that maps container paths to a temporary directory and Service addresses to a local member.
+/// A fake node that maps container paths to a temporary directory and Service addresses to a local
+/// member.
 struct Node {
     dir: TempDir,
     member: Member,
@@ -45,16 +47,30 @@ impl Node {
         let key = age::x25519::Identity::generate().to_string();
         fs::write(dir.path().join("key/age.key"), key.expose_secret()).unwrap();
         let platform = PlatformSettings::default();
-        let (member, spec) =
-            (Member::start(server_under_test()).await, serde_json::from_value(spec).unwrap());
+        let (member, spec) = (
+            Member::start(server_under_test()).await,
+            serde_json::from_value(spec).unwrap(),
+        );
         let store =
             json!({"pvc": {"claimName": "b", "prefix": "p"}, "encryptionKeyRef": {"name": "k"}});
         let store = serde_json::from_value(store).unwrap();
-        Self { dir, member, archiver_port: free_port(), spec, store, platform }
+        Self {
+            dir,
+            member,
+            archiver_port: free_port(),
+            spec,
+            store,
+            platform,
+        }
     }
 
     fn cluster(&self) -> Cluster<'_> {
-        let Self { spec, store, platform, .. } = self;
+        let Self {
+            spec,
+            store,
+            platform,
+            ..
+        } = self;
         Cluster {
             name: "c",
             namespace: "n",
@@ -75,14 +91,23 @@ impl Node {
         let text = text
             .replace("$$", "$")
             .replace("/backups", dir.join("backups").to_str().unwrap())
-            .replace("/etc/metastore/backup-key", dir.join("key").to_str().unwrap())
+            .replace(
+                "/etc/metastore/backup-key",
+                dir.join("key").to_str().unwrap(),
+            )
             .replace("\"/scratch", &format!("\"{}", scratch.display()))
             .replace("=/scratch", &format!("={}", scratch.display()))
             .replace("http://c.n.svc:2379", &self.member.endpoint())
             .replace("0.0.0.0:2381", &format!("127.0.0.1:{}", self.archiver_port));
         let container: Value = serde_json::from_str(&text).unwrap();
         let mut command = Command::new(container["command"][0].as_str().unwrap());
-        command.args(container["args"].as_array().unwrap().iter().map(|arg| arg.as_str().unwrap()));
+        command.args(
+            container["args"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|arg| arg.as_str().unwrap()),
+        );
         for variable in container["env"].as_array().unwrap() {
             let value = variable["value"].as_str().unwrap_or("password");
             command.env(variable["name"].as_str().unwrap(), value);
@@ -97,11 +122,20 @@ impl Node {
     async fn run(&self, job: &Value) -> Result<String, String> {
         let output = self.command(job).output().await.unwrap();
         let message = fs::read_to_string(self.dir.path().join("message")).unwrap();
-        if output.status.success() { Ok(message) } else { Err(message) }
+        if output.status.success() {
+            Ok(message)
+        } else {
+            Err(message)
+        }
     }
 
     fn job(&self, make: impl FnOnce(&JobBuilder<'_>) -> Job) -> Value {
-        let owner = JobOwner { kind: "MetaStoreTask", name: "t", uid: "2", namespace: "n" };
+        let owner = JobOwner {
+            kind: "MetaStoreTask",
+            name: "t",
+            uid: "2",
+            namespace: "n",
+        };
         json!(make(&JobBuilder {
             owner,
             pods: &self.cluster().job_pod_settings(),
@@ -116,13 +150,20 @@ impl Node {
     }
 
     fn start_archiver(&self) -> Child {
-        self.command(&history_objects(&self.cluster(), false, "")[0]).spawn().unwrap()
+        self.command(&history_objects(&self.cluster(), false, "")[0])
+            .spawn()
+            .unwrap()
     }
 
     async fn wait_until_archived(&self, revision: i64) {
         eventually("the revision is archived", TIMEOUT, || async {
             let url = format!("http://127.0.0.1:{}/status", self.archiver_port);
-            let body = Command::new("curl").args(["-s", &url]).output().await.unwrap().stdout;
+            let body = Command::new("curl")
+                .args(["-s", &url])
+                .output()
+                .await
+                .unwrap()
+                .stdout;
             match serde_json::from_slice::<HistoryReport>(&body) {
                 Ok(report) if report.from.is_some() && report.revision >= revision => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -138,8 +179,11 @@ impl Node {
         for name in ["a", "b", "c"] {
             revision = client.put(format!("{PREFIX}{name}"), name).await.unwrap();
         }
-        let all =
-            pb::DeleteRangeRequest { key: PREFIX.into(), range_end: "t".into(), prev_kv: false };
+        let all = pb::DeleteRangeRequest {
+            key: PREFIX.into(),
+            range_end: "t".into(),
+            prev_kv: false,
+        };
         client.kv.clone().delete_range(all).await.unwrap();
         revision
     }
@@ -151,7 +195,10 @@ impl Node {
         client
             .kv
             .clone()
-            .compact(pb::CompactionRequest { revision, physical: true })
+            .compact(pb::CompactionRequest {
+                revision,
+                physical: true,
+            })
             .await
             .unwrap();
         client.put("other", "2").await.unwrap()
@@ -163,10 +210,20 @@ async fn undo_without_an_archive_is_limited_by_the_last_compaction() {
     let node = Node::start(json!({})).await;
     let revision = node.put_and_delete_keys().await;
     let target = format!("prefix={PREFIX}");
-    let plan = node.undo(json!({"target": target, "dryRun": true})).await.unwrap();
-    assert_eq!((plan.revision, plan.create, plan.written), (revision, 3, 0), "{plan:?}");
+    let plan = node
+        .undo(json!({"target": target, "dryRun": true}))
+        .await
+        .unwrap();
+    assert_eq!(
+        (plan.revision, plan.create, plan.written),
+        (revision, 3, 0),
+        "{plan:?}"
+    );
     node.compact().await;
-    let error = node.undo(json!({"target": target, "at": revision.to_string()})).await.unwrap_err();
+    let error = node
+        .undo(json!({"target": target, "at": revision.to_string()}))
+        .await
+        .unwrap_err();
     assert!(error.contains("compacted"), "{error}");
 }
 
@@ -179,9 +236,15 @@ async fn archived_history_supports_verify_restore_and_undo() {
     let revision = node.put_and_delete_keys().await;
     node.wait_until_archived(revision + 1).await;
     let verify = async |node: &Node| {
-        let message = node.run(&json!(history_test_restore(&node.cluster(), false))).await.unwrap();
+        let message = node
+            .run(&json!(history_test_restore(&node.cluster(), false)))
+            .await
+            .unwrap();
         let report: VerifyReport = serde_json::from_str(&message).unwrap();
-        assert!(report.message.contains("matches the live data"), "{message}");
+        assert!(
+            report.message.contains("matches the live data"),
+            "{message}"
+        );
     };
     verify(&node).await;
     node.compact().await;
@@ -190,7 +253,8 @@ async fn archived_history_supports_verify_restore_and_undo() {
     let restore = async |at: &str| {
         let source = json!({"store": node.store, "history": "n/c", "at": at});
         let source: RestoreSource = serde_json::from_value(source).unwrap();
-        node.run(&node.job(|builder| builder.for_artifact("t", "test-restore", &source))).await
+        node.run(&node.job(|builder| builder.for_artifact("t", "test-restore", &source)))
+            .await
     };
     restore(&revision.to_string()).await.unwrap();
     for restore_point in ["2001-01-01T00:00:00Z", "2201-01-01T00:00:00Z", "1000"] {
@@ -201,12 +265,19 @@ async fn archived_history_supports_verify_restore_and_undo() {
     admin.enable_auth("root", "password").await.unwrap();
     node.spec.auth.enabled = true;
     let target = format!("prefix={PREFIX}");
-    let plan = node.undo(json!({"target": target, "dryRun": true})).await.unwrap();
+    let plan = node
+        .undo(json!({"target": target, "dryRun": true}))
+        .await
+        .unwrap();
     assert_eq!((plan.revision, plan.create), (revision, 3), "{plan:?}");
     let undo = json!({"target": target, "at": revision.to_string()});
     let done = node.undo(undo).await.unwrap();
     assert_eq!((done.written, done.not_written), (3, 0), "{done:?}");
-    let (_, revert) = done.text.trim_end().split_once("kubectl metastore undo -n n c ").unwrap();
+    let (_, revert) = done
+        .text
+        .trim_end()
+        .split_once("kubectl metastore undo -n n c ")
+        .unwrap();
     let undo = json!({"target": revert, "allowDelete": ["claims"], "overwrite": true, "withLeases": true, "withUnchecked": true, "controllersStopped": true});
     let reverted = node.undo(undo).await.unwrap();
     assert_eq!((reverted.delete, reverted.written), (3, 3), "{reverted:?}");

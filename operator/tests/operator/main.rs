@@ -1,4 +1,5 @@
-//! Tests the operator without Kubernetes: full reconcile passes against a fake API server, and unit tests.
+//! Tests the operator without Kubernetes: full reconcile passes against a fake API server, and unit
+//! tests.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 

@@ -10,7 +10,10 @@ async fn pass(seconds: u64) {
 
 /// Returns whether the operator is ready, and whether it is alive.
 fn probes(telemetry: &Telemetry) -> (bool, bool) {
-    (telemetry.readiness_problem().is_none(), telemetry.liveness_problem().is_none())
+    (
+        telemetry.readiness_problem().is_none(),
+        telemetry.liveness_problem().is_none(),
+    )
 }
 
 #[tokio::test(start_paused = true)]
@@ -21,11 +24,19 @@ async fn watch_that_never_syncs_fails_both_probes() {
     assert_eq!(probes(&telemetry), (false, true));
     pass(1).await;
     assert_eq!(probes(&telemetry), (false, false));
-    assert!(telemetry.text().contains(r#"watch_healthy{kind="MetaStoreCluster"} 0"#));
+    assert!(
+        telemetry
+            .text()
+            .contains(r#"watch_healthy{kind="MetaStoreCluster"} 0"#)
+    );
 
     watch.record_sync();
     assert_eq!(probes(&telemetry), (true, true));
-    assert!(telemetry.text().contains(r#"watch_healthy{kind="MetaStoreCluster"} 1"#));
+    assert!(
+        telemetry
+            .text()
+            .contains(r#"watch_healthy{kind="MetaStoreCluster"} 1"#)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,9 +63,12 @@ async fn only_persistent_watch_errors_fail_the_probes() {
 async fn stalled_cluster_is_not_hidden_by_another_one() {
     let telemetry = Telemetry::new().unwrap();
     let [stalled, working] = ["a", "b"].map(|name| ("n".to_owned(), name.to_owned()));
-    for (seconds, expected) in
-        [(0, (true, true)), (299, (true, true)), (1, (false, true)), (300, (false, false))]
-    {
+    for (seconds, expected) in [
+        (0, (true, true)),
+        (299, (true, true)),
+        (1, (false, true)),
+        (300, (false, false)),
+    ] {
         pass(seconds).await;
         telemetry.expect_reconciles(&stalled);
         telemetry.expect_reconciles(&working);

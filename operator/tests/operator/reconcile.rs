@@ -1,4 +1,5 @@
-//! Runs reconcile passes against a fake API server that stores objects, merges patches and records writes.
+//! Runs reconcile passes against a fake API server that stores objects, merges patches and records
+//! writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,8 +49,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout under fault injection, where requests often hang and spurious timeouts are harmless.
 const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The fake members and the Kubernetes objects. Each object is keyed by the end of its URL path, such as
-/// `services/c-peer`.
+/// The fake members and the Kubernetes objects. Each object is keyed by the end of its URL path,
+/// such as `services/c-peer`.
 #[derive(Default)]
 struct World {
     objects: BTreeMap<String, Value>,
@@ -75,8 +76,9 @@ struct World {
     events: Vec<String>,
 }
 
-/// Selects the writes after which the operator crashes. The write takes effect, but the operator gets no response.
-/// No-op calls never cause a crash, because that would be equivalent to crashing after the previous write.
+/// Selects the writes after which the operator crashes. The write takes effect, but the operator
+/// gets no response. No-op calls never cause a crash, because that would be equivalent to crashing
+/// after the previous write.
 #[derive(Clone, Copy, Default)]
 enum CrashPolicy {
     #[default]
@@ -131,8 +133,17 @@ impl Server {
                 json!({"reason": "CrashLoopBackOff", "message": format!("call {call_number}")});
             pod["status"]["containerStatuses"][0]["state"]["waiting"] = waiting;
         }
-        let mut items: Vec<_> = world.all(plural).map(|(_, object)| object.clone()).collect();
-        items.extend(world.other_pods.iter().filter(|_| plural == "pods").cloned());
+        let mut items: Vec<_> = world
+            .all(plural)
+            .map(|(_, object)| object.clone())
+            .collect();
+        items.extend(
+            world
+                .other_pods
+                .iter()
+                .filter(|_| plural == "pods")
+                .cloned(),
+        );
         json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": "1"}, "items": items})
     }
 
@@ -161,7 +172,8 @@ impl Server {
                     object["status"] = body["status"].clone();
                 }
             }
-            // Server-side apply is equivalent to a merge patch for an object with a single field manager.
+            // Server-side apply is equivalent to a merge patch for an object with a single field
+            // manager.
             Method::PATCH => merge(after.get_or_insert_with(|| json!({})), body.clone()),
             _ => after = Some(body.clone()),
         }
@@ -200,7 +212,12 @@ impl Server {
     }
 
     fn start_and_stop_members(self: &Arc<Self>, world: &mut World) {
-        let World { objects, state, running, .. } = world;
+        let World {
+            objects,
+            state,
+            running,
+            ..
+        } = world;
         running.retain(|pod, member| {
             let claim = names::claim(pod.strip_suffix("-0").unwrap());
             objects.contains_key(&format!("pods/{pod}"))
@@ -222,7 +239,10 @@ impl Server {
                 continue;
             };
             let image = &world.object(&format!("pods/{pod}"))["spec"]["containers"][0]["image"];
-            if image.as_str().is_some_and(|image| image.starts_with("nowhere")) {
+            if image
+                .as_str()
+                .is_some_and(|image| image.starts_with("nowhere"))
+            {
                 continue;
             }
             if let Some(id) = world.start_on_volume(name, &claim, &config) {
@@ -272,9 +292,16 @@ fn store_object(name: &str, spec: &Value) -> Value {
 
 /// Returns the status and the reason of an object's condition.
 fn condition(object: &Value, kind: &str) -> String {
-    let mut all = object["status"]["conditions"].as_array().into_iter().flatten();
-    let found = all.find(|condition| condition["type"] == kind).unwrap_or(&Value::Null);
-    ["status", "reason"].map(|field| found[field].as_str().unwrap_or_default()).join(" ")
+    let mut all = object["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let found = all
+        .find(|condition| condition["type"] == kind)
+        .unwrap_or(&Value::Null);
+    ["status", "reason"]
+        .map(|field| found[field].as_str().unwrap_or_default())
+        .join(" ")
 }
 
 /// JSON merge patch (RFC 7396).
@@ -315,7 +342,12 @@ impl World {
     }
 
     fn lose_volume(&mut self, member: u64) {
-        let (claim, _) = self.state.volumes.iter().find(|(_, id)| **id == member).unwrap();
+        let (claim, _) = self
+            .state
+            .volumes
+            .iter()
+            .find(|(_, id)| **id == member)
+            .unwrap();
         let path = format!("persistentvolumeclaims/{claim}");
         self.object_mut(&path)["status"]["phase"] = json!("Lost");
     }
@@ -326,7 +358,8 @@ impl World {
     }
 
     fn all_claims_bound(&self) -> bool {
-        self.all("persistentvolumeclaims").all(|(_, claim)| claim["status"]["phase"] == "Bound")
+        self.all("persistentvolumeclaims")
+            .all(|(_, claim)| claim["status"]["phase"] == "Bound")
     }
 
     /// Marks all Jobs, and all backups that the test does not reconcile itself, as succeeded.
@@ -365,7 +398,8 @@ impl World {
         });
     }
 
-    /// Creates a Pod for each StatefulSet with a replica, and recreates it when the template changes.
+    /// Creates a Pod for each StatefulSet with a replica, and recreates it when the template
+    /// changes.
     fn sync_pods(&mut self) {
         let hash = |object: &Value| {
             object["metadata"]["annotations"][names::TEMPLATE_HASH_ANNOTATION].clone()
@@ -375,10 +409,15 @@ impl World {
             .filter(|(_, set)| set["spec"]["replicas"] == 1)
             .map(|(name, set)| (names::pod(name), set["spec"]["template"].clone()))
             .collect();
-        let pods: Vec<_> =
-            self.all("pods").map(|(name, pod)| (name.to_owned(), hash(pod))).collect();
+        let pods: Vec<_> = self
+            .all("pods")
+            .map(|(name, pod)| (name.to_owned(), hash(pod)))
+            .collect();
         for (name, old_hash) in pods {
-            if desired.get(&name).is_none_or(|template| hash(template) != old_hash) {
+            if desired
+                .get(&name)
+                .is_none_or(|template| hash(template) != old_hash)
+            {
                 self.objects.remove(&format!("pods/{name}"));
                 self.running.remove(&name);
             }
@@ -400,7 +439,9 @@ impl World {
     fn remove_deleted_claims(&mut self) {
         let pods = self.all("pods");
         let claims = pods.map(|(pod, _)| names::claim(pod.strip_suffix("-0").unwrap()));
-        let used: Vec<_> = claims.map(|claim| format!("persistentvolumeclaims/{claim}")).collect();
+        let used: Vec<_> = claims
+            .map(|claim| format!("persistentvolumeclaims/{claim}"))
+            .collect();
         self.objects.retain(|path, object| {
             let is_claim = path.starts_with("persistentvolumeclaims/");
             let is_deleted = !object["metadata"]["deletionTimestamp"].is_null();
@@ -410,7 +451,13 @@ impl World {
 
     /// Sets the IP address and readiness of each Pod.
     fn update_pod_statuses(&mut self) {
-        let Self { objects, state, running, repairing_member, .. } = self;
+        let Self {
+            objects,
+            state,
+            running,
+            repairing_member,
+            ..
+        } = self;
         for (path, pod) in objects {
             let Some(name) = path.strip_prefix("pods/") else {
                 continue;
@@ -489,22 +536,40 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         let metadata = json!({"name": format!("{prefix}{uid}"), "uid": uid});
         merge(&mut body["metadata"], metadata);
     }
-    let cluster_scoped =
-        path.strip_prefix("/api/v1/").filter(|rest| !rest.starts_with("namespaces/"));
-    let Some(rest) = path.split_once("/namespaces/n/").map(|(_, rest)| rest).or(cluster_scoped)
+    let cluster_scoped = path
+        .strip_prefix("/api/v1/")
+        .filter(|rest| !rest.starts_with("namespaces/"));
+    let Some(rest) = path
+        .split_once("/namespaces/n/")
+        .map(|(_, rest)| rest)
+        .or(cluster_scoped)
     else {
         return StatusCode::NOT_FOUND.into_response();
     };
     let segments: Vec<_> = rest.split('/').collect();
-    let is_dry_run = parts.uri.query().is_some_and(|query| query.contains("dryRun"));
+    let is_dry_run = parts
+        .uri
+        .query()
+        .is_some_and(|query| query.contains("dryRun"));
     if is_dry_run || segments[0] == "events" && parts.method != Method::GET {
-        server.world.lock().events.extend(body["reason"].as_str().map(ToOwned::to_owned));
+        server
+            .world
+            .lock()
+            .events
+            .extend(body["reason"].as_str().map(ToOwned::to_owned));
         return axum::Json(body).into_response();
     }
     let or_not_found = |object: Option<Value>| {
-        object.map_or_else(|| error_response(404), |object| axum::Json(object).into_response())
+        object.map_or_else(
+            || error_response(404),
+            |object| axum::Json(object).into_response(),
+        )
     };
-    if parts.uri.query().is_some_and(|query| query.contains("watch=true")) {
+    if parts
+        .uri
+        .query()
+        .is_some_and(|query| query.contains("watch=true"))
+    {
         // No change is ever reported.
         std::future::pending::<()>().await;
     }
@@ -512,7 +577,10 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         let Some(name) = segments.get(1) else {
             let mut list = server.list(segments[0]);
             // Everything in the world belongs to the cluster `c`, unless it says otherwise.
-            let selected = parts.uri.query().and_then(|query| query.split_once("cluster%3D"));
+            let selected = parts
+                .uri
+                .query()
+                .and_then(|query| query.split_once("cluster%3D"));
             let selected = selected.and_then(|(_, rest)| rest.split(['&', '%']).next());
             if let Some(cluster) = selected.filter(|cluster| *cluster != "c") {
                 let items = list["items"].as_array_mut().unwrap();
@@ -523,7 +591,10 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         let path = format!("{}/{name}", segments[0]);
         return or_not_found(server.world.lock().objects.get(&path).cloned());
     }
-    let name = segments.get(1).copied().or(body["metadata"]["name"].as_str());
+    let name = segments
+        .get(1)
+        .copied()
+        .or(body["metadata"]["name"].as_str());
     let path = format!("{}/{}", segments[0], name.unwrap());
     if parts.method == Method::POST && server.world.lock().objects.contains_key(&path) {
         return error_response(409);
@@ -573,17 +644,27 @@ impl Harness {
             "metadata": {"name": "c", "namespace": "n", "uid": "u", "generation": 1},
             "spec": ClusterSpec { replicas: 3, ..ClusterSpec::default() },
         });
-        let request_timeout =
-            if server.faults.lock().is_enabled() { SHORT_REQUEST_TIMEOUT } else { REQUEST_TIMEOUT };
+        let request_timeout = if server.faults.lock().is_enabled() {
+            SHORT_REQUEST_TIMEOUT
+        } else {
+            REQUEST_TIMEOUT
+        };
         let client_port = {
             let mut world = server.world.lock();
-            world.objects.entry("metastoreclusters/c".to_owned()).or_insert(cluster);
+            world
+                .objects
+                .entry("metastoreclusters/c".to_owned())
+                .or_insert(cluster);
             let store = store_object("backups", &json!({"pvc": {"claimName": "backups"}}));
-            world.objects.insert("metastorebackupstores/backups".to_owned(), store);
+            world
+                .objects
+                .insert("metastorebackupstores/backups".to_owned(), store);
             world.addresses.port
         };
         let server = Arc::new(server);
-        let router = axum::Router::new().fallback(serve).with_state(server.clone());
+        let router = axum::Router::new()
+            .fallback(serve)
+            .with_state(server.clone());
         let url = crate::spawn_server(router).await;
         let mut config = kube::Config::new(url.parse().unwrap());
         // Loading the system root CAs takes longer than a pass, and nothing here uses TLS.
@@ -691,7 +772,11 @@ async fn operator_crashing_after_each_write_creates_the_seed_and_goes_idle() {
     assert_eq!(harness.paths("statefulsets").len(), 1);
     assert!(harness.status()["conditions"].is_array());
     harness.server.noop_calls.lock().clear();
-    assert!(harness.pass().await, "{:?}", harness.server.changes.lock().last());
+    assert!(
+        harness.pass().await,
+        "{:?}",
+        harness.server.changes.lock().last()
+    );
     assert_eq!(*harness.server.noop_calls.lock(), Vec::<String>::new());
 }
 
@@ -704,13 +789,23 @@ async fn only_the_drifted_object_is_written() {
     harness.server.noop_calls.lock().clear();
     harness.settle().await;
     let changes = harness.server.changes.lock().clone();
-    assert_eq!(changes.iter().filter(|call| !call.ends_with("/status")).count(), 1, "{changes:?}");
-    assert!(changes.contains(&"PATCH services/c-peer".to_owned()), "{changes:?}");
+    assert_eq!(
+        changes
+            .iter()
+            .filter(|call| !call.ends_with("/status"))
+            .count(),
+        1,
+        "{changes:?}"
+    );
+    assert!(
+        changes.contains(&"PATCH services/c-peer".to_owned()),
+        "{changes:?}"
+    );
     assert_eq!(*harness.server.noop_calls.lock(), Vec::<String>::new());
 }
 
-/// The status changes on every pass, and the operator crashes after the first write of each pass. If that write were
-/// always the status update, the StatefulSet would never be updated.
+/// The status changes on every pass, and the operator crashes after the first write of each pass.
+/// If that write were always the status update, the StatefulSet would never be updated.
 #[tokio::test]
 async fn flapping_pod_status_does_not_starve_actions() {
     let harness = Harness::new(Server::default()).await;
@@ -757,10 +852,20 @@ fn counter_only_status_changes_are_written_once_a_minute() {
         ..ClusterStatus::default()
     };
     let first = status(1, "a");
-    assert_eq!(StatusChange::between(&first, &first), StatusChange::Unchanged);
-    assert_eq!(StatusChange::between(&first, &status(2, "a")), StatusChange::CountersOnly);
-    assert_eq!(StatusChange::between(&first, &status(1, "b")), StatusChange::Significant);
-    // `direct_writes` grows whenever a client writes to the source etcd without going through MetaStore.
+    assert_eq!(
+        StatusChange::between(&first, &first),
+        StatusChange::Unchanged
+    );
+    assert_eq!(
+        StatusChange::between(&first, &status(2, "a")),
+        StatusChange::CountersOnly
+    );
+    assert_eq!(
+        StatusChange::between(&first, &status(1, "b")),
+        StatusChange::Significant
+    );
+    // `direct_writes` grows whenever a client writes to the source etcd without going through
+    // MetaStore.
     let mirroring = |direct_writes: i64, message: Option<&str>| ClusterStatus {
         mirror: Some(MirrorStatus {
             direct_writes,
@@ -772,9 +877,15 @@ fn counter_only_status_changes_are_written_once_a_minute() {
         ..ClusterStatus::default()
     };
     let first = mirroring(1, None);
-    assert_eq!(StatusChange::between(&first, &mirroring(2, None)), StatusChange::CountersOnly);
+    assert_eq!(
+        StatusChange::between(&first, &mirroring(2, None)),
+        StatusChange::CountersOnly
+    );
     let stuck = mirroring(2, Some("no route"));
-    assert_eq!(StatusChange::between(&first, &stuck), StatusChange::Significant);
+    assert_eq!(
+        StatusChange::between(&first, &stuck),
+        StatusChange::Significant
+    );
 
     let now = Timestamp::from_second(1_800_000_000).unwrap();
     let written_ago = |seconds_ago: i64, subresource: Option<&str>| ObjectMeta {
@@ -788,8 +899,15 @@ fn counter_only_status_changes_are_written_once_a_minute() {
     };
     for (seconds_ago, is_due) in [(0, false), (59, false), (60, true), (-30, false)] {
         let metadata = written_ago(seconds_ago, Some("status"));
-        assert_eq!(should_write_counters(&metadata, now), is_due, "{seconds_ago}");
+        assert_eq!(
+            should_write_counters(&metadata, now),
+            is_due,
+            "{seconds_ago}"
+        );
     }
-    assert!(should_write_counters(&written_ago(0, None), now), "not a status write");
+    assert!(
+        should_write_counters(&written_ago(0, None), now),
+        "not a status write"
+    );
     assert!(should_write_counters(&ObjectMeta::default(), now));
 }

@@ -1,5 +1,6 @@
 //! Tests that are generated from the schemas of the CRDs: the operator can handle whatever they
-//! accept, and every setting has an effect. The CEL rules are ignored, so the objects are a superset.
+//! accept, and every setting has an effect. The CEL rules are ignored, so the objects are a
+//! superset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -35,7 +36,9 @@ fn spec_schemas() -> &'static BTreeMap<String, Value> {
     static SCHEMAS: LazyLock<BTreeMap<String, Value>> = LazyLock::new(|| {
         let schema = |crd| root_schema(crd)["properties"]["spec"].take();
         let all = definitions();
-        all.iter().map(|crd| (crd.spec.names.kind.clone(), schema(crd))).collect()
+        all.iter()
+            .map(|crd| (crd.spec.names.kind.clone(), schema(crd)))
+            .collect()
     });
     &SCHEMAS
 }
@@ -55,7 +58,13 @@ impl Generator {
         let mut random = StdRng::seed_from_u64(seed);
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &random.random::<[u8; 32]>());
         let runner = TestRunner::new_with_rng(Config::default(), rng);
-        Self { seed, random, runner, strategies: BTreeMap::new(), strings: Vec::new() }
+        Self {
+            seed,
+            random,
+            runner,
+            strategies: BTreeMap::new(),
+            strings: Vec::new(),
+        }
     }
 
     fn value(&mut self, schema: &Value) -> Value {
@@ -85,16 +94,23 @@ impl Generator {
     fn object(&mut self, schema: &Value) -> Value {
         let mut object = json!({});
         for (name, field) in schema["properties"].as_object().into_iter().flatten() {
-            let is_required =
-                schema["required"].as_array().is_some_and(|all| all.contains(&json!(name)));
+            let is_required = schema["required"]
+                .as_array()
+                .is_some_and(|all| all.contains(&json!(name)));
             if is_required || self.random.random_bool(0.5) {
                 let is_null = field["nullable"] == true && self.random.random_bool(0.1);
-                object[name] = if is_null { Value::Null } else { self.value(field) };
+                object[name] = if is_null {
+                    Value::Null
+                } else {
+                    self.value(field)
+                };
             }
         }
 
         if let Some(values) = schema.get("additionalProperties") {
-            for key in ["memory", "example.com/a"].into_iter().take(self.random.random_range(0..3))
+            for key in ["memory", "example.com/a"]
+                .into_iter()
+                .take(self.random.random_range(0..3))
             {
                 object[key] = self.value(values);
             }
@@ -112,8 +128,11 @@ impl Generator {
 
     fn string(&mut self, schema: &Value) -> String {
         if schema["format"] == "date-time" {
-            let times =
-                ["0001-01-01T00:00:00Z", "2026-12-29T12:00:00.5+01:00", "9999-01-01T00:00:00Z"];
+            let times = [
+                "0001-01-01T00:00:00Z",
+                "2026-12-29T12:00:00.5+01:00",
+                "9999-01-01T00:00:00Z",
+            ];
             return (*times.choose(&mut self.random).unwrap()).to_owned();
         }
 
@@ -177,8 +196,17 @@ fn cluster<'a>(spec: &'a ClusterSpec, store: &'a BackupStore) -> Cluster<'a> {
 /// Builds every kind of Kubernetes object that a cluster has.
 fn render(spec: &ClusterSpec, store: &BackupStore) -> Value {
     let cluster = &cluster(spec, store);
-    let owner = JobOwner { kind: "MetaStoreBackup", name: "b", uid: "2", namespace: "n" };
-    let jobs = JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: cluster.platform };
+    let owner = JobOwner {
+        kind: "MetaStoreBackup",
+        name: "b",
+        uid: "2",
+        namespace: "n",
+    };
+    let jobs = JobBuilder {
+        owner,
+        pods: &cluster.job_pod_settings(),
+        platform: cluster.platform,
+    };
     let target = RestoreSource::from_artifact(store.clone(), "a");
     json!([
         stateful_set(cluster, "m", "running", 1, None),
@@ -188,7 +216,10 @@ fn render(spec: &ClusterSpec, store: &BackupStore) -> Value {
             cluster,
             Some(2),
             true,
-            Capabilities { cert_manager: true, prometheus: true }
+            Capabilities {
+                cert_manager: true,
+                prometheus: true
+            }
         ),
         history_objects(cluster, true, ""),
         jobs.backup("b", &target, cluster, "m", json!({})),
@@ -212,7 +243,10 @@ fn running_cluster(cluster: &Cluster<'_>) -> Observation {
         desired_replicas: 1,
         phase: MemberPhase::Running,
         recorded_id: Some(1),
-        pod: Some(PodObservation { is_ready: true, ..PodObservation::default() }),
+        pod: Some(PodObservation {
+            is_ready: true,
+            ..PodObservation::default()
+        }),
         claim: Some(ClaimObservation {
             requested_bytes: bytes,
             capacity_bytes: bytes,
@@ -231,7 +265,10 @@ fn running_cluster(cluster: &Cluster<'_>) -> Observation {
     Observation {
         cluster: "c".into(),
         namespace: "n".into(),
-        persisted: Some(PersistedState { cluster_id: Some(7), ..PersistedState::default() }),
+        persisted: Some(PersistedState {
+            cluster_id: Some(7),
+            ..PersistedState::default()
+        }),
         members: vec![member],
         member_list: Some(vec![listed]),
         desired_storage_bytes: bytes,
@@ -242,7 +279,11 @@ fn running_cluster(cluster: &Cluster<'_>) -> Observation {
 
 #[test]
 fn operator_handles_every_object_that_the_schemas_accept() {
-    assert_eq!(spec_schemas().len(), 6, "generate objects of the new kind below");
+    assert_eq!(
+        spec_schemas().len(),
+        6,
+        "generate objects of the new kind below"
+    );
     let now = Timestamp::from_second(1_800_000_000).unwrap();
 
     for seed in metastore_tests::seeds(1) {
@@ -262,7 +303,10 @@ fn operator_handles_every_object_that_the_schemas_accept() {
 
             (spec.paused, spec.hibernated) = (false, false);
             let mut observed = running_cluster(&cluster(&spec, &store));
-            observed.tasks = vec![TaskObservation { spec: task, ..TaskObservation::default() }];
+            observed.tasks = vec![TaskObservation {
+                spec: task,
+                ..TaskObservation::default()
+            }];
             observed.previous_status = decide(&spec, &observed, now).status;
             decide(&spec, &observed, now + jiff::SignedDuration::from_hours(1));
 
@@ -274,7 +318,9 @@ fn operator_handles_every_object_that_the_schemas_accept() {
 fn assert_scalars_parse(generator: &mut Generator) {
     let fields = &spec_schemas()["MetaStoreCluster"]["properties"];
     let duration = fields["progressDeadline"]["pattern"].as_str().unwrap();
-    let quantity = fields["storage"]["properties"]["size"]["pattern"].as_str().unwrap();
+    let quantity = fields["storage"]["properties"]["size"]["pattern"]
+        .as_str()
+        .unwrap();
 
     for (pattern, text) in generator.strings.drain(..) {
         let is_valid = if pattern == duration {
@@ -288,16 +334,26 @@ fn assert_scalars_parse(generator: &mut Generator) {
 
 fn assert_runs_or_is_stalled(schedule: ScheduleSpec, now: Timestamp, seed: u64) {
     for time_zone in [schedule.time_zone.clone(), "UTC".to_owned()] {
-        let spec = ScheduleSpec { time_zone, suspend: false, ..schedule.clone() };
+        let spec = ScheduleSpec {
+            time_zone,
+            suspend: false,
+            ..schedule.clone()
+        };
         let status = decide_schedule(&spec, &ScheduleObservation::default(), now).status;
-        let is_stalled =
-            status.conditions.iter().any(|c| c.type_ == "Stalled" && c.status == "True");
-        assert_ne!(is_stalled, status.next_schedule_time.is_some(), "SEED={seed}: {spec:?}");
+        let is_stalled = status
+            .conditions
+            .iter()
+            .any(|c| c.type_ == "Stalled" && c.status == "True");
+        assert_ne!(
+            is_stalled,
+            status.next_schedule_time.is_some(),
+            "SEED={seed}: {spec:?}"
+        );
     }
 }
 
-/// The settings that appear in no object that [`render`] builds, because they steer what the operator
-/// does. The tests of the rules and of reconciliation cover them.
+/// The settings that appear in no object that [`render`] builds, because they steer what the
+/// operator does. The tests of the rules and of reconciliation cover them.
 const STEERING_FIELDS: [&str; 15] = [
     "bootstrap.new",
     "bootstrap.restore",
@@ -328,17 +384,28 @@ fn full_specs() -> [Value; 2] {
         })
     };
     let secrets = json!({"server": "s", "peer": "p", "client": "c"});
-    [json!({"certManager": {"issuerRef": {"name": "a"}}}), json!({"secrets": secrets})].map(spec)
+    [
+        json!({"certManager": {"issuerRef": {"name": "a"}}}),
+        json!({"secrets": secrets}),
+    ]
+    .map(spec)
 }
 
 /// Returns the path and schema of each setting. Kubernetes' own types count as one setting.
 fn settings<'a>(path: &str, schema: &'a Value) -> Vec<(String, &'a Value)> {
-    let is_builtin =
-        [".affinity", ".overlay", ".resources"].iter().any(|name| path.ends_with(name));
-    let fields =
-        schema["properties"].as_object().filter(|fields| !is_builtin && !fields.is_empty());
-    let Some(fields) = fields else { return vec![(path[1..].to_owned(), schema)] };
-    fields.iter().flat_map(|(name, field)| settings(&format!("{path}.{name}"), field)).collect()
+    let is_builtin = [".affinity", ".overlay", ".resources"]
+        .iter()
+        .any(|name| path.ends_with(name));
+    let fields = schema["properties"]
+        .as_object()
+        .filter(|fields| !is_builtin && !fields.is_empty());
+    let Some(fields) = fields else {
+        return vec![(path[1..].to_owned(), schema)];
+    };
+    fields
+        .iter()
+        .flat_map(|(name, field)| settings(&format!("{path}.{name}"), field))
+        .collect()
 }
 
 #[test]
@@ -359,15 +426,20 @@ fn every_setting_changes_an_object_or_steers_the_operator() {
 
         let has_effect = bases.iter().cycle().take(200).any(|(before, spec)| {
             let mut spec = spec.clone();
-            *path.split('.').fold(&mut spec, |value, name| &mut value[name]) =
-                generator.value(schema);
+            *path
+                .split('.')
+                .fold(&mut spec, |value, name| &mut value[name]) = generator.value(schema);
             try_render(&spec).is_some_and(|after| after != *before)
         });
         if !has_effect {
             ignored.push(path);
         }
     }
-    assert_eq!(ignored, [""; 0], "SEED={}: these settings have no effect", generator.seed);
+    assert_eq!(
+        ignored, [""; 0],
+        "SEED={}: these settings have no effect",
+        generator.seed
+    );
     assert!(unused.is_empty(), "these fields do not exist: {unused:?}");
 }
 
@@ -376,13 +448,20 @@ fn rendered_config(extra_config: &Value) -> BTreeMap<String, String> {
     let mut spec = full_specs()[0].clone();
     spec["config"]["extraConfig"] = extra_config.clone();
     spec["bootstrap"]["mirror"]["allowAnonymousClients"] = json!(true);
-    let (spec, store) = (ClusterSpec::deserialize(spec).unwrap(), BackupStore::default());
+    let (spec, store) = (
+        ClusterSpec::deserialize(spec).unwrap(),
+        BackupStore::default(),
+    );
 
     let starts = [MemberStart::ForceNewCluster, MemberStart::ResetRootPassword];
     let files = starts.map(|start| config_file(&cluster(&spec, &store), "m", &start));
-    let entries =
-        files.iter().flat_map(|file| file.lines()).filter_map(|line| line.split_once(": "));
-    entries.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    let entries = files
+        .iter()
+        .flat_map(|file| file.lines())
+        .filter_map(|line| line.split_once(": "));
+    entries
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
 }
 
 /// The CRD rejects all other keys, including those that the operator would overwrite.
@@ -394,9 +473,16 @@ fn every_allowed_key_of_extra_config_reaches_the_config_file() {
     }
 
     let own = rendered_config(&json!({}));
-    let overridable: Vec<_> = ALLOWED_KEYS.iter().filter(|key| own.contains_key(**key)).collect();
+    let overridable: Vec<_> = ALLOWED_KEYS
+        .iter()
+        .filter(|key| own.contains_key(**key))
+        .collect();
     assert_eq!(overridable, [&"memory-budget-bytes"]);
-    assert!(KEYS_WITH_FIELDS.iter().all(|(key, _)| own.contains_key(*key)));
+    assert!(
+        KEYS_WITH_FIELDS
+            .iter()
+            .all(|(key, _)| own.contains_key(*key))
+    );
 }
 
 /// Options that the operator neither sets nor allows, because they would break its members.
@@ -410,17 +496,30 @@ const WITHHELD_OPTIONS: [&str; 5] = [
 
 #[test]
 fn every_server_option_is_set_allowed_or_withheld() {
-    let supported = OPTIONS.iter().filter(|option| option.status == Status::Supported);
+    let supported = OPTIONS
+        .iter()
+        .filter(|option| option.status == Status::Supported);
     let keys = supported.map(|option| option.file_key_path());
     let keys: BTreeSet<_> = keys.filter(|key| !key.contains('.')).collect();
 
     let own = rendered_config(&json!({}));
-    let own = own.keys().map(String::as_str).filter(|key| !key.ends_with("-transport-security"));
-    let classified: BTreeSet<_> =
-        own.chain(ALLOWED_KEYS.iter().copied()).chain(WITHHELD_OPTIONS).collect();
+    let own = own
+        .keys()
+        .map(String::as_str)
+        .filter(|key| !key.ends_with("-transport-security"));
+    let classified: BTreeSet<_> = own
+        .chain(ALLOWED_KEYS.iter().copied())
+        .chain(WITHHELD_OPTIONS)
+        .collect();
 
     let unclassified: Vec<_> = keys.difference(&classified).collect();
     let unknown: Vec<_> = classified.difference(&keys).collect();
-    assert!(unclassified.is_empty(), "add to ALLOWED_KEYS or WITHHELD_OPTIONS: {unclassified:?}");
-    assert!(unknown.is_empty(), "the server does not support {unknown:?}");
+    assert!(
+        unclassified.is_empty(),
+        "add to ALLOWED_KEYS or WITHHELD_OPTIONS: {unclassified:?}"
+    );
+    assert!(
+        unknown.is_empty(),
+        "the server does not support {unknown:?}"
+    );
 }

@@ -19,7 +19,10 @@ use serde_json::json;
 
 #[test]
 fn rollback_has_a_mirror_phase() {
-    assert_eq!(mirror_phase(mirror_stage::ROLLING_BACK), Some(MirrorPhase::RollingBack));
+    assert_eq!(
+        mirror_phase(mirror_stage::ROLLING_BACK),
+        Some(MirrorPhase::RollingBack)
+    );
     assert_eq!(mirror_phase(""), None);
 }
 
@@ -28,7 +31,10 @@ fn persisted_state_round_trips_through_its_config_map() {
     let now = Timestamp::from_second(1_700_000_000).unwrap();
     let persisted = PersistedState {
         seed: "a-xyz".into(),
-        predecessors: vec![Predecessor { id: "a1".into(), restored_at: now }],
+        predecessors: vec![Predecessor {
+            id: "a1".into(),
+            restored_at: now,
+        }],
         good_spec_uid: "u".into(),
         compacted_revision: 7,
         live_data_percent: 85,
@@ -64,23 +70,37 @@ fn persisted_state_round_trips_through_its_config_map() {
             is_retiring_members: true,
         }),
     };
-    let map = ConfigMap { data: Some(state_data(&persisted)), ..ConfigMap::default() };
+    let map = ConfigMap {
+        data: Some(state_data(&persisted)),
+        ..ConfigMap::default()
+    };
     assert_eq!(read_state(&map).unwrap(), persisted);
-    assert_eq!(read_state(&ConfigMap::default()).unwrap(), PersistedState::default());
+    assert_eq!(
+        read_state(&ConfigMap::default()).unwrap(),
+        PersistedState::default()
+    );
 }
 
 #[test]
 fn malformed_persisted_state_is_an_error() {
-    for key in ["clusterID", "startedTasks", "restore", "replacements", "reclaimStartedAt"] {
-        let map =
-            ConfigMap { data: Some([(key.into(), "[".into())].into()), ..ConfigMap::default() };
+    for key in [
+        "clusterID",
+        "startedTasks",
+        "restore",
+        "replacements",
+        "reclaimStartedAt",
+    ] {
+        let map = ConfigMap {
+            data: Some([(key.into(), "[".into())].into()),
+            ..ConfigMap::default()
+        };
         let error = read_state(&map).unwrap_err().to_string();
         assert!(error.contains(key), "{error}");
     }
 }
 
-/// Two schedules back up to different stores. Only the schedule `far` fails, as it would if its store's credentials had
-/// changed.
+/// Two schedules back up to different stores. Only the schedule `far` fails, as it would if its
+/// store's credentials had changed.
 #[test]
 fn failing_schedule_is_not_masked_by_a_healthy_one() {
     let schedule = |name: &str| -> MetaStoreBackupSchedule {
@@ -115,8 +135,11 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
         serde_json::from_value(object).unwrap()
     };
     let schedules = ["near", "far"].map(schedule);
-    let mut backups =
-        vec![backup("far", 2, true), backup("far", 3, false), backup("near", 4, true)];
+    let mut backups = vec![
+        backup("far", 2, true),
+        backup("far", 3, false),
+        backup("near", 4, true),
+    ];
     let now = "2026-12-04T12:00:00Z".parse().unwrap();
     let summary = summarize_backups(backups.clone(), &schedules, Some("7"), now);
     assert_eq!(summary.last_failed.as_deref(), Some("far-3"));
@@ -144,8 +167,10 @@ fn recreated_backups_are_ordered_by_start_time() {
         });
         serde_json::from_value(object).unwrap()
     };
-    let backups =
-        vec![backup("new", "2026-12-03T03:00:00Z"), backup("old", "2026-12-01T03:00:00Z")];
+    let backups = vec![
+        backup("new", "2026-12-03T03:00:00Z"),
+        backup("old", "2026-12-01T03:00:00Z"),
+    ];
     let summary = summarize_backups(backups, &[], Some("7"), now.parse().unwrap());
     assert_eq!(summary.last_verified.unwrap().last_verified, "new");
 }
@@ -194,8 +219,8 @@ async fn client_for(api_server: axum::Router) -> kube::Client {
     client_with_timeout(&config, std::time::Duration::from_secs(20)).unwrap()
 }
 
-/// The operator's Role was deleted along with a watched namespace, so requests for that namespace get 403. The operator
-/// must still manage the other namespaces.
+/// The operator's Role was deleted along with a watched namespace, so requests for that namespace
+/// get 403. The operator must still manage the other namespaces.
 #[tokio::test]
 async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
     let router = axum::Router::new().fallback(|uri: axum::http::Uri| async move {
@@ -225,7 +250,14 @@ async fn discovery_error_keeps_the_previous_capability() {
     let fails = axum::routing::get(async || axum::http::StatusCode::INTERNAL_SERVER_ERROR);
     let router = axum::Router::new().route("/apis/cert-manager.io/v1", fails);
     let client = client_for(router).await;
-    let found = capabilities(&client, Capabilities { cert_manager: true, prometheus: true }).await;
+    let found = capabilities(
+        &client,
+        Capabilities {
+            cert_manager: true,
+            prometheus: true,
+        },
+    )
+    .await;
     assert_eq!((found.cert_manager, found.prometheus), (true, false));
 }
 
@@ -251,9 +283,13 @@ fn status_with(conditions: &[Condition]) -> ClusterStatus {
 fn cluster_metrics_are_removed_on_deletion_or_hibernation() {
     let telemetry = Telemetry::new().unwrap();
     let series = || {
-        let text = telemetry.text().replace(r#"metastore_cluster="c",namespace="n""#, "c");
+        let text = telemetry
+            .text()
+            .replace(r#"metastore_cluster="c",namespace="n""#, "c");
         let lines = text.lines().filter(|line| line.contains("c} "));
-        lines.map(|line| line.replace("metastore_operator_", "")).collect::<Vec<_>>()
+        lines
+            .map(|line| line.replace("metastore_operator_", ""))
+            .collect::<Vec<_>>()
     };
     let behind = condition("BackupHealthy", "False", reasons::HISTORY_BEHIND);
     let status = status_with(&[
@@ -285,7 +321,12 @@ fn cluster_metrics_are_removed_on_deletion_or_hibernation() {
 #[test]
 fn dashboard_and_alerts_use_only_exported_metrics() {
     let telemetry = Telemetry::new().unwrap();
-    telemetry.record_cluster("n", "c", &status_with(&[condition("Available", "True", "")]), true);
+    telemetry.record_cluster(
+        "n",
+        "c",
+        &status_with(&[condition("Available", "True", "")]),
+        true,
+    );
     let name = ("n".to_owned(), "c".to_owned());
     telemetry.record_reconcile(&name, std::time::Duration::ZERO, true);
     telemetry.record_decoding("MetaStoreCluster", &name, false);
@@ -294,13 +335,19 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
     let metrics = telemetry.text();
     let names = |text: &str| -> std::collections::BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        words.filter(|word| word.starts_with("metastore_operator_")).map(str::to_owned).collect()
+        words
+            .filter(|word| word.starts_with("metastore_operator_"))
+            .map(str::to_owned)
+            .collect()
     };
     let directory =
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/metastore-operator/files");
     for file in ["dashboard.json", "operator-rules.yaml"] {
         let used = names(&std::fs::read_to_string(directory.join(file)).unwrap());
-        assert!(!used.is_empty() && used.is_subset(&names(&metrics)), "{file}: {used:?}");
+        assert!(
+            !used.is_empty() && used.is_subset(&names(&metrics)),
+            "{file}: {used:?}"
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! Generates `proto/src/generated` from the `.proto` files.
 //!
-//! The output is checked in so that building needs no protobuf compiler. `make fix` regenerates it, and a test
-//! fails if it is stale.
+//! The output is checked in so that building needs no protobuf compiler. `make fix` regenerates it,
+//! and a test fails if it is stale.
 
 use std::path::{Path, PathBuf};
 
@@ -27,10 +27,17 @@ fn generate(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let files: Vec<PathBuf> = PROTO_FILES.iter().map(|file| root.join(file)).collect();
     let mut descriptors = protox::compile(
         &files,
-        [root.join("etcd"), root.join("internal"), root.join("metastore")],
+        [
+            root.join("etcd"),
+            root.join("internal"),
+            root.join("metastore"),
+        ],
     )?;
     let mut config = prost_build::Config::new();
-    config.bytes(["."]).extern_path(".mvccpb.KeyValue", "crate::EncodedKeyValue").out_dir(out);
+    config
+        .bytes(["."])
+        .extern_path(".mvccpb.KeyValue", "crate::EncodedKeyValue")
+        .out_dir(out);
     tonic_prost_build::configure()
         .codec_path("crate::codec::SmallBufferCodec")
         // The server has its own handlers in `server/crates/api`.
@@ -43,7 +50,10 @@ fn generate(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     for file in &mut descriptors.file {
         file.source_code_info = None;
     }
-    std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
+    std::fs::write(
+        out.join("descriptors.bin"),
+        prost::Message::encode_to_vec(&descriptors),
+    )?;
     Ok(())
 }
 

@@ -43,34 +43,40 @@ const BUCKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// The flags of `archive`.
 #[derive(clap::Args)]
 pub struct Flags {
-    /// Location of the archive: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory
+    /// Location of the archive: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a
+    /// directory
     #[arg(long, value_name = "LOCATION")]
     to: String,
-    /// How far back a restore can go. Older files are deleted. The retention is stored with the archive [default: the
-    /// stored retention, or 30d]
+    /// How far back a restore can go. Older files are deleted. The retention is stored with the
+    /// archive [default: the stored retention, or 30d]
     #[arg(long, value_parser = text::parse_duration, value_name = "DURATION")]
     retention: Option<Duration>,
-    /// Allow a --retention that is shorter than the stored retention. Older files are deleted at once
+    /// Allow a --retention that is shorter than the stored retention. Older files are deleted at
+    /// once
     #[arg(long, requires = "retention")]
     shorten_retention: bool,
-    /// Upload interval, at least 100ms. If all members are lost, so are the last interval's changes and any upload in flight
+    /// Upload interval, at least 100ms. If all members are lost, so are the last interval's
+    /// changes and any upload in flight
     #[arg(long, default_value = "5s", value_parser = parse_interval, value_name = "DURATION")]
     interval: Duration,
-    /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to once per interval under
-    /// heavy writes
+    /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to
+    /// once per interval under heavy writes
     #[arg(long, default_value = "1h", value_parser = parse_interval, value_name = "DURATION")]
     merge_interval: Duration,
-    /// Directory that buffers changes while the bucket is unreachable. It also needs room for one snapshot [default: a
-    /// directory in ~/.local/state/metastore-history]
+    /// Directory that buffers changes while the bucket is unreachable. It also needs room for one
+    /// snapshot [default: a directory in ~/.local/state/metastore-history]
     #[arg(long, value_name = "DIRECTORY")]
     spool_dir: Option<PathBuf>,
-    /// Maximum size of the spool. At this limit recording pauses, and a compaction during the pause leaves a gap in the archive
+    /// Maximum size of the spool. At this limit recording pauses, and a compaction during the
+    /// pause leaves a gap in the archive
     #[arg(long, default_value_t = 2 << 30, value_name = "BYTES")]
     spool_bytes: u64,
-    /// Size of the cache of current values. If all keys fit, the watch does not need prev_kv. 0 disables the cache
+    /// Size of the cache of current values. If all keys fit, the watch does not need prev_kv. 0
+    /// disables the cache
     #[arg(long, default_value_t = 128 << 20, value_name = "BYTES")]
     cache_bytes: usize,
-    /// Serve /metrics, /status and /healthz at this address, without TLS. These endpoints expose no keys [default: off]
+    /// Serve /metrics, /status and /healthz at this address, without TLS. These endpoints expose
+    /// no keys [default: off]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
     /// The --etcd-prefix of kube-apiserver, for the undo plans that the web UI shows
@@ -90,9 +96,13 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 
 impl Flags {
     fn spool_directory(&self) -> Option<PathBuf> {
-        let name: String =
-            Sha256::digest(&self.to)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-        self.spool_dir.clone().or(state_directory().map(|state| state.join(name)))
+        let name: String = Sha256::digest(&self.to)[..8]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        self.spool_dir
+            .clone()
+            .or(state_directory().map(|state| state.join(name)))
     }
 }
 
@@ -104,8 +114,10 @@ pub async fn run(
     age_key: Option<String>,
 ) -> anyhow::Result<()> {
     use std::io::IsTerminal;
-    let log =
-        tracing_subscriber::fmt().with_writer(std::io::stderr).with_target(false).with_env_filter(
+    let log = tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_target(false)
+        .with_env_filter(
             tracing_subscriber::EnvFilter::try_from_default_env()
                 .unwrap_or_else(|_| "info,object_store=warn".into()),
         );
@@ -113,18 +125,27 @@ pub async fn run(
         "json" => log.json().flatten_event(true).init(),
         _ => log.with_ansi(std::io::stderr().is_terminal()).init(),
     }
-    // Make new files private: they contain Kubernetes Secrets, and their directory may be readable by other users.
+    // Make new files private: they contain Kubernetes Secrets, and their directory may be readable
+    // by other users.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let location = Location::parse(&flags.to)?;
     if location.service == Service::Directory {
         use std::os::unix::fs::DirBuilderExt;
-        let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(location.bucket);
+        let result = std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(location.bucket);
         result.with_context(|| format!("cannot create the directory {}", location.bucket))?;
     }
-    let bucket = Bucket { store: location.open()?, age_key };
+    let bucket = Bucket {
+        store: location.open()?,
+        age_key,
+    };
     // Fails early if the age key file contains no key.
     bucket.encode(&crate::format::History::default())?;
-    let spool_directory = flags.spool_directory().context("HOME is not set; use --spool-dir")?;
+    let spool_directory = flags
+        .spool_directory()
+        .context("HOME is not set; use --spool-dir")?;
     let archiver = Arc::new(Archiver {
         cluster: Cluster::new(&endpoints, options.clone())?,
         kubernetes_prefix: flags.kubernetes_prefix,
@@ -153,9 +174,13 @@ pub async fn run(
         shutdown_signal.await;
         stop.cancel();
         tokio::time::sleep(BUCKET_TIMEOUT).await;
-        tracing::warn!(bytes = archiver.spool.bytes(), "stopping with changes still in the spool");
+        tracing::warn!(
+            bytes = archiver.spool.bytes(),
+            "stopping with changes still in the spool"
+        );
     };
-    // Maintenance and request serving run as separate tasks, because they block while reading whole files.
+    // Maintenance and request serving run as separate tasks, because they block while reading whole
+    // files.
     let (runtime, maintainer, server) = (Handle::current(), archiver.clone(), archiver.clone());
     let maintenance = tokio::spawn(async move { maintain::run(&maintainer).await });
     let service = tokio::task::spawn_blocking(move || {
@@ -172,8 +197,10 @@ pub async fn run(
 
 /// Installs handlers for SIGTERM and SIGINT. The future completes on the first signal.
 pub fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
-    let (mut terminate, mut interrupt) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let (mut terminate, mut interrupt) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -185,13 +212,22 @@ pub fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
 /// Records and uploads, until `stop` is cancelled and all recorded changes are in the bucket.
 async fn record_and_upload(archiver: &Archiver, stop: &CancellationToken) {
     let mut uploader = Uploader::new(archiver);
-    let newest_spooled_file = archiver
-        .spool
-        .newest()
-        .and_then(|file| archiver.bucket.decode(&file.name, &archiver.spool.read(&file)).ok());
+    let newest_spooled_file = archiver.spool.newest().and_then(|file| {
+        archiver
+            .bucket
+            .decode(&file.name, &archiver.spool.read(&file))
+            .ok()
+    });
     let mut start = match newest_spooled_file {
-        Some(file) => Some(TimelineEnd { position: file.end(), complete_ms: file.complete_ms }),
-        None => timeout(BUCKET_TIMEOUT, uploader.end()).await.ok().and_then(Result::ok).flatten(),
+        Some(file) => Some(TimelineEnd {
+            position: file.end(),
+            complete_ms: file.complete_ms,
+        }),
+        None => timeout(BUCKET_TIMEOUT, uploader.end())
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .flatten(),
     };
     loop {
         let record = async {
@@ -210,7 +246,10 @@ fn router(archiver: Arc<Archiver>) -> Router {
     let status_archiver = archiver.clone();
     Router::new()
         .route("/healthz", get(async || "ok\n"))
-        .route("/status", get(move || std::future::ready(Json(status_archiver.status()))))
+        .route(
+            "/status",
+            get(move || std::future::ready(Json(status_archiver.status()))),
+        )
         .route(
             "/metrics",
             get(move || std::future::ready(metrics(&archiver).map_err(|error| error.to_string()))),
@@ -227,8 +266,16 @@ fn metrics(archiver: &Archiver) -> prometheus::Result<String> {
             "Age of the oldest change that may be missing from the bucket.",
             status.lag_seconds,
         ),
-        ("revision", "Newest revision in the bucket.", status.revision as f64),
-        ("gaps", "Number of gaps between timelines.", status.gaps as f64),
+        (
+            "revision",
+            "Newest revision in the bucket.",
+            status.revision as f64,
+        ),
+        (
+            "gaps",
+            "Number of gaps between timelines.",
+            status.gaps as f64,
+        ),
         (
             "spool_bytes",
             "Size of the changes that are pending upload.",
@@ -239,7 +286,11 @@ fn metrics(archiver: &Archiver) -> prometheus::Result<String> {
             "1 while a task of the archiver is failing; its log has the cause.",
             f64::from(!status.error.is_empty()),
         ),
-        ("standby", "1 while another archiver is active.", f64::from(is_standby)),
+        (
+            "standby",
+            "1 while another archiver is active.",
+            f64::from(is_standby),
+        ),
     ] {
         let gauge = Gauge::new(format!("metastore_history_{name}"), help)?;
         gauge.set(value);

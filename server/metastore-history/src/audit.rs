@@ -22,13 +22,16 @@ pub struct AuditLog(Requests);
 impl AuditLog {
     /// Reads the audit log at `path`. Returns an empty log for `None`.
     pub fn read(path: Option<&Path>) -> anyhow::Result<Self> {
-        let Some(path) = path else { return Ok(Self::default()) };
+        let Some(path) = path else {
+            return Ok(Self::default());
+        };
         load_write_requests(path)
             .map(Self)
             .with_context(|| format!("cannot read {}", path.display()))
     }
 
-    /// Finds the write request for this object (or its collection) closest to `time_ms`, and returns its user.
+    /// Finds the write request for this object (or its collection) closest to `time_ms`, and
+    /// returns its user.
     pub fn user(&self, name: ObjectKey, wants_deletion: bool, time_ms: i64) -> Option<&str> {
         let requests = |object: &str| {
             self.0.get(
@@ -88,7 +91,9 @@ fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
     let mut requests = Requests::new();
     for line in BufReader::new(std::fs::File::open(path)?).split(b'\n') {
         // The last line may be incomplete while the log is being written.
-        let Ok(event) = serde_json::from_slice::<AuditEvent>(&line?) else { continue };
+        let Ok(event) = serde_json::from_slice::<AuditEvent>(&line?) else {
+            continue;
+        };
         let is_write = ["create", "update", "patch", "delete", "deletecollection"]
             .contains(&event.verb.as_str());
         if let Ok(time) = event.stage_timestamp.parse::<jiff::Timestamp>()
@@ -96,20 +101,31 @@ fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
             && !event.request_uri.contains("dryRun=")
             && (200..300).contains(&event.response_status.code)
         {
-            let AuditObject { resource, namespace, name } = event.object_ref;
+            let AuditObject {
+                resource,
+                namespace,
+                name,
+            } = event.object_ref;
             // For a Namespace, `objectRef.namespace` repeats the object's name.
-            let namespace = if resource == "namespaces" { String::new() } else { namespace };
+            let namespace = if resource == "namespaces" {
+                String::new()
+            } else {
+                namespace
+            };
             let client = event.user_agent.split('/').next().unwrap_or_default();
             let user = format!(
                 "{} with {client} from {}",
                 event.user.username,
                 event.source_ips.join(", ")
             );
-            requests.entry([resource, namespace, name]).or_default().push((
-                event.verb.starts_with("delete"),
-                time.as_millisecond(),
-                user,
-            ));
+            requests
+                .entry([resource, namespace, name])
+                .or_default()
+                .push((
+                    event.verb.starts_with("delete"),
+                    time.as_millisecond(),
+                    user,
+                ));
         }
     }
     anyhow::ensure!(

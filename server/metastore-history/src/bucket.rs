@@ -1,4 +1,5 @@
-//! The files of an archive: their names, and how they are read and written. `docs/formats/history.md` describes them.
+//! The files of an archive: their names, and how they are read and written.
+//! `docs/formats/history.md` describes them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,7 +51,8 @@ struct Retention {
     milliseconds: i64,
 }
 
-/// A change file in the bucket. A *merged* file combines several smaller ones, and is stored under `hours/`.
+/// A change file in the bucket. A *merged* file combines several smaller ones, and is stored under
+/// `hours/`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeFile {
     pub first_revision: i64,
@@ -65,7 +67,8 @@ pub struct ChangeFile {
 pub struct SnapshotFile {
     pub revision: i64,
     pub time_ms: i64,
-    /// Identifies the cluster's auth state and the `age` encryption keys at the time of the snapshot.
+    /// Identifies the cluster's auth state and the `age` encryption keys at the time of the
+    /// snapshot.
     pub access_version: String,
     pub name: String,
     pub bytes: u64,
@@ -95,16 +98,27 @@ impl Bucket {
 
     /// Returns a fingerprint of the set of `age` encryption keys, which reveals nothing about them.
     pub fn age_keys_fingerprint(&self) -> String {
-        let lines = self.age_key.iter().flat_map(|age_key| age_key.lines()).map(str::trim);
-        let keys: BTreeSet<_> =
-            lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        let lines = self
+            .age_key
+            .iter()
+            .flat_map(|age_key| age_key.lines())
+            .map(str::trim);
+        let keys: BTreeSet<_> = lines
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .collect();
         let digest = Sha256::digest(Vec::from_iter(keys).join("\n"));
-        format!("keys-{:02x}{:02x}{:02x}{:02x}", digest[0], digest[1], digest[2], digest[3])
+        format!(
+            "keys-{:02x}{:02x}{:02x}{:02x}",
+            digest[0], digest[1], digest[2], digest[3]
+        )
     }
 
     pub fn change_file_name(&self, timeline: u32, is_merged: bool, first_revision: i64) -> String {
         let directory = if is_merged { "hours" } else { "changes" };
-        format!("{timeline:06}/{directory}/{first_revision:019}{}", self.extension())
+        format!(
+            "{timeline:06}/{directory}/{first_revision:019}{}",
+            self.extension()
+        )
     }
 
     pub fn snapshot_name(
@@ -117,7 +131,9 @@ impl Bucket {
         let time =
             jiff::Timestamp::from_millisecond(time_ms + SECOND_MS - 1)?.strftime(TIME_FORMAT);
         let extension = self.extension();
-        Ok(format!("{timeline:06}/snapshots/{revision:019}_{time}_{access_version}.db{extension}"))
+        Ok(format!(
+            "{timeline:06}/snapshots/{revision:019}_{time}_{access_version}.db{extension}"
+        ))
     }
 
     pub fn encode(&self, history: &History) -> anyhow::Result<Bytes> {
@@ -138,12 +154,19 @@ impl Bucket {
     }
 
     pub async fn read(&self, name: &str) -> anyhow::Result<Option<History>> {
-        self.fetch(name).await?.map(|encoded| self.decode(name, &encoded)).transpose()
+        self.fetch(name)
+            .await?
+            .map(|encoded| self.decode(name, &encoded))
+            .transpose()
     }
 
     /// Creates a file, unless it exists. Returns whether it was created.
     pub async fn create(&self, name: &str, content: Bytes) -> anyhow::Result<bool> {
-        match self.store.put_opts(&name.into(), content.into(), PutMode::Create.into()).await {
+        match self
+            .store
+            .put_opts(&name.into(), content.into(), PutMode::Create.into())
+            .await
+        {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
             Err(error) => Err(error.into()),
@@ -159,11 +182,15 @@ impl Bucket {
 
     /// Reads a JSON file. `None` if it is missing or damaged.
     async fn read_json<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
-        Ok(self.fetch(name).await?.and_then(|content| serde_json::from_slice(&content).ok()))
+        Ok(self
+            .fetch(name)
+            .await?
+            .and_then(|content| serde_json::from_slice(&content).ok()))
     }
 
     pub async fn timeline_start(&self, timeline: u32) -> anyhow::Result<Option<TimelineStart>> {
-        self.read_json(&format!("{timeline:06}/timeline.json")).await
+        self.read_json(&format!("{timeline:06}/timeline.json"))
+            .await
     }
 
     /// Starts a timeline, unless its number is taken. Returns whether it was created.
@@ -173,20 +200,25 @@ impl Bucket {
         start: &TimelineStart,
     ) -> anyhow::Result<bool> {
         let content = serde_json::to_vec_pretty(start)?;
-        self.create(&format!("{timeline:06}/timeline.json"), content.into()).await
+        self.create(&format!("{timeline:06}/timeline.json"), content.into())
+            .await
     }
 
     pub async fn heartbeat(&self, timeline: u32) -> anyhow::Result<Option<Heartbeat>> {
-        self.read_json(&format!("{timeline:06}/heartbeat.json")).await
+        self.read_json(&format!("{timeline:06}/heartbeat.json"))
+            .await
     }
 
     pub async fn write_heartbeat(&self, timeline: u32, heartbeat: Heartbeat) -> anyhow::Result<()> {
         let name = format!("{timeline:06}/heartbeat.json");
-        self.store.put(&name.into(), serde_json::to_vec(&heartbeat)?.into()).await?;
+        self.store
+            .put(&name.into(), serde_json::to_vec(&heartbeat)?.into())
+            .await?;
         Ok(())
     }
 
-    /// Returns the stored retention, if any. A corrupt file means unlimited retention, so that nothing is deleted.
+    /// Returns the stored retention, if any. A corrupt file means unlimited retention, so that
+    /// nothing is deleted.
     pub async fn retention_ms(&self) -> anyhow::Result<Option<i64>> {
         let parse = |content: Bytes| {
             serde_json::from_slice(&content)
@@ -197,25 +229,37 @@ impl Bucket {
 
     pub async fn write_retention(&self, milliseconds: i64) -> anyhow::Result<()> {
         let content = serde_json::to_vec(&Retention { milliseconds })?;
-        self.store.put(&RETENTION_FILE.into(), content.into()).await?;
+        self.store
+            .put(&RETENTION_FILE.into(), content.into())
+            .await?;
         Ok(())
     }
 
-    /// Whether the object store supports conditional creates, which are required to run two archivers.
+    /// Whether the object store supports conditional creates, which are required to run two
+    /// archivers.
     pub async fn has_conditional_create(&self) -> anyhow::Result<bool> {
         let content = Bytes::from_static(b"metastore-history archive writes here\n");
         let create = || self.create("README", content.clone());
-        // Creating a file that already exists must fail. The first call may be the one that creates it.
+        // Creating a file that already exists must fail. The first call may be the one that creates
+        // it.
         Ok(!create().await? || !create().await?)
     }
 
     /// Returns the numbers of the timelines, oldest first.
     pub async fn timeline_numbers(&self) -> anyhow::Result<Vec<u32>> {
-        let listing =
-            self.store.list_with_delimiter(None).await.context("cannot list the archive")?;
-        let names = listing.common_prefixes.iter().filter_map(|directory| directory.filename());
-        let mut numbers: Vec<u32> =
-            names.filter(|name| name.len() == 6).filter_map(|name| name.parse().ok()).collect();
+        let listing = self
+            .store
+            .list_with_delimiter(None)
+            .await
+            .context("cannot list the archive")?;
+        let names = listing
+            .common_prefixes
+            .iter()
+            .filter_map(|directory| directory.filename());
+        let mut numbers: Vec<u32> = names
+            .filter(|name| name.len() == 6)
+            .filter_map(|name| name.parse().ok())
+            .collect();
         numbers.sort_unstable();
         Ok(numbers)
     }
@@ -237,7 +281,14 @@ impl Bucket {
 
 /// Returns the file name extension, which depends on whether files are encrypted.
 pub fn extension(age_key: Option<&str>) -> String {
-    format!("{COMPRESSED_SUFFIX}{}", if age_key.is_some() { ENCRYPTED_SUFFIX } else { "" })
+    format!(
+        "{COMPRESSED_SUFFIX}{}",
+        if age_key.is_some() {
+            ENCRYPTED_SUFFIX
+        } else {
+            ""
+        }
+    )
 }
 
 /// Compresses and encrypts a file.
@@ -273,8 +324,10 @@ pub fn decode(name: &str, encoded: &[u8], age_key: Option<&str>) -> anyhow::Resu
 fn directory_and_stem(object: &ObjectMeta) -> Option<(&str, &str)> {
     let (_, name) = object.location.as_ref().split_once('/')?;
     let (directory, name) = name.split_once('/')?;
-    let name =
-        name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name).strip_suffix(COMPRESSED_SUFFIX)?;
+    let name = name
+        .strip_suffix(ENCRYPTED_SUFFIX)
+        .unwrap_or(name)
+        .strip_suffix(COMPRESSED_SUFFIX)?;
     Some((directory, name))
 }
 
@@ -298,7 +351,10 @@ fn snapshot_file(object: &ObjectMeta) -> Option<SnapshotFile> {
     let time = jiff::civil::DateTime::strptime(TIME_FORMAT, fields.next()?).ok()?;
     Some(SnapshotFile {
         revision,
-        time_ms: jiff::tz::Offset::UTC.to_timestamp(time).ok()?.as_millisecond(),
+        time_ms: jiff::tz::Offset::UTC
+            .to_timestamp(time)
+            .ok()?
+            .as_millisecond(),
         access_version: fields.next()?.to_owned(),
         name: object.location.to_string(),
         bytes: object.size,

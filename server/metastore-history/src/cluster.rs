@@ -32,12 +32,13 @@ use crate::selection::{Selection, State, Subject, deep_copy, prefix_range};
 
 /// A call fails if the cluster sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for watching a revision that may have no events. etcd serves lagging watches every 100 ms.
+/// Timeout for watching a revision that may have no events. etcd serves lagging watches every 100
+/// ms.
 const EMPTY_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between a watch's progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
-/// Page sizes of scans without and with values. They are large, because the member counts all remaining keys for each
-/// page.
+/// Page sizes of scans without and with values. They are large, because the member counts all
+/// remaining keys for each page.
 const KEYS_PAGE_SIZE: i64 = 20_000;
 const VALUES_PAGE_SIZE: i64 = 1000;
 /// Above this many keys, a range scan replaces point reads.
@@ -69,7 +70,9 @@ impl std::error::Error for RpcError {}
 
 /// Whether `error` is the `expected` etcd error.
 pub fn is_etcd_error(error: &anyhow::Error, expected: EtcdError) -> bool {
-    error.downcast_ref::<RpcError>().is_some_and(|RpcError(status)| expected.matches(status))
+    error
+        .downcast_ref::<RpcError>()
+        .is_some_and(|RpcError(status)| expected.matches(status))
 }
 
 /// Whether a read failed because it requested a compacted or future revision.
@@ -105,8 +108,15 @@ pub fn mod_revision_equals(key: Bytes, mod_revision: i64) -> Compare {
 }
 
 pub fn put(key: Bytes, value: Bytes, lease: i64) -> RequestOp {
-    let request = PutRequest { key, value, lease, ..PutRequest::default() };
-    RequestOp { request: Some(request_op::Request::RequestPut(request)) }
+    let request = PutRequest {
+        key,
+        value,
+        lease,
+        ..PutRequest::default()
+    };
+    RequestOp {
+        request: Some(request_op::Request::RequestPut(request)),
+    }
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> anyhow::Result<T> {
@@ -129,23 +139,33 @@ impl Cluster {
         rpc: &Rpc,
         request: &impl Message,
     ) -> anyhow::Result<A> {
-        let response =
-            self.0.with_idle_timeout(IDLE_TIMEOUT, self.0.invoke(rpc.path(), request)).await;
-        Ok(response.context("the cluster is not responding")?.map_err(RpcError)?)
+        let response = self
+            .0
+            .with_idle_timeout(IDLE_TIMEOUT, self.0.invoke(rpc.path(), request))
+            .await;
+        Ok(response
+            .context("the cluster is not responding")?
+            .map_err(RpcError)?)
     }
 
     async fn range(&self, request: &RangeRequest) -> anyhow::Result<RangeResponse> {
         self.call(&rpc::RANGE, request).await
     }
 
-    /// Returns the cluster's id and its newest revision. Requires read permission on the first key of `range`.
+    /// Returns the cluster's id and its newest revision. Requires read permission on the first key
+    /// of `range`.
     pub async fn header(&self, range: &KeyRange) -> anyhow::Result<ResponseHeader> {
         self.header_at(range, 0).await
     }
 
     async fn header_at(&self, range: &KeyRange, revision: i64) -> anyhow::Result<ResponseHeader> {
         let key = range.start.clone();
-        let request = RangeRequest { key, revision, count_only: true, ..RangeRequest::default() };
+        let request = RangeRequest {
+            key,
+            revision,
+            count_only: true,
+            ..RangeRequest::default()
+        };
         Ok(self.range(&request).await?.header.unwrap_or_default())
     }
 
@@ -164,9 +184,18 @@ impl Cluster {
 
     /// Reads a key at a revision. 0 means the newest revision.
     pub async fn get(&self, key: Bytes, revision: i64) -> anyhow::Result<Option<KeyValue>> {
-        let response =
-            self.range(&RangeRequest { key, revision, ..RangeRequest::default() }).await?;
-        Ok(response.kvs.first().map(EncodedKeyValue::decode).transpose()?)
+        let response = self
+            .range(&RangeRequest {
+                key,
+                revision,
+                ..RangeRequest::default()
+            })
+            .await?;
+        Ok(response
+            .kvs
+            .first()
+            .map(EncodedKeyValue::decode)
+            .transpose()?)
     }
 
     /// Visits the pairs of a range at a revision, until `visit` returns false.
@@ -182,7 +211,11 @@ impl Cluster {
             range_end: range_end(range),
             revision,
             keys_only,
-            limit: if keys_only { KEYS_PAGE_SIZE } else { VALUES_PAGE_SIZE },
+            limit: if keys_only {
+                KEYS_PAGE_SIZE
+            } else {
+                VALUES_PAGE_SIZE
+            },
             ..RangeRequest::default()
         };
         self.paginate(request, visit).await
@@ -212,8 +245,11 @@ impl Cluster {
     /// Returns the selected keys at a revision.
     pub async fn state(&self, selection: &Selection, revision: i64) -> anyhow::Result<State> {
         let (mut state, mut keys) = (State::new(), selection.keys.clone());
-        let mut ranges: Vec<_> =
-            selection.prefixes.iter().map(|prefix| prefix_range(prefix)).collect();
+        let mut ranges: Vec<_> = selection
+            .prefixes
+            .iter()
+            .map(|prefix| prefix_range(prefix))
+            .collect();
         let subject = selection.includes_subject.then_some(&selection.subject);
         if let Some(Subject::Range(range)) = subject {
             ranges.push(range.clone());
@@ -224,13 +260,23 @@ impl Cluster {
                 keys.extend(selection.contains(&pair.key).then(|| deep_copy(&pair).key));
                 true
             };
-            self.scan(&prefix_range(selection.registry.0.as_bytes()), revision, true, collect)
-                .await?;
+            self.scan(
+                &prefix_range(selection.registry.0.as_bytes()),
+                revision,
+                true,
+                collect,
+            )
+            .await?;
         }
-        if let Some((first, last)) =
-            keys.first().zip(keys.last()).filter(|_| keys.len() > POINT_READS_MAX)
+        if let Some((first, last)) = keys
+            .first()
+            .zip(keys.last())
+            .filter(|_| keys.len() > POINT_READS_MAX)
         {
-            ranges.push(KeyRange::new(first.clone(), [&last[..], b"\0"].concat().into()));
+            ranges.push(KeyRange::new(
+                first.clone(),
+                [&last[..], b"\0"].concat().into(),
+            ));
         }
         for range in &ranges {
             let collect = |pair: KeyValue| {
@@ -242,8 +288,16 @@ impl Cluster {
         }
         keys.retain(|key| !ranges.iter().any(|range| range.contains(key)));
         let reads = stream::iter(keys).map(|key| self.get(key, revision));
-        let pairs: Vec<_> = reads.buffer_unordered(MAX_CONCURRENT_CALLS).try_collect().await?;
-        state.extend(pairs.into_iter().flatten().map(|pair| (pair.key.clone(), pair)));
+        let pairs: Vec<_> = reads
+            .buffer_unordered(MAX_CONCURRENT_CALLS)
+            .try_collect()
+            .await?;
+        state.extend(
+            pairs
+                .into_iter()
+                .flatten()
+                .map(|pair| (pair.key.clone(), pair)),
+        );
         Ok(state)
     }
 
@@ -271,23 +325,36 @@ impl Cluster {
         }
     }
 
-    /// Returns a version string that changes with users and roles, and when authentication is enabled or disabled.
+    /// Returns a version string that changes with users and roles, and when authentication is
+    /// enabled or disabled.
     pub async fn auth_version(&self) -> anyhow::Result<String> {
         let status: AuthStatusResponse =
             self.call(&rpc::AUTH_STATUS, &AuthStatusRequest {}).await?;
-        Ok(format!("auth-{}-{}", status.auth_revision, if status.enabled { "on" } else { "off" }))
+        Ok(format!(
+            "auth-{}-{}",
+            status.auth_revision,
+            if status.enabled { "on" } else { "off" }
+        ))
     }
 
-    /// Returns a revision with the digest of its events, or `None` for a compacted or future revision.
+    /// Returns a revision with the digest of its events, or `None` for a compacted or future
+    /// revision.
     pub async fn position(&self, revision: i64) -> anyhow::Result<Option<Position>> {
         let all_keys = KeyRange::all();
-        let Some(header) = self.try_header_at(&all_keys, revision).await? else { return Ok(None) };
-        // The first revision of a new store has no events. The same holds after a restore with a revision bump.
+        let Some(header) = self.try_header_at(&all_keys, revision).await? else {
+            return Ok(None);
+        };
+        // The first revision of a new store has no events. The same holds after a restore with a
+        // revision bump.
         let mut events = Vec::new();
         if revision > 1 {
             let may_be_empty = self.try_header_at(&all_keys, revision - 1).await?.is_none();
             let mut watch = self.watch_with(&all_keys, revision, false).await?;
-            let limit = if may_be_empty { EMPTY_REVISION_TIMEOUT } else { IDLE_TIMEOUT };
+            let limit = if may_be_empty {
+                EMPTY_REVISION_TIMEOUT
+            } else {
+                IDLE_TIMEOUT
+            };
             match timeout(limit, watch.next()).await {
                 Ok(Ok(first)) => events = first,
                 Ok(Err(error)) if error.is::<Compacted>() => return Ok(None),
@@ -296,7 +363,11 @@ impl Cluster {
                 Err(_) => bail!("the cluster has not sent revision {revision}"),
             }
         }
-        Ok(Some(Position::from_events(header.cluster_id, revision, events.iter())))
+        Ok(Some(Position::from_events(
+            header.cluster_id,
+            revision,
+            events.iter(),
+        )))
     }
 
     /// Whether the cluster has this position in its history.
@@ -304,18 +375,27 @@ impl Cluster {
         Ok(self.position(position.revision).await? == Some(position))
     }
 
-    /// Whether any revision in `archived` differs from the cluster's. Compacted revisions are skipped.
+    /// Whether any revision in `archived` differs from the cluster's. Compacted revisions are
+    /// skipped.
     pub async fn diverges_from(&self, archived: &History) -> anyhow::Result<bool> {
         let (all_keys, last) = (KeyRange::all(), archived.last_revision());
         let mut next = archived.base.revision + 1;
         // Start one revision early, because events at the compact revision may be incomplete.
-        let mut watch = self.watch_with(&all_keys, archived.base.revision, false).await?;
+        let mut watch = self
+            .watch_with(&all_keys, archived.base.revision, false)
+            .await?;
         while next <= last {
-            match timeout(IDLE_TIMEOUT, watch.next()).await.context("the watch timed out")? {
+            match timeout(IDLE_TIMEOUT, watch.next())
+                .await
+                .context("the watch timed out")?
+            {
                 Ok(events) => {
                     let end = events.last().map_or(last, Event::revision).min(last);
                     let is_compared = |event: &&Event| (next..=end).contains(&event.revision());
-                    let expected = archived.events().filter(is_compared).map(|event| &event.pair);
+                    let expected = archived
+                        .events()
+                        .filter(is_compared)
+                        .map(|event| &event.pair);
                     if !expected.eq(events.iter().filter(is_compared).map(|event| &event.pair)) {
                         return Ok(true);
                     }
@@ -359,7 +439,9 @@ impl Cluster {
         let later_requests = stream::poll_fn(move |context| queue.poll_recv(context));
         let mut client = WatchClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
         let mut request = Request::new(stream::iter([create]).chain(later_requests));
-        request.metadata_mut().insert(WATCH_BATCH_EVENTS_KEY, MetadataValue::from_static("true"));
+        request
+            .metadata_mut()
+            .insert(WATCH_BATCH_EVENTS_KEY, MetadataValue::from_static("true"));
         let responses = with_timeout(client.watch(request)).await?;
         let (responses, received_at) = (responses.into_inner(), Instant::now());
         Ok(Watch {
@@ -373,8 +455,9 @@ impl Cluster {
         })
     }
 
-    /// Passes the past events in `range` to `visit`, one revision at a time. Starts at `first_revision` or the compact
-    /// revision, whichever is later, and returns that start revision.
+    /// Passes the past events in `range` to `visit`, one revision at a time. Starts at
+    /// `first_revision` or the compact revision, whichever is later, and returns that start
+    /// revision.
     pub async fn replay(
         &self,
         range: &KeyRange,
@@ -387,7 +470,9 @@ impl Cluster {
         while last.max(watch.progress_revision) < newest {
             match timeout(PROGRESS_INTERVAL, watch.next()).await {
                 Ok(Ok(events)) => {
-                    events.chunk_by(|a, b| a.revision() == b.revision()).for_each(&mut visit);
+                    events
+                        .chunk_by(|a, b| a.revision() == b.revision())
+                        .for_each(&mut visit);
                     last = events.last().map_or(last, Event::revision);
                 }
                 Ok(Err(error)) => match error.downcast_ref() {
@@ -403,7 +488,9 @@ impl Cluster {
                 // A member responds to a progress request only after it has sent all events.
                 Err(_) => {
                     let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                    let _ = watch.requests.try_send(WatchRequest { request_union: Some(request) });
+                    let _ = watch.requests.try_send(WatchRequest {
+                        request_union: Some(request),
+                    });
                 }
             }
         }
@@ -413,7 +500,9 @@ impl Cluster {
     pub async fn save_snapshot(&self, mut file: &std::fs::File) -> anyhow::Result<()> {
         let mut client =
             MaintenanceClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
-        let mut parts = with_timeout(client.snapshot(SnapshotRequest {})).await?.into_inner();
+        let mut parts = with_timeout(client.snapshot(SnapshotRequest {}))
+            .await?
+            .into_inner();
         while let Some(part) = with_timeout(parts.message()).await? {
             tokio::task::block_in_place(|| file.write_all(&part.blob))?;
         }
@@ -443,7 +532,8 @@ impl Watch {
     /// Waits for the next events. Never splits a revision. Cancel safe.
     ///
     /// # Errors
-    /// [`Compacted`] if the watch has fallen behind a compaction, and [`RpcError`] if the stream fails. Open a new watch after either.
+    /// [`Compacted`] if the watch has fallen behind a compaction, and [`RpcError`] if the stream
+    /// fails. Open a new watch after either.
     pub async fn next(&mut self) -> anyhow::Result<Vec<Event>> {
         loop {
             let response = self.responses.message().await.map_err(RpcError)?;
@@ -453,7 +543,10 @@ impl Watch {
                 bail!(Compacted(response.compact_revision));
             }
             if response.canceled {
-                bail!("the member has cancelled the watch: {}", response.cancel_reason);
+                bail!(
+                    "the member has cancelled the watch: {}",
+                    response.cancel_reason
+                );
             }
             if response.events.is_empty() && !response.created {
                 self.progress_revision = response.header.unwrap_or_default().revision;
@@ -462,16 +555,24 @@ impl Watch {
                 let mut event = Event {
                     is_deletion: event.r#type != 0,
                     pair: event.kv.unwrap_or_default().decode()?,
-                    previous: event.prev_kv.as_ref().map(EncodedKeyValue::decode).transpose()?,
+                    previous: event
+                        .prev_kv
+                        .as_ref()
+                        .map(EncodedKeyValue::decode)
+                        .transpose()?,
                 };
                 self.budget.apply(&mut event);
                 self.fragments.push(event);
             }
             // The next fragment may continue the last revision.
-            let partial_revision =
-                self.fragments.last().filter(|_| response.fragment).map(Event::revision);
-            let ready_count =
-                self.fragments.partition_point(|event| Some(event.revision()) != partial_revision);
+            let partial_revision = self
+                .fragments
+                .last()
+                .filter(|_| response.fragment)
+                .map(Event::revision);
+            let ready_count = self
+                .fragments
+                .partition_point(|event| Some(event.revision()) != partial_revision);
             if ready_count > 0 {
                 let rest = self.fragments.split_off(ready_count);
                 return Ok(std::mem::replace(&mut self.fragments, rest));

@@ -15,10 +15,13 @@ const MASK: &str = "***";
 const UNREADABLE: &str = "the whole value, which is encrypted or unreadable";
 
 fn is_secret(registry: &Registry, pair: &KeyValue) -> bool {
-    registry.parse_key(&pair.key).is_some_and(|name| name.resource == "secrets")
+    registry
+        .parse_key(&pair.key)
+        .is_some_and(|name| name.resource == "secrets")
 }
 
-/// Prints Kubernetes objects as JSON, and other values verbatim (after their key, if there are several pairs).
+/// Prints Kubernetes objects as JSON, and other values verbatim (after their key, if there are
+/// several pairs).
 pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> anyhow::Result<()> {
     let mut output = std::io::stdout().lock();
     let mut unreadable = Vec::new();
@@ -48,12 +51,20 @@ fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Ve
         return (!is_masked).then(|| pair.value.to_vec());
     };
     let mut json = object.json().clone();
-    json.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
+    json.get_mut("metadata")?
+        .as_object_mut()?
+        .remove("managedFields");
 
-    for (name, field) in json.as_object_mut().into_iter().flatten().filter(|_| is_masked) {
+    for (name, field) in json
+        .as_object_mut()
+        .into_iter()
+        .flatten()
+        .filter(|_| is_masked)
+    {
         match &name[..] {
             "apiVersion" | "kind" | "type" | "immutable" => {}
-            // Mask annotations too, because kubectl and other tools copy the whole Secret into an annotation.
+            // Mask annotations too, because kubectl and other tools copy the whole Secret into an
+            // annotation.
             "metadata" => field
                 .get_mut("annotations")
                 .and_then(Value::as_object_mut)
@@ -75,8 +86,14 @@ fn add_leaves(value: &Value, path: String, leaves: &mut BTreeMap<String, String>
         Value::Object(fields) if !fields.is_empty() && !path.ends_with("].fieldsV1") => {
             for (name, field) in fields {
                 // Quote names with dots or brackets, so that no two fields have the same path.
-                let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
-                let step = if is_plain { format!(".{name}") } else { format!("[{name:?}]") };
+                let is_plain = name
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+                let step = if is_plain {
+                    format!(".{name}")
+                } else {
+                    format!("[{name:?}]")
+                };
                 add_leaves(field, path.clone() + &step, leaves);
             }
         }
@@ -109,12 +126,17 @@ pub fn lines(
     current: Option<&KeyValue>,
     proposed: Option<&KeyValue>,
 ) -> Vec<String> {
-    let Some(subject) = proposed.or(current) else { return Vec::new() };
+    let Some(subject) = proposed.or(current) else {
+        return Vec::new();
+    };
     let (old, new) = (leaves(registry, current), leaves(registry, proposed));
     let paths = BTreeSet::from_iter(old.keys().chain(new.keys()));
 
     let mut lines = Vec::new();
-    for path in paths.into_iter().filter(|path| old.get(*path) != new.get(*path)) {
+    for path in paths
+        .into_iter()
+        .filter(|path| old.get(*path) != new.get(*path))
+    {
         // kubectl and other tools copy a whole Secret into an annotation.
         let is_public = [".apiVersion", ".kind", ".type", ".immutable"].contains(&&path[..])
             || path.starts_with(".metadata.") && !path.starts_with(".metadata.annotations");
@@ -139,7 +161,11 @@ mod tests {
         let [old, new] = [old, new].map(|mut object| {
             (object["kind"], object["metadata"]["uid"]) = (json!("Kind"), json!("uid"));
             let key = format!("/registry/{resource}/shop/a").into();
-            KeyValue { key, value: object.to_string().into(), ..KeyValue::default() }
+            KeyValue {
+                key,
+                value: object.to_string().into(),
+                ..KeyValue::default()
+            }
         });
         lines(&Registry::new("/registry"), Some(&old), Some(&new))
     }
@@ -162,7 +188,10 @@ mod tests {
             assert_eq!(diff("jobs", json!({}), new), [expected]);
         }
 
-        assert_eq!(diff("jobs", json!({"a": {"b": 1}}), json!({"a.b": 1})).len(), 2);
+        assert_eq!(
+            diff("jobs", json!({"a": {"b": 1}}), json!({"a.b": 1})).len(),
+            2
+        );
         let secret =
             json!({"data": {"a": "hunter2"}, "metadata": {"annotations": {"a.b": "hunter2"}}});
         assert_eq!(

@@ -26,7 +26,8 @@ use crate::timeline::{Timeline, locate};
 const BUFFER_BYTES: usize = 1 << 20;
 /// The TTL of a lease that the archiver could not look up.
 const UNKNOWN_TTL_SECONDS: i64 = 3600;
-/// The TTL of a lease that had already expired when it was looked up. The server rounds it up to the minimum TTL.
+/// The TTL of a lease that had already expired when it was looked up. The server rounds it up to
+/// the minimum TTL.
 const EXPIRED_TTL_SECONDS: i64 = 1;
 
 /// The flags of `export`.
@@ -37,13 +38,15 @@ pub struct Flags {
     /// Location of the archive (as passed to `archive --to`)
     #[arg(long, value_name = "LOCATION")]
     pub from: String,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the newest restore point]
+    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the newest
+    /// restore point]
     #[arg(long, value_name = "WHEN")]
     at: Option<RestorePoint>,
     /// Read only this timeline [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
-    /// Compact only up to this revision. To compare HashKV with a cluster, use its compact revision [default: the restore point]
+    /// Compact only up to this revision. To compare HashKV with a cluster, use its compact
+    /// revision [default: the restore point]
     #[arg(
         long,
         value_name = "REVISION",
@@ -70,13 +73,20 @@ pub async fn run(
     bucket: &Bucket,
     scratch_dir: &Path,
 ) -> anyhow::Result<ExportSummary> {
-    // The output is renamed into place, which would destroy a symlink or a device node at that path.
+    // The output is renamed into place, which would destroy a symlink or a device node at that
+    // path.
     ensure!(
-        flags.file.symlink_metadata().map_or(true, |metadata| metadata.is_file()),
+        flags
+            .file
+            .symlink_metadata()
+            .map_or(true, |metadata| metadata.is_file()),
         "{} is not a regular file; use another name",
         flags.file.display()
     );
-    let directory = flags.file.parent().filter(|directory| !directory.as_os_str().is_empty());
+    let directory = flags
+        .file
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty());
     let output = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")));
     let mut output = output.with_context(|| format!("cannot write {}", flags.file.display()))?;
     let step = Arc::new(Mutex::new("Listing the archive".to_owned()));
@@ -86,7 +96,8 @@ pub async fn run(
         move || step.lock().clone()
     });
     let mut timelines = Timeline::open_selected(bucket, flags.timeline).await?;
-    // Skip new timelines that have no snapshot: the cluster may have been lost before the archiver could take one.
+    // Skip new timelines that have no snapshot: the cluster may have been lost before the archiver
+    // could take one.
     while flags.at.is_none()
         && timelines.len() > 1
         && let Some(last) = timelines.pop_if(|last| last.snapshots.is_empty())
@@ -97,12 +108,17 @@ pub async fn run(
         );
     }
     let (timeline, revision) = locate(&timelines, flags.at).await?;
-    let time_ms =
-        if let Some(RestorePoint::TimeMs(time_ms)) = flags.at { Some(time_ms) } else { None };
+    let time_ms = if let Some(RestorePoint::TimeMs(time_ms)) = flags.at {
+        Some(time_ms)
+    } else {
+        None
+    };
     set_step("Downloading the snapshot".to_owned());
     let snapshot = timeline.download(revision, time_ms, scratch_dir).await?;
-    let compact_revision =
-        flags.compact_revision.unwrap_or(revision).max(snapshot.compact_revision);
+    let compact_revision = flags
+        .compact_revision
+        .unwrap_or(revision)
+        .max(snapshot.compact_revision);
     ensure!(
         compact_revision <= revision,
         "--compact-revision is after the restore point, revision {revision}"
@@ -111,7 +127,10 @@ pub async fn run(
     let mut ttls = HashMap::new();
     let mut changes = BufWriter::with_capacity(BUFFER_BYTES, scratch_file(scratch_dir)?);
     let save = |history: History| {
-        set_step(format!("Reading changes: revision {} of {revision}", history.last_revision()));
+        set_step(format!(
+            "Reading changes: revision {} of {revision}",
+            history.last_revision()
+        ));
         for Lease { id, ttl } in &history.leases {
             let known_ttl = ttls.entry(*id).or_insert(0);
             *known_ttl = if *ttl > 0 { *ttl } else { *known_ttl };
@@ -119,13 +138,19 @@ pub async fn run(
         Ok(write_rows(&history, &mut changes)?)
     };
     timeline.read(snapshot.revision, revision, save).await?;
-    let changes = changes.into_inner().map_err(std::io::IntoInnerError::into_error)?;
+    let changes = changes
+        .into_inner()
+        .map_err(std::io::IntoInnerError::into_error)?;
 
-    // Excluding keys makes the data differ from the history at this revision. Bump the revision, so that no archiver
-    // mistakes the restored cluster for a continuation of the history.
+    // Excluding keys makes the data differ from the history at this revision. Bump the revision, so
+    // that no archiver mistakes the restored cluster for a continuation of the history.
     let revision_bump = i64::from(!flags.without.is_empty());
     let (revision, compact_revision) = (revision + revision_bump, compact_revision + revision_bump);
-    let excluded_prefixes = flags.without.into_iter().map(OsStringExt::into_vec).collect();
+    let excluded_prefixes = flags
+        .without
+        .into_iter()
+        .map(OsStringExt::into_vec)
+        .collect();
     let mut store = Store {
         snapshot,
         changes,
@@ -138,8 +163,10 @@ pub async fn run(
         set_step("Compacting".to_owned());
         store.compact(&ttls)?;
         let layout = store.build(BoltBuilder::measure())?;
-        let (mut digest, mut file) =
-            (Sha256::new(), BufWriter::with_capacity(BUFFER_BYTES, output.as_file_mut()));
+        let (mut digest, mut file) = (
+            Sha256::new(),
+            BufWriter::with_capacity(BUFFER_BYTES, output.as_file_mut()),
+        );
         let mut written = 0;
         let sink = |pages: &[u8]| {
             written += pages.len() as u64;
@@ -155,23 +182,39 @@ pub async fn run(
     });
     let path = flags.file.display();
     let bytes = bytes.with_context(|| format!("cannot write {path}"))?;
-    output.persist(&flags.file).with_context(|| format!("cannot write {path}"))?;
+    output
+        .persist(&flags.file)
+        .with_context(|| format!("cannot write {path}"))?;
     let text = format!(
         "{path}: revision {revision} of timeline {}, {}",
         timeline.number,
         human_bytes(bytes)
     );
-    Ok(ExportSummary { revision, timeline: timeline.number, bytes, text })
+    Ok(ExportSummary {
+        revision,
+        timeline: timeline.number,
+        bytes,
+        text,
+    })
 }
 
-/// Appends a change file's events as bbolt rows: the encoded revision and the key-value pair, both length-prefixed.
+/// Appends a change file's events as bbolt rows: the encoded revision and the key-value pair, both
+/// length-prefixed.
 fn write_rows(history: &History, output: &mut impl Write) -> std::io::Result<()> {
     let mut revision = Revision::NONE;
     for event in history.events() {
-        let sub = if event.revision() == revision.main { revision.sub + 1 } else { 0 };
+        let sub = if event.revision() == revision.main {
+            revision.sub + 1
+        } else {
+            0
+        };
         revision = Revision::new(event.revision(), sub);
         let pair = if event.is_deletion {
-            KeyValue { key: event.pair.key.clone(), ..KeyValue::default() }.encode_to_vec()
+            KeyValue {
+                key: event.pair.key.clone(),
+                ..KeyValue::default()
+            }
+            .encode_to_vec()
         } else {
             event.pair.encode_to_vec()
         };
@@ -211,12 +254,17 @@ impl Store {
             }
             let (revision, is_deletion) =
                 Revision::from_key(&parts[0]).context("a temporary file is damaged")?;
-            visit(Row { revision, is_deletion, pair: &parts[1] })?;
+            visit(Row {
+                revision,
+                is_deletion,
+                pair: &parts[1],
+            })?;
         }
         Ok(())
     }
 
-    /// Determines which rows survive compaction and which leases to export. `ttls` comes from the change files.
+    /// Determines which rows survive compaction and which leases to export. `ttls` comes from the
+    /// change files.
     fn compact(&mut self, ttls: &HashMap<i64, i64>) -> anyhow::Result<()> {
         let (mut last_changes, mut lease_by_key) = (HashMap::new(), HashMap::new());
         self.rows(&mut |row| {
@@ -245,7 +293,8 @@ impl Store {
                 Some(_) => EXPIRED_TTL_SECONDS,
                 None => UNKNOWN_TTL_SECONDS,
             };
-            self.leases.insert(row_key, Lease { id, ttl }.encode_to_vec());
+            self.leases
+                .insert(row_key, Lease { id, ttl }.encode_to_vec());
         }
         Ok(())
     }
@@ -256,7 +305,8 @@ impl Store {
             let name = &*String::from_utf8_lossy(name);
             builder.bucket(name)?;
             let mut rows = match name {
-                // An alarm that was active at the time of the snapshot would block the restored cluster.
+                // An alarm that was active at the time of the snapshot would block the restored
+                // cluster.
                 "key" | "alarm" => BTreeMap::new(),
                 "lease" => self.leases.clone(),
                 _ => file.rows(name)?.into_iter().collect(),
@@ -276,7 +326,10 @@ impl Store {
                     let is_retained = row.revision.main > self.compact_revision
                         || self.last_changes.get(key) == Some(&row.revision);
                     if is_retained
-                        && !self.excluded_prefixes.iter().any(|prefix| key.starts_with(prefix))
+                        && !self
+                            .excluded_prefixes
+                            .iter()
+                            .any(|prefix| key.starts_with(prefix))
                     {
                         builder.row(row.revision.to_key(row.is_deletion).as_bytes(), row.pair)?;
                     }

@@ -1,4 +1,5 @@
-//! The format of a change file, which holds consecutive revisions in an archive. `history.proto` documents the fields.
+//! The format of a change file, which holds consecutive revisions in an archive. `history.proto`
+//! documents the fields.
 
 use metastore_proto::KeyValue;
 use prost::Message;
@@ -24,7 +25,8 @@ pub struct History {
     pub is_fresh_start: bool,
 }
 
-/// Revisions that were committed after `after_ms`, and that the archiver received together at `until_ms`.
+/// Revisions that were committed after `after_ms`, and that the archiver received together at
+/// `until_ms`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Changes {
     #[prost(int64, tag = "1")]
@@ -78,8 +80,14 @@ impl Position {
         for event in events.filter(|event| event.revision() == revision) {
             hash.update(event.pair.encode_length_delimited_to_vec());
         }
-        let digest = hash.finalize()[..8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        Self { cluster_id, revision, digest }
+        let digest = hash.finalize()[..8]
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        Self {
+            cluster_id,
+            revision,
+            digest,
+        }
     }
 }
 
@@ -94,8 +102,8 @@ impl Event {
     }
 }
 
-/// Caps the size of the previous values per revision, since one small DeleteRange can delete every key. No data is
-/// lost: the deleted values are in a snapshot or in earlier changes.
+/// Caps the size of the previous values per revision, since one small DeleteRange can delete every
+/// key. No data is lost: the deleted values are in a snapshot or in earlier changes.
 #[derive(Default)]
 pub struct PrevKvBudget {
     revision: i64,
@@ -105,12 +113,16 @@ pub struct PrevKvBudget {
 impl PrevKvBudget {
     pub fn apply(&mut self, event: &mut Event) {
         if self.revision != event.revision() {
-            *self = Self { revision: event.revision(), bytes: 0 };
+            *self = Self {
+                revision: event.revision(),
+                bytes: 0,
+            };
         }
         self.bytes += event.previous.as_ref().map_or(0, Message::encoded_len);
         if self.bytes > PREVIOUS_BYTES_MAX && event.is_deletion {
             event.previous = None;
-            // Copy the key, because a slice of the watch response would keep the whole response in memory.
+            // Copy the key, because a slice of the watch response would keep the whole response in
+            // memory.
             event.pair = KeyValue {
                 key: bytes::Bytes::copy_from_slice(&event.pair.key),
                 mod_revision: self.revision,
@@ -127,7 +139,9 @@ impl History {
 
     /// Returns the last revision, or the base revision if the file is empty.
     pub fn last_revision(&self) -> i64 {
-        self.events().next_back().map_or(self.base.revision, Event::revision)
+        self.events()
+            .next_back()
+            .map_or(self.base.revision, Event::revision)
     }
 
     /// Returns the position of the last revision.
@@ -144,9 +158,12 @@ impl History {
         is_in_file.then(|| Position::from_events(self.base.cluster_id, revision, self.events()))
     }
 
-    /// Removes the changes up to and including `revision`. Does nothing if `revision` is outside this file.
+    /// Removes the changes up to and including `revision`. Does nothing if `revision` is outside
+    /// this file.
     pub fn truncate_through(&mut self, revision: i64) {
-        let Some(position) = self.position(revision) else { return };
+        let Some(position) = self.position(revision) else {
+            return;
+        };
         self.base = position;
         self.changes.retain_mut(|changes| {
             changes.events.retain(|event| event.revision() > revision);
@@ -172,18 +189,36 @@ mod tests {
     #[test]
     fn encoding_matches_history_proto() {
         let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-        let files =
-            protox::compile(["history.proto"], [directory, &directory.join("../../proto/etcd")])
-                .unwrap();
+        let files = protox::compile(
+            ["history.proto"],
+            [directory, &directory.join("../../proto/etcd")],
+        )
+        .unwrap();
         let message = DescriptorPool::from_file_descriptor_set(files)
             .unwrap()
             .get_message_by_name("metastore.history.History");
-        let pair = KeyValue { key: "k".into(), mod_revision: 5, ..KeyValue::default() };
-        let event = Event { is_deletion: true, pair: pair.clone(), previous: Some(pair) };
+        let pair = KeyValue {
+            key: "k".into(),
+            mod_revision: 5,
+            ..KeyValue::default()
+        };
+        let event = Event {
+            is_deletion: true,
+            pair: pair.clone(),
+            previous: Some(pair),
+        };
         let history = History {
-            changes: vec![Changes { after_ms: 1, until_ms: 2, events: vec![event] }],
+            changes: vec![Changes {
+                after_ms: 1,
+                until_ms: 2,
+                events: vec![event],
+            }],
             leases: vec![Lease { id: 6, ttl: 7 }],
-            base: Position { cluster_id: 3, revision: 4, digest: 8 },
+            base: Position {
+                cluster_id: 3,
+                revision: 4,
+                digest: 8,
+            },
             complete_ms: 9,
             is_fresh_start: true,
         };

@@ -1,4 +1,5 @@
-//! Groups deletions and bulk edits into incidents. `docs/decisions/2026-12-26-incidents.md` explains the rules.
+//! Groups deletions and bulk edits into incidents. `docs/decisions/2026-12-26-incidents.md`
+//! explains the rules.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -17,7 +18,8 @@ use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 const CASCADE_GAP_MS: i64 = 24 * HOUR_MS;
 /// The maximum time between related deletions in one incident.
 const SERIES_GAP_MS: i64 = 30 * SECOND_MS;
-/// The maximum time between related edits, or between changes to cluster-scoped objects, in one incident.
+/// The maximum time between related edits, or between changes to cluster-scoped objects, in one
+/// incident.
 const BURST_GAP_MS: i64 = 5 * SECOND_MS;
 /// The assumed write rate when revisions have no timestamps.
 const REVISIONS_PER_SECOND: i64 = 4;
@@ -46,7 +48,8 @@ pub struct Change {
     pub when: RevisionTime,
     /// The Kubernetes kind; empty for other keys.
     pub kind: String,
-    /// Whether this is normal churn. A routine change can join an incident, but cannot start or prolong an incident.
+    /// Whether this is normal churn. A routine change can join an incident, but cannot start or
+    /// prolong an incident.
     pub is_routine: bool,
     /// The key from which this deletion cascaded: an owner, a Namespace, a CRD or a PVC.
     pub cause: Option<Bytes>,
@@ -89,21 +92,30 @@ impl Incident {
         let mut changes: Vec<_> = self.changes.iter().collect();
         changes.sort_by_key(|(_, change)| change.when.revision);
         for (key, change) in changes {
-            if change.cause.as_ref().is_some_and(|cause| keys.contains(cause)) {
+            if change
+                .cause
+                .as_ref()
+                .is_some_and(|cause| keys.contains(cause))
+            {
                 keys.insert(key.clone());
             }
         }
         keys
     }
 
-    /// Summarizes the keys matching `is_counted`: "deleted 8 objects in shop: Namespace, 6 Deployments, Secret".
+    /// Summarizes the keys matching `is_counted`: "deleted 8 objects in shop: Namespace, 6
+    /// Deployments, Secret".
     pub fn describe(&self, registry: &Registry, is_counted: impl Fn(&[u8]) -> bool) -> String {
         let verb = if self.is_edit { "changed" } else { "deleted" };
         let (mut kinds, mut namespaces, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-        for (key, change) in self.non_routine_changes().filter(|(key, _)| is_counted(key)) {
+        for (key, change) in self
+            .non_routine_changes()
+            .filter(|(key, _)| is_counted(key))
+        {
             match registry.parse_key(key).filter(|_| !change.kind.is_empty()) {
                 Some(name) => {
-                    // If the value is unavailable, `kind` is the resource name. `min` prefers the capitalised kind.
+                    // If the value is unavailable, `kind` is the resource name. `min` prefers the
+                    // capitalised kind.
                     let (_, number, kind) = kinds.entry(name.resource).or_insert((
                         !name.is_namespace_or_crd(),
                         0,
@@ -127,15 +139,21 @@ impl Incident {
             kinds.sort_by_key(|(sorts_last, number, kind)| {
                 (*sorts_last, std::cmp::Reverse(*number), *kind)
             });
-            let mut kinds: Vec<_> =
-                kinds.into_iter().map(|(_, number, kind)| pluralize(kind, number)).collect();
+            let mut kinds: Vec<_> = kinds
+                .into_iter()
+                .map(|(_, number, kind)| pluralize(kind, number))
+                .collect();
             if kinds.len() > SHOWN_KINDS {
                 kinds.splice(SHOWN_KINDS.., ["…".to_owned()]);
             }
             parts.push(format!("{objects}{scope_text}: {}", kinds.join(", ")));
         }
         if let (Some(first), Some(last)) = (keys.first(), keys.last()) {
-            let common_len = first.iter().zip(last.iter()).take_while(|(a, b)| a == b).count();
+            let common_len = first
+                .iter()
+                .zip(last.iter())
+                .take_while(|(a, b)| a == b)
+                .count();
             parts.push(match (keys.len(), parent(&first[..common_len])) {
                 (1, _) => printable(first),
                 (number, b"") => count(number, "key"),
@@ -148,7 +166,11 @@ impl Incident {
 
 /// Returns "Secret" or "2 Secrets".
 fn pluralize(kind: &str, number: usize) -> String {
-    let kind = if kind == "CustomResourceDefinition" { "CRD" } else { kind };
+    let kind = if kind == "CustomResourceDefinition" {
+        "CRD"
+    } else {
+        kind
+    };
     match kind.strip_suffix('y').filter(|stem| !stem.ends_with('a')) {
         _ if number == 1 => kind.to_owned(),
         Some(stem) => format!("{number} {stem}ies"),
@@ -159,15 +181,20 @@ fn pluralize(kind: &str, number: usize) -> String {
 
 /// Returns an object's namespace, or its name if it is a Namespace.
 fn scope(name: ObjectKey<'_>) -> Option<&str> {
-    name.namespace.or((name.resource == NAMESPACES).then_some(name.name))
+    name.namespace
+        .or((name.resource == NAMESPACES).then_some(name.name))
 }
 
 /// Returns a key up to its last slash.
 fn parent(key: &[u8]) -> &[u8] {
-    &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
+    &key[..key
+        .iter()
+        .rposition(|byte| *byte == b'/')
+        .map_or(0, |slash| slash + 1)]
 }
 
-/// A correlation key: changes that have the same link and are close in time belong to the same incident.
+/// A correlation key: changes that have the same link and are close in time belong to the same
+/// incident.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Link {
     Revision(i64),
@@ -177,16 +204,19 @@ enum Link {
     /// A namespace in which any object was deleted, directly or by a cascade.
     AffectedNamespace(String),
     Application(String),
-    /// Groups the changes of one client command across namespaces: deletions by resource, and edits by field manager.
+    /// Groups the changes of one client command across namespaces: deletions by resource, and edits
+    /// by field manager.
     Command(String),
     ClusterScoped,
     AnyObject,
     Directory(Vec<u8>),
-    /// The first path segment of a non-Kubernetes key, and whether its revision changed several keys.
+    /// The first path segment of a non-Kubernetes key, and whether its revision changed several
+    /// keys.
     TopLevelPrefix(Vec<u8>, bool),
 }
 
-/// The most recent change that has a given [`Link`]. Later changes with the same link join its incident.
+/// The most recent change that has a given [`Link`]. Later changes with the same link join its
+/// incident.
 struct Anchor {
     incident: usize,
     when: RevisionTime,
@@ -207,7 +237,8 @@ pub fn are_close_in_time(earlier: RevisionTime, later: RevisionTime) -> bool {
 /// Finds the incidents in a stream of revisions.
 pub struct Detector {
     registry: Registry,
-    /// A union-find forest: `Err(index)` means that the incident was merged into the one at `index`.
+    /// A union-find forest: `Err(index)` means that the incident was merged into the one at
+    /// `index`.
     incidents: Vec<Result<Incident, usize>>,
     /// The last change with each link, keyed by `(is_edit, link)`.
     anchors: HashMap<(bool, Link), Anchor>,
@@ -225,7 +256,8 @@ struct Candidate {
     key: Bytes,
     change: Change,
     by: Option<String>,
-    /// The links through which this change can join an earlier incident, each with its maximum gap in milliseconds.
+    /// The links through which this change can join an earlier incident, each with its maximum gap
+    /// in milliseconds.
     lookup_links: Vec<(Link, i64)>,
     /// The links through which later changes can join this change's incident.
     anchor_links: Vec<Link>,
@@ -235,7 +267,8 @@ struct Candidate {
 
 impl Candidate {
     fn link(&mut self, link: Link, gap_ms: i64) {
-        self.anchor_links.extend((!self.change.is_routine).then(|| link.clone()));
+        self.anchor_links
+            .extend((!self.change.is_routine).then(|| link.clone()));
         self.lookup_links.push((link, gap_ms));
     }
 }
@@ -253,7 +286,8 @@ impl Detector {
         }
     }
 
-    /// Returns `(incident, is_significant)` pairs, oldest first. Edits of only a few keys are not significant.
+    /// Returns `(incident, is_significant)` pairs, oldest first. Edits of only a few keys are not
+    /// significant.
     pub fn incidents(self) -> Vec<(Incident, bool)> {
         let is_significant = |incident: &Incident| {
             let keys = incident
@@ -274,25 +308,30 @@ impl Detector {
 
     /// Adds the events of one revision.
     pub fn add(&mut self, events: &[Event], when: RevisionTime) {
-        // A revision that changes several keys is its own incident, unless it finishes deleting a namespace or a CRD.
+        // A revision that changes several keys is its own incident, unless it finishes deleting a
+        // namespace or a CRD.
         let is_cascade = |event: &Event| {
             let mut enclosing = self.registry.namespace_and_crd(&event.pair.key);
             event.is_deletion
                 && enclosing.any(|key| {
-                    self.anchor(false, &Link::NamespaceOrCrd(key), when, CASCADE_GAP_MS).is_some()
+                    self.anchor(false, &Link::NamespaceOrCrd(key), when, CASCADE_GAP_MS)
+                        .is_some()
                 })
         };
         let is_batch = events.len() > 1 && !events.iter().all(is_cascade);
-        // Leased keys (locks, registrations, Events) are ephemeral, so their changes are routine. Routine changes are
-        // added last, because they cannot start an incident.
+        // Leased keys (locks, registrations, Events) are ephemeral, so their changes are routine.
+        // Routine changes are added last, because they cannot start an incident.
         for is_routine_pass in [false, true] {
             for event in events {
                 let name = self.registry.parse_key(&event.pair.key);
-                let is_routine =
-                    event.previous.as_ref().map_or(event.pair.lease, |pair| pair.lease) != 0
-                        || name.is_some_and(|name| {
-                            name.is_transient() || name.resource == RANGE_ALLOCATIONS
-                        });
+                let is_routine = event
+                    .previous
+                    .as_ref()
+                    .map_or(event.pair.lease, |pair| pair.lease)
+                    != 0
+                    || name.is_some_and(|name| {
+                        name.is_transient() || name.resource == RANGE_ALLOCATIONS
+                    });
                 let is_ignored = |name: ObjectKey| {
                     name.resource == "events" || !event.is_deletion && name.resource == "leases"
                 };
@@ -313,13 +352,18 @@ impl Detector {
         is_batch: bool,
     ) {
         let registry = self.registry.clone();
-        let before = event.previous.as_ref().and_then(|pair| registry.object(pair));
+        let before = event
+            .previous
+            .as_ref()
+            .and_then(|pair| registry.object(pair));
         let after = registry.object(&event.pair);
         if !event.is_deletion && event.pair.version == 1 {
             return self.record_creation(&event.pair);
         }
         let is_terminating = |object: &Option<Object>| {
-            object.as_ref().is_some_and(|object| object.deletion_ms().is_some())
+            object
+                .as_ref()
+                .is_some_and(|object| object.deletion_ms().is_some())
         };
         if is_terminating(&before) {
             if !event.is_deletion && !is_terminating(&after) {
@@ -332,12 +376,15 @@ impl Detector {
         let name = registry
             .parse_key(&event.pair.key)
             .filter(|_| object.is_some() || event.is_missing_previous());
-        // Times are estimated from timestamps in Kubernetes objects, so the estimate may be stale for other keys.
+        // Times are estimated from timestamps in Kubernetes objects, so the estimate may be stale
+        // for other keys.
         if name.is_none() && when.is_estimate {
             when.time_ms = None;
         }
         let key = Bytes::copy_from_slice(&event.pair.key);
-        let kind = object.map(|object| object.kind.clone()).or(name.map(|name| name.kind()));
+        let kind = object
+            .map(|object| object.kind.clone())
+            .or(name.map(|name| name.kind()));
         let change = Change {
             when,
             kind: kind.unwrap_or_default(),
@@ -351,8 +398,14 @@ impl Detector {
         };
         let (lookup_links, anchor_links) = Default::default();
         let may_be_routine = !is_edit && object.is_some_and(|object| !object.is_readable());
-        let mut candidate =
-            Candidate { key, change, by: None, lookup_links, anchor_links, may_be_routine };
+        let mut candidate = Candidate {
+            key,
+            change,
+            by: None,
+            lookup_links,
+            anchor_links,
+            may_be_routine,
+        };
         if is_edit && !self.try_mark_edit(&mut candidate, event, before.as_ref(), after.as_ref()) {
             return;
         }
@@ -362,7 +415,8 @@ impl Detector {
             candidate.link(Link::Revision(when.revision), 0);
         }
         match name {
-            // The API server changes only one key per revision, so a batch must come from another client.
+            // The API server changes only one key per revision, so a batch must come from another
+            // client.
             Some(_) if is_batch => candidate.by = Some(DIRECT_WRITE.into()),
             Some(name)
                 if !is_edit && self.mark_if_automatic(&mut candidate, name, object, version) => {}
@@ -378,17 +432,21 @@ impl Detector {
             }
         }
         if let Some(name) = name.filter(|_| !is_edit) {
-            candidate
-                .anchor_links
-                .extend(object.and_then(Object::uid).map(|uid| Link::Uid(uid.to_owned())));
             candidate.anchor_links.extend(
-                name.is_namespace_or_crd().then(|| Link::NamespaceOrCrd(candidate.key.clone())),
+                object
+                    .and_then(Object::uid)
+                    .map(|uid| Link::Uid(uid.to_owned())),
+            );
+            candidate.anchor_links.extend(
+                name.is_namespace_or_crd()
+                    .then(|| Link::NamespaceOrCrd(candidate.key.clone())),
             );
         }
         self.assign(candidate, is_edit);
     }
 
-    /// Records an update. Returns true if the update is a user's edit, as opposed to a controller's bookkeeping.
+    /// Records an update. Returns true if the update is a user's edit, as opposed to a controller's
+    /// bookkeeping.
     fn try_mark_edit(
         &mut self,
         candidate: &mut Candidate,
@@ -396,30 +454,38 @@ impl Detector {
         before: Option<&Object>,
         after: Option<&Object>,
     ) -> bool {
-        let Some(previous) = event.previous.as_ref().filter(|_| !candidate.change.is_routine)
+        let Some(previous) = event
+            .previous
+            .as_ref()
+            .filter(|_| !candidate.change.is_routine)
         else {
             return false;
         };
         let (key, when) = (&candidate.key, candidate.change.when);
         if let Some(object) = after {
-            // Ignore edits of Helm's release records: reverting them would leave the release in a pending state. Users
-            // revert an upgrade with `helm rollback` instead.
+            // Ignore edits of Helm's release records: reverting them would leave the release in a
+            // pending state. Users revert an upgrade with `helm rollback` instead.
             if object.name.name.starts_with(HELM_RELEASE) {
-                // A record's versions are: 1 created, 2 marked as deployed, 3 marked as superseded or uninstalling.
+                // A record's versions are: 1 created, 2 marked as deployed, 3 marked as superseded
+                // or uninstalling.
                 let is_uninstalling = if object.is_readable() {
                     object.json()["metadata"]["labels"]["status"] == "uninstalling"
                 } else {
                     event.pair.version >= 3 || hash(&previous.value) == self.deleted_hash(key)
                 };
                 if is_uninstalling {
-                    self.helm_releases.insert(key.clone(), (when, deep_copy(previous)));
+                    self.helm_releases
+                        .insert(key.clone(), (when, deep_copy(previous)));
                 }
                 return false;
             }
             let writer = object.writer(before);
-            // `managedFields` can miss field removals and writes in the same second. Fall back to the latest manager.
-            let managers =
-                object.managers().iter().filter(|manager| manager.subresource.is_empty());
+            // `managedFields` can miss field removals and writes in the same second. Fall back to
+            // the latest manager.
+            let managers = object
+                .managers()
+                .iter()
+                .filter(|manager| manager.subresource.is_empty());
             let likely_writer =
                 writer.or(managers.max_by_key(|manager| (manager.time, manager.is_controller())));
             // Kubernetes' controllers remove taints and the like, but hardly ever a label.
@@ -441,11 +507,17 @@ impl Detector {
             return false;
         }
         let (last, edits) = self.edits.entry(key.clone()).or_insert((when, 0));
-        *edits = if is_within(*last, when, ROUTINE_GAP_MS) { *edits + 1 } else { 1 };
+        *edits = if is_within(*last, when, ROUTINE_GAP_MS) {
+            *edits + 1
+        } else {
+            1
+        };
         *last = when;
         // Repeated edits with kubectl or helm are not routine.
-        let is_interactive =
-            candidate.by.as_ref().is_some_and(|by| by.starts_with("kubectl") || by == "helm");
+        let is_interactive = candidate
+            .by
+            .as_ref()
+            .is_some_and(|by| by.starts_with("kubectl") || by == "helm");
         if *edits > ROUTINE_EDITS && !is_interactive {
             candidate.change.is_routine = true;
             self.routinely_edited.insert(key.clone());
@@ -465,7 +537,8 @@ impl Detector {
             .map_or(0, |change| change.deleted_value_hash)
     }
 
-    /// Sets a deletion's `cause` and `is_routine`. Returns true for cascades and controller churn, which are not grouped by time.
+    /// Sets a deletion's `cause` and `is_routine`. Returns true for cascades and controller churn,
+    /// which are not grouped by time.
     fn mark_if_automatic(
         &mut self,
         candidate: &mut Candidate,
@@ -494,20 +567,27 @@ impl Detector {
         let volume = object.and_then(|object| self.registry.volume(object));
         let uids = owners.iter().map(|owner| owner.uid.clone());
         let uids = uids.chain(volume.and_then(|volume| volume.claim).map(|(_, uid)| uid));
-        let causes = uids
-            .map(Link::Uid)
-            .chain(self.registry.namespace_and_crd(&candidate.key).map(Link::NamespaceOrCrd));
+        let causes = uids.map(Link::Uid).chain(
+            self.registry
+                .namespace_and_crd(&candidate.key)
+                .map(Link::NamespaceOrCrd),
+        );
         for link in causes {
             if let Some(anchor) = self.anchor(false, &link, when, CASCADE_GAP_MS) {
-                candidate.change.cause.get_or_insert_with(|| anchor.key.clone());
+                candidate
+                    .change
+                    .cause
+                    .get_or_insert_with(|| anchor.key.clone());
                 candidate.lookup_links.push((link, CASCADE_GAP_MS));
                 break;
             }
         }
-        if let Some(namespace_link) =
-            name.namespace.map(|namespace| Link::AffectedNamespace(namespace.to_owned()))
+        if let Some(namespace_link) = name
+            .namespace
+            .map(|namespace| Link::AffectedNamespace(namespace.to_owned()))
         {
-            // The owners of an encrypted object are unknown, so any recent deletion in its namespace may be the cause.
+            // The owners of an encrypted object are unknown, so any recent deletion in its
+            // namespace may be the cause.
             if !object.is_some_and(Object::is_readable)
                 && candidate.change.cause.is_none()
                 && let Some(anchor) = self.anchor(false, &namespace_link, when, SERIES_GAP_MS)
@@ -524,7 +604,8 @@ impl Detector {
             return true;
         }
         let has_ttl = |job: &Object| job.json()["spec"]["ttlSecondsAfterFinished"].is_number();
-        // The finalizer of a custom resource often deletes more, as that of an Argo CD Application does.
+        // The finalizer of a custom resource often deletes more, as that of an Argo CD Application
+        // does.
         let holds_more = name.is_claim()
             || name.crd_name().is_some() && object.is_some_and(Object::may_have_finalizers);
         candidate.change.is_routine |= !owners.is_empty() && !holds_more
@@ -537,9 +618,12 @@ impl Detector {
 
     /// Records that a deleted key exists again. If it has its old value, the deletion was undone.
     fn record_creation(&mut self, pair: &KeyValue) {
-        self.anchors.remove(&(false, Link::NamespaceOrCrd(pair.key.clone())));
-        let Some(index) =
-            self.incident_by_deleted_key.get(&pair.key).map(|index| self.find_root(*index))
+        self.anchors
+            .remove(&(false, Link::NamespaceOrCrd(pair.key.clone())));
+        let Some(index) = self
+            .incident_by_deleted_key
+            .get(&pair.key)
+            .map(|index| self.find_root(*index))
         else {
             return;
         };
@@ -567,24 +651,37 @@ impl Detector {
         gap_ms: i64,
     ) -> Option<&Anchor> {
         let anchor = self.anchors.get(&(is_edit, link.clone()))?;
-        let incident = self.incidents[self.find_root(anchor.incident)].as_ref().ok()?;
+        let incident = self.incidents[self.find_root(anchor.incident)]
+            .as_ref()
+            .ok()?;
         (!incident.is_closed && is_within(anchor.when, when, gap_ms)).then_some(anchor)
     }
 
-    /// Merges the incidents linked to a change and adds the change. Starts a new incident if none is linked.
+    /// Merges the incidents linked to a change and adds the change. Starts a new incident if none
+    /// is linked.
     fn assign(&mut self, candidate: Candidate, is_edit: bool) {
-        let Candidate { key, change, by, lookup_links, mut anchor_links, may_be_routine } =
-            candidate;
+        let Candidate {
+            key,
+            change,
+            by,
+            lookup_links,
+            mut anchor_links,
+            may_be_routine,
+        } = candidate;
         let when = change.when;
         let anchors = lookup_links
             .iter()
             .filter_map(|(link, gap_ms)| self.anchor(is_edit, link, when, *gap_ms));
-        let mut linked: BTreeSet<_> =
-            anchors.map(|anchor| self.find_root(anchor.incident)).collect();
-        // An incident can delete an object twice, because controllers recreate objects during a deletion. In all other
-        // cases, a second change to the same key starts a new incident.
+        let mut linked: BTreeSet<_> = anchors
+            .map(|anchor| self.find_root(anchor.incident))
+            .collect();
+        // An incident can delete an object twice, because controllers recreate objects during a
+        // deletion. In all other cases, a second change to the same key starts a new
+        // incident.
         linked.retain(|index| {
-            let Ok(incident) = &mut self.incidents[*index] else { return false };
+            let Ok(incident) = &mut self.incidents[*index] else {
+                return false;
+            };
             let is_repeat =
                 incident.changes.contains_key(&key) && (is_edit || change.kind.is_empty());
             incident.is_closed |= is_repeat && !change.is_routine;
@@ -593,7 +690,10 @@ impl Detector {
         // A deletion that may be routine joins an incident, but does not keep it open for others.
         if may_be_routine && !linked.is_empty() {
             anchor_links.retain(|link| {
-                !matches!(link, Link::Namespace(_) | Link::AffectedNamespace(_) | Link::AnyObject)
+                !matches!(
+                    link,
+                    Link::Namespace(_) | Link::AffectedNamespace(_) | Link::AnyObject
+                )
             });
         }
         let index = match linked.pop_first() {
@@ -616,7 +716,9 @@ impl Detector {
         let others: Vec<_> = others
             .flat_map(|other| std::mem::replace(&mut self.incidents[other], Err(index)))
             .collect();
-        let Ok(incident) = &mut self.incidents[index] else { return };
+        let Ok(incident) = &mut self.incidents[index] else {
+            return;
+        };
         for other in others {
             incident.by.extend(other.by);
             for (key, change) in other.changes {
@@ -627,10 +729,20 @@ impl Detector {
             incident.last = when;
             incident.by.extend(by);
         }
-        incident.changes.entry(key.clone()).or_insert(change).is_recreated = false;
+        incident
+            .changes
+            .entry(key.clone())
+            .or_insert(change)
+            .is_recreated = false;
         for link in anchor_links {
-            self.anchors
-                .insert((is_edit, link), Anchor { incident: index, when, key: key.clone() });
+            self.anchors.insert(
+                (is_edit, link),
+                Anchor {
+                    incident: index,
+                    when,
+                    key: key.clone(),
+                },
+            );
         }
         if !is_edit {
             self.incident_by_deleted_key.insert(key, index);
@@ -659,8 +771,10 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
     }
     candidate.anchor_links.push(Link::AnyObject);
     // A Helm release record can be in a different namespace than the release's objects.
-    if let Some((release, _)) =
-        name.name.strip_prefix(HELM_RELEASE).and_then(|rest| rest.rsplit_once('.'))
+    if let Some((release, _)) = name
+        .name
+        .strip_prefix(HELM_RELEASE)
+        .and_then(|rest| rest.rsplit_once('.'))
     {
         candidate.link(Link::Application(release.to_owned()), 2 * ROUTINE_GAP_MS);
     }
@@ -668,18 +782,26 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
         candidate.link(Link::Application(name.name.to_owned()), gap_ms);
     }
     let json = object.map_or(&serde_json::Value::Null, Object::json);
-    let (labels, annotations) = (&json["metadata"]["labels"], &json["metadata"]["annotations"]);
+    let (labels, annotations) = (
+        &json["metadata"]["labels"],
+        &json["metadata"]["annotations"],
+    );
     for marker in APPLICATION_MARKERS {
         if let Some(value) = labels[marker].as_str().or(annotations[marker].as_str()) {
             let application = value.split(':').next().unwrap_or(value);
             candidate.link(Link::Application(application.to_owned()), gap_ms);
         }
     }
-    // Without an application label, only timing links a CRD or ClusterRole to the other objects of its manifest.
-    let has_application =
-        candidate.lookup_links.iter().any(|(link, _)| matches!(link, Link::Application(_)));
+    // Without an application label, only timing links a CRD or ClusterRole to the other objects of
+    // its manifest.
+    let has_application = candidate
+        .lookup_links
+        .iter()
+        .any(|(link, _)| matches!(link, Link::Application(_)));
     if !has_application && (name.resource == CRDS || name.resource.starts_with("clusterrole")) {
-        candidate.lookup_links.push((Link::AnyObject, BURST_GAP_MS / 5));
+        candidate
+            .lookup_links
+            .push((Link::AnyObject, BURST_GAP_MS / 5));
     }
 }
 

@@ -18,7 +18,8 @@ use crate::text::{self, DAY_MS, RestorePoint, SECOND_MS, now_ms, printable};
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: 1d in an archive, else the oldest revision]
+    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: 1d in an
+    /// archive, else the oldest revision]
     #[arg(long, value_name = "WHEN")]
     since: Option<RestorePoint>,
     /// The JSON audit log of kube-apiserver, to show the user behind each incident
@@ -50,7 +51,9 @@ pub async fn run(
     let progress = ProgressReporter::with_message("Searching the history");
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
     let is_archive = matches!(reader.source, Source::Archive(_));
-    let since = flags.since.or(is_archive.then(|| RestorePoint::TimeMs(now_ms() - DAY_MS)));
+    let since = flags
+        .since
+        .or(is_archive.then(|| RestorePoint::TimeMs(now_ms() - DAY_MS)));
     let start = match since {
         Some(RestorePoint::Revision(revision)) => revision,
         Some(RestorePoint::TimeMs(time_ms)) => reader.start_revision(time_ms).await,
@@ -58,19 +61,23 @@ pub async fn run(
     };
     let mut detector = Detector::new(selection.registry.clone());
     let (range, first) = (search_range(selection), (start - LOOKBACK_REVISIONS).max(1));
-    let coverage =
-        reader.revisions(&range, first, |events, when| detector.add(events, when)).await?;
+    let coverage = reader
+        .revisions(&range, first, |events, when| detector.add(events, when))
+        .await?;
     drop(progress);
     let is_shown = |(incident, is_significant): &(Incident, bool)| {
         let is_recent = match since {
-            Some(RestorePoint::TimeMs(since_ms)) => {
-                incident.last.time_ms.is_none_or(|time_ms| time_ms >= since_ms)
-            }
+            Some(RestorePoint::TimeMs(since_ms)) => incident
+                .last
+                .time_ms
+                .is_none_or(|time_ms| time_ms >= since_ms),
             _ => incident.last.revision >= start,
         };
         *is_significant
             && is_recent
-            && incident.non_routine_changes().any(|(key, _)| selection.contains(key))
+            && incident
+                .non_routine_changes()
+                .any(|(key, _)| selection.contains(key))
     };
     let line = |(incident, _): (Incident, bool)| {
         let Incident { first, last, .. } = incident;
@@ -78,14 +85,22 @@ pub async fn run(
             .non_routine_changes()
             .find(|(_, change)| change.when.revision == first.revision);
         let user = first_change.and_then(|(key, _)| {
-            audit.user(selection.registry.parse_key(key)?, !incident.is_edit, first.time_ms?)
+            audit.user(
+                selection.registry.parse_key(key)?,
+                !incident.is_edit,
+                first.time_ms?,
+            )
         });
         let by: Vec<_> = incident.by.iter().cloned().collect();
-        let is_recreated = incident.non_routine_changes().all(|(_, change)| change.is_recreated);
+        let is_recreated = incident
+            .non_routine_changes()
+            .all(|(_, change)| change.is_recreated);
         Line {
             id: incident.id(),
             last_revision: last.revision,
-            time: first.time_ms.map(|time_ms| text::format_time(time_ms - time_ms % SECOND_MS)),
+            time: first
+                .time_ms
+                .map(|time_ms| text::format_time(time_ms - time_ms % SECOND_MS)),
             is_time_estimated: first.is_estimate,
             seconds: first
                 .time_ms
@@ -97,8 +112,13 @@ pub async fn run(
             is_recreated,
         }
     };
-    let mut lines: Vec<_> =
-        detector.incidents().into_iter().rev().filter(is_shown).map(line).collect();
+    let mut lines: Vec<_> = detector
+        .incidents()
+        .into_iter()
+        .rev()
+        .filter(is_shown)
+        .map(line)
+        .collect();
     lines.sort_by_key(|line| std::cmp::Reverse(line.last_revision));
     if json_output {
         for line in &lines {
@@ -108,14 +128,20 @@ pub async fn run(
         print_table(&lines);
     }
 
-    let has_estimates = lines.iter().any(|line| line.is_time_estimated && line.time.is_some());
+    let has_estimates = lines
+        .iter()
+        .any(|line| line.is_time_estimated && line.time.is_some());
     let is_truncated = coverage.oldest > start.max(2)
         && !matches!((since, coverage.first.time_ms), (Some(RestorePoint::TimeMs(since_ms)), Some(first_ms)) if first_ms <= since_ms);
     let notes = [
         lines.is_empty().then(|| "no incidents found".to_owned()),
         has_estimates.then(|| "~: estimated from timestamps in the store".to_owned()),
         is_truncated.then(|| {
-            let time = coverage.first.time().map(|time| format!(" ({time})")).unwrap_or_default();
+            let time = coverage
+                .first
+                .time()
+                .map(|time| format!(" ({time})"))
+                .unwrap_or_default();
             let advice = match reader.source {
                 Source::Archive(timelines) if timelines.len() > 1 => {
                     "; --timeline reads an older timeline"
@@ -129,7 +155,11 @@ pub async fn run(
             )
         }),
     ];
-    notes.into_iter().flatten().chain(coverage.gaps).for_each(|note| eprintln!("{note}"));
+    notes
+        .into_iter()
+        .flatten()
+        .chain(coverage.gaps)
+        .for_each(|note| eprintln!("{note}"));
     Ok(())
 }
 
@@ -141,16 +171,32 @@ fn print_table(lines: &[Line]) {
             .as_ref()
             .zip(line.seconds)
             .map(|(time, seconds)| format!("{tilde}{time} ({seconds} s)"));
-        let what =
-            format!("{}{}", line.what, if line.is_recreated { " (later recreated)" } else { "" });
-        [line.id.to_string(), when.unwrap_or("-".into()), what, line.by.clone()]
+        let what = format!(
+            "{}{}",
+            line.what,
+            if line.is_recreated {
+                " (later recreated)"
+            } else {
+                ""
+            }
+        );
+        [
+            line.id.to_string(),
+            when.unwrap_or("-".into()),
+            what,
+            line.by.clone(),
+        ]
     };
     let rows: Vec<_> = [["ID", "WHEN", "WHAT", "BY"].map(str::to_owned)]
         .into_iter()
         .chain(lines.iter().map(row))
         .collect();
-    let [id_width, when_width, what_width] = [0, 1, 2]
-        .map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+    let [id_width, when_width, what_width] = [0, 1, 2].map(|column| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    });
     for [id, when, what, by] in rows {
         let row = format!("{id:id_width$}  {when:when_width$}  {what:what_width$}  {by}");
         text::print(row.trim_end());

@@ -21,10 +21,12 @@ use crate::timeline::{MissingRevisions, Timeline};
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the oldest revision]
+    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the oldest
+    /// revision]
     #[arg(long, value_name = "WHEN")]
     since: Option<RestorePoint>,
-    /// The JSON audit log of kube-apiserver, to show the user and the address of each request, including deletions
+    /// The JSON audit log of kube-apiserver, to show the user and the address of each request,
+    /// including deletions
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
 }
@@ -47,8 +49,9 @@ struct Printer<'a> {
     lines: usize,
     clock: RevisionClock,
     since_ms: i64,
-    /// The UIDs of the objects that were deleted or are terminating. The API server never clears a `deletionTimestamp`,
-    /// so if such an object becomes live again, it was written directly to the store.
+    /// The UIDs of the objects that were deleted or are terminating. The API server never clears a
+    /// `deletionTimestamp`, so if such an object becomes live again, it was written directly
+    /// to the store.
     deleted_uids: HashSet<String>,
 }
 
@@ -65,9 +68,19 @@ pub async fn run(
         None => (1, 0),
     };
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
-    let (clock, deleted_uids) = (RevisionClock::new(selection.registry.clone()), HashSet::new());
-    let mut printer =
-        Printer { selection, audit, json_output, lines: 0, clock, since_ms, deleted_uids };
+    let (clock, deleted_uids) = (
+        RevisionClock::new(selection.registry.clone()),
+        HashSet::new(),
+    );
+    let mut printer = Printer {
+        selection,
+        audit,
+        json_output,
+        lines: 0,
+        clock,
+        since_ms,
+        deleted_uids,
+    };
     if since_ms > 0
         && !selection.may_include_kubernetes_objects()
         && !matches!(source, Source::Archive(_))
@@ -79,14 +92,18 @@ pub async fn run(
     let range = search_range(selection);
     let oldest = match source {
         Source::Cluster => {
-            cluster.replay(&range, first_revision, |events| printer.print(events, None)).await?
+            cluster
+                .replay(&range, first_revision, |events| printer.print(events, None))
+                .await?
         }
         Source::Snapshot(snapshot) => {
             snapshot.revisions(&range, first_revision, |events| printer.print(events, None))?;
             snapshot.compact_revision
         }
         Source::Archive(timelines) => {
-            printer.print_archive(timelines, first_revision, since_ms).await?;
+            printer
+                .print_archive(timelines, first_revision, since_ms)
+                .await?;
             0
         }
     };
@@ -106,8 +123,10 @@ impl Printer<'_> {
         first_revision: i64,
         since_ms: i64,
     ) -> anyhow::Result<()> {
-        let first =
-            timelines.iter().rposition(|timeline| timeline.start.time_ms <= since_ms).unwrap_or(0);
+        let first = timelines
+            .iter()
+            .rposition(|timeline| timeline.start.time_ms <= since_ms)
+            .unwrap_or(0);
         let mut is_complete = true;
         for (position, timeline) in timelines[first..].iter().enumerate() {
             if position > 0 {
@@ -127,7 +146,10 @@ impl Printer<'_> {
                 .max(first_revision - 1)
                 .max(earlier_snapshot.map_or(0, |snapshot| snapshot.revision));
             let mut print = |history: History| {
-                for changes in history.changes.iter().filter(|changes| changes.until_ms >= since_ms)
+                for changes in history
+                    .changes
+                    .iter()
+                    .filter(|changes| changes.until_ms >= since_ms)
                 {
                     for events in changes.events.chunk_by(|a, b| a.revision() == b.revision()) {
                         self.print(events, Some(changes.until_ms));
@@ -136,7 +158,10 @@ impl Printer<'_> {
                 Ok(())
             };
             let (end, damage) = timeline.end().await?;
-            while let Err(error) = timeline.read(after, end.position.revision, &mut print).await {
+            while let Err(error) = timeline
+                .read(after, end.position.revision, &mut print)
+                .await
+            {
                 let missing: MissingRevisions = error.downcast()?;
                 eprintln!("{missing}");
                 (after, is_complete) = (missing.last, false);
@@ -152,13 +177,19 @@ impl Printer<'_> {
                 is_complete = false;
             }
         }
-        anyhow::ensure!(is_complete, "the log is incomplete: files are damaged or missing");
+        anyhow::ensure!(
+            is_complete,
+            "the log is incomplete: files are damaged or missing"
+        );
         Ok(())
     }
 
     fn print(&mut self, events: &[Event], archived_ms: Option<i64>) {
         let when = self.clock.advance(events, archived_ms);
-        for event in events.iter().filter(|event| self.selection.contains(&event.pair.key)) {
+        for event in events
+            .iter()
+            .filter(|event| self.selection.contains(&event.pair.key))
+        {
             self.print_event(event, when, events.len() > 1);
         }
     }
@@ -168,41 +199,66 @@ impl Printer<'_> {
         let registry = &self.selection.registry;
         let begins_deletion = self.selection.begins_deletion(event);
         let object = registry.object(pair);
-        let before = previous.as_ref().and_then(|previous| registry.object(previous));
-        let manager = object.as_ref().and_then(|object| object.writer(before.as_ref()));
+        let before = previous
+            .as_ref()
+            .and_then(|previous| registry.object(previous));
+        let manager = object
+            .as_ref()
+            .and_then(|object| object.writer(before.as_ref()));
         let manager = manager.filter(|_| !begins_deletion && !event.is_missing_previous());
-        let manager_time_ms = manager.and_then(|manager| manager.time).map(Time::milliseconds);
-        let terminating =
-            object.as_ref().filter(|object| begins_deletion && object.name.resource != "pods");
-        if let Some(deletion_ms) =
-            terminating.and_then(Object::deletion_ms).filter(|_| when.is_estimate)
+        let manager_time_ms = manager
+            .and_then(|manager| manager.time)
+            .map(Time::milliseconds);
+        let terminating = object
+            .as_ref()
+            .filter(|object| begins_deletion && object.name.resource != "pods");
+        if let Some(deletion_ms) = terminating
+            .and_then(Object::deletion_ms)
+            .filter(|_| when.is_estimate)
         {
-            when = RevisionTime { time_ms: Some(deletion_ms), is_estimate: false, ..when };
+            when = RevisionTime {
+                time_ms: Some(deletion_ms),
+                is_estimate: false,
+                ..when
+            };
         }
         // The `managedFields` of a restored value name the client that wrote it long ago.
-        let live_uid =
-            object.as_ref().filter(|object| object.deletion_ms().is_none()).and_then(Object::uid);
+        let live_uid = object
+            .as_ref()
+            .filter(|object| object.deletion_ms().is_none())
+            .and_then(Object::uid);
         let was_deleted = live_uid.is_some_and(|uid| self.deleted_uids.remove(uid));
         let previous_entries = before
             .iter()
             .flat_map(Object::managers)
             .filter(|entry| Some(&entry.manager) == manager.map(|entry| &entry.manager));
-        let previous_write_ms =
-            previous_entries.filter_map(|manager| manager.time).map(Time::milliseconds).max();
+        let previous_write_ms = previous_entries
+            .filter_map(|manager| manager.time)
+            .map(Time::milliseconds)
+            .max();
         let is_stale = manager_time_ms.is_some_and(|manager_time_ms| {
             Some(manager_time_ms) < previous_write_ms
-                || when.time_ms.is_some_and(|time_ms| manager_time_ms < time_ms - MINUTE_MS)
+                || when
+                    .time_ms
+                    .is_some_and(|time_ms| manager_time_ms < time_ms - MINUTE_MS)
         });
         let is_direct_write =
             (object.is_some() || before.is_some()) && (is_batch || was_deleted || is_stale);
         self.deleted_uids.extend(
-            before.as_ref().filter(|_| begins_deletion).and_then(Object::uid).map(str::to_owned),
+            before
+                .as_ref()
+                .filter(|_| begins_deletion)
+                .and_then(Object::uid)
+                .map(str::to_owned),
         );
         if when.time_ms.is_some_and(|time_ms| time_ms < self.since_ms) {
             return;
         }
-        let request_ms =
-            if when.is_estimate { manager_time_ms.or(when.time_ms) } else { when.time_ms };
+        let request_ms = if when.is_estimate {
+            manager_time_ms.or(when.time_ms)
+        } else {
+            when.time_ms
+        };
         let request = registry.parse_key(&pair.key).zip(request_ms);
         let user =
             request.and_then(|(name, time_ms)| self.audit.user(name, begins_deletion, time_ms));
@@ -215,8 +271,12 @@ impl Printer<'_> {
                 (.., 1) => "create",
                 _ => "change",
             },
-            bytes: if event.is_deletion { previous.as_ref() } else { Some(pair) }
-                .map(|pair| pair.value.len()),
+            bytes: if event.is_deletion {
+                previous.as_ref()
+            } else {
+                Some(pair)
+            }
+            .map(|pair| pair.value.len()),
             key: printable(&pair.key),
             by: is_direct_write
                 .then_some("a direct write to the store, such as an undo")
@@ -233,7 +293,9 @@ impl Printer<'_> {
                 line.time.as_deref().unwrap_or("-"),
                 line.change,
                 line.bytes
-                    .map_or("-".to_owned(), |bytes| metastore_proto::human_bytes(bytes as u64)),
+                    .map_or("-".to_owned(), |bytes| metastore_proto::human_bytes(
+                        bytes as u64
+                    )),
                 line.key,
                 line.by.map(|by| format!("  by {by}")).unwrap_or_default()
             )

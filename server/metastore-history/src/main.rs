@@ -1,5 +1,5 @@
-//! `metastore-history`: undo and point-in-time recovery for MetaStore and etcd. It restores deleted keys in a running
-//! cluster, and archives the history that compaction removes.
+//! `metastore-history`: undo and point-in-time recovery for MetaStore and etcd. It restores deleted
+//! keys in a running cluster, and archives the history that compaction removes.
 //!
 //! Data flows through the modules as follows:
 //!
@@ -83,11 +83,23 @@ Bucket credentials come from the usual environment variables, such as AWS_ACCESS
 struct Flags {
     #[command(subcommand)]
     command: Command,
-    /// Key file from age-keygen. `archive` encrypts for every key in it; the other commands decrypt with any of them
-    #[arg(long, global = true, value_name = "FILE", help_heading = "Common options")]
+    /// Key file from age-keygen. `archive` encrypts for every key in it; the other commands
+    /// decrypt with any of them
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        help_heading = "Common options"
+    )]
     age_key_file: Option<PathBuf>,
-    /// Directory for temporary files, which are not encrypted: a snapshot and the changes after it [default: $TMPDIR or /tmp]
-    #[arg(long, global = true, value_name = "DIRECTORY", help_heading = "Common options")]
+    /// Directory for temporary files, which are not encrypted: a snapshot and the changes after it
+    /// [default: $TMPDIR or /tmp]
+    #[arg(
+        long,
+        global = true,
+        value_name = "DIRECTORY",
+        help_heading = "Common options"
+    )]
     scratch_dir: Option<PathBuf>,
     /// Output format
     #[arg(long, short, global = true, default_value = "simple", value_parser = ["simple", "json"], value_name = "FORMAT", help_heading = "Common options")]
@@ -106,8 +118,8 @@ enum Command {
         #[command(flatten)]
         flags: incidents::Flags,
     },
-    /// Restores deleted or overwritten keys in the running cluster after you confirm a plan. Exits with status 3 if
-    /// incomplete. The undo of Kubernetes objects is experimental
+    /// Restores deleted or overwritten keys in the running cluster after you confirm a plan. Exits
+    /// with status 3 if incomplete. The undo of Kubernetes objects is experimental
     Undo {
         #[command(flatten)]
         keys: Keys,
@@ -120,7 +132,8 @@ enum Command {
         keys: Keys,
         #[command(flatten)]
         source: source::Flags,
-        /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the last deletion or edit]
+        /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just
+        /// before the last deletion or edit]
         #[arg(long, value_name = "WHEN")]
         at: Option<RestorePoint>,
         /// Do not mask the contents of Secrets
@@ -134,7 +147,8 @@ enum Command {
         #[command(flatten)]
         flags: log::Flags,
     },
-    /// Continuously archives every change to a bucket or a directory. With authentication, it needs the root role
+    /// Continuously archives every change to a bucket or a directory. With authentication, it needs
+    /// the root role
     Archive(archiver::Flags),
     /// Shows the time span that an archive covers, and its gaps
     Status {
@@ -145,7 +159,8 @@ enum Command {
         #[arg(long)]
         verify: bool,
     },
-    /// Exports the archived state at a point in time as a snapshot file, which metastoreutl and etcdutl can restore
+    /// Exports the archived state at a point in time as a snapshot file, which metastoreutl and
+    /// etcdutl can restore
     Export(export::Flags),
     /// Prints a shell completion script
     Completion { shell: clap_complete::Shell },
@@ -153,10 +168,12 @@ enum Command {
 
 #[derive(Args)]
 struct Keys {
-    /// incident/ID, namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), objects as in kubectl
-    /// (deployment/front, configmaps), key=KEY, prefix=PREFIX, or revert=FILE (an earlier undo)
+    /// incident/ID, namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), objects as
+    /// in kubectl (deployment/front, configmaps), key=KEY, prefix=PREFIX, or revert=FILE (an
+    /// earlier undo)
     what: OsString,
-    /// Only the Kubernetes objects in this namespace [default: `default` for RESOURCE and RESOURCE/NAME, otherwise all]
+    /// Only the Kubernetes objects in this namespace [default: `default` for RESOURCE and
+    /// RESOURCE/NAME, otherwise all]
     #[arg(long, short)]
     namespace: Option<String>,
     /// The --etcd-prefix of kube-apiserver
@@ -199,7 +216,13 @@ struct Connection {
     #[arg(long, global = true, env = "ETCDCTL_CACERT", value_name = "FILE")]
     cacert: Option<PathBuf>,
     /// The client's certificate
-    #[arg(long, global = true, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
+    #[arg(
+        long,
+        global = true,
+        env = "ETCDCTL_CERT",
+        value_name = "FILE",
+        requires = "key"
+    )]
     cert: Option<PathBuf>,
     /// The private key of --cert
     #[arg(long, global = true, env = "ETCDCTL_KEY", value_name = "FILE")]
@@ -234,13 +257,19 @@ impl Connection {
             (None, _) => None,
             (Some(user), Some(password)) => Some(Credentials::Password { user, password }),
             (Some(user), None) => {
-                let (user, password) =
-                    user.split_once(':').context("--user has no password; set ETCDCTL_PASSWORD")?;
-                Some(Credentials::Password { user: user.to_owned(), password: password.to_owned() })
+                let (user, password) = user
+                    .split_once(':')
+                    .context("--user has no password; set ETCDCTL_PASSWORD")?;
+                Some(Credentials::Password {
+                    user: user.to_owned(),
+                    password: password.to_owned(),
+                })
             }
         };
         Ok(DialOptions {
-            tls: (tls != TlsSettings::default()).then(|| ClientTls::open(&tls)).transpose()?,
+            tls: (tls != TlsSettings::default())
+                .then(|| ClientTls::open(&tls))
+                .transpose()?,
             credentials,
             keepalive_time: PING_INTERVAL,
             keepalive_timeout: PING_INTERVAL,
@@ -252,7 +281,11 @@ impl Connection {
 }
 
 fn print(json_output: bool, result: &impl serde::Serialize, text: &str) -> anyhow::Result<()> {
-    text::print(&if json_output { serde_json::to_string(result)? } else { text.to_owned() });
+    text::print(&if json_output {
+        serde_json::to_string(result)?
+    } else {
+        text.to_owned()
+    });
     Ok(())
 }
 
@@ -264,9 +297,19 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let scratch_dir = flags.scratch_dir.unwrap_or_else(std::env::temp_dir);
     let json_output = flags.write_out == "json";
     let bucket = |location: &str| {
-        anyhow::Ok(Bucket { store: Location::parse(location)?.open()?, age_key: age_key.clone() })
+        anyhow::Ok(Bucket {
+            store: Location::parse(location)?.open()?,
+            age_key: age_key.clone(),
+        })
     };
-    let Connection { endpoints, cacert, cert, key: tls_key, user, .. } = &flags.connection;
+    let Connection {
+        endpoints,
+        cacert,
+        cert,
+        key: tls_key,
+        user,
+        ..
+    } = &flags.connection;
     let files = [
         ("cacert", cacert),
         ("cert", cert),
@@ -276,9 +319,14 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let file_flags = files
         .into_iter()
         .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
-    // Flags for the revert command that `undo` prints. Omit the password; omit the user if ETCDCTL_USER sets it.
-    let user = user.as_ref().filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
-    let user = user.and_then(|user| user.split(':').next()).map(|name| format!("--user={name}"));
+    // Flags for the revert command that `undo` prints. Omit the password; omit the user if
+    // ETCDCTL_USER sets it.
+    let user = user
+        .as_ref()
+        .filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
+    let user = user
+        .and_then(|user| user.split(':').next())
+        .map(|name| format!("--user={name}"));
     let revert_flags = [format!("--endpoints={}", endpoints.join(","))]
         .into_iter()
         .chain(user)
@@ -288,8 +336,10 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let options = flags.connection.options();
     match flags.command {
         Command::Incidents { keys, flags } => {
-            let (selection, cluster) =
-                (&keys.plain_selection()?, &Cluster::new(&endpoints, options?)?);
+            let (selection, cluster) = (
+                &keys.plain_selection()?,
+                &Cluster::new(&endpoints, options?)?,
+            );
             let source = flags.source.open(age_key, &scratch_dir).await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
             incidents::run(&flags, &reader, selection, json_output).await
@@ -297,8 +347,8 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Undo { keys, mut flags } => {
             flags.revert_flags = revert_flags;
             let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
-            // Fail early on wrong endpoints or credentials. `revert=` skips this check, because the check reads a
-            // selected key, and the keys to revert are not known yet.
+            // Fail early on wrong endpoints or credentials. `revert=` skips this check, because the
+            // check reads a selected key, and the keys to revert are not known yet.
             if !matches!(selection.subject, Subject::Revert(_)) {
                 cluster.header(&selection.probe_key()).await?;
             }
@@ -315,12 +365,20 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
                 print(true, &report, "")?;
             }
             if report.not_written > 0 {
-                eprintln!("Incomplete: {} not written", text::count(report.not_written, "key"));
+                eprintln!(
+                    "Incomplete: {} not written",
+                    text::count(report.not_written, "key")
+                );
                 return Ok(ExitCode::from(EXIT_INCOMPLETE));
             }
             Ok(())
         }
-        Command::Show { keys, source, at, show_secrets } => {
+        Command::Show {
+            keys,
+            source,
+            at,
+            show_secrets,
+        } => {
             let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
             let source = source.open(age_key.clone(), &scratch_dir).await?;
             let reader = &Reader::new(cluster, &source, selection, &scratch_dir).await?;
@@ -334,8 +392,11 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             let progress = ProgressReporter::with_message("Searching the history");
             let past = search.past_state(at).await?;
             drop(progress);
-            let pairs: Vec<_> =
-                past.state.values().filter(|pair| selection.contains(&pair.key)).collect();
+            let pairs: Vec<_> = past
+                .state
+                .values()
+                .filter(|pair| selection.contains(&pair.key))
+                .collect();
             anyhow::ensure!(
                 !pairs.is_empty(),
                 "{} had no keys at revision {}",
@@ -348,8 +409,14 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Log { keys, flags } => {
             let selection = keys.plain_selection()?;
             let source = flags.source.open(age_key, &scratch_dir).await?;
-            log::run(&flags, &source, &Cluster::new(&endpoints, options?)?, &selection, json_output)
-                .await
+            log::run(
+                &flags,
+                &source,
+                &Cluster::new(&endpoints, options?)?,
+                &selection,
+                json_output,
+            )
+            .await
         }
         Command::Archive(flags) => archiver::run(flags, endpoints, options?, age_key).await,
         Command::Status { from, verify } => {
@@ -388,12 +455,14 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
-    let outcome = tokio::runtime::Runtime::new().context("cannot start").and_then(|runtime| {
-        let outcome = runtime.block_on(run(flags));
-        // The archiver's threads still use the runtime. They stop when the process exits.
-        std::mem::forget(runtime);
-        outcome
-    });
+    let outcome = tokio::runtime::Runtime::new()
+        .context("cannot start")
+        .and_then(|runtime| {
+            let outcome = runtime.block_on(run(flags));
+            // The archiver's threads still use the runtime. They stop when the process exits.
+            std::mem::forget(runtime);
+            outcome
+        });
     match outcome {
         Ok(code) => code,
         Err(error) => {

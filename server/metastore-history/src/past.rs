@@ -1,4 +1,5 @@
-//! Finds the restore point that an undo goes back to, and reads the selected keys as they were then.
+//! Finds the restore point that an undo goes back to, and reads the selected keys as they were
+//! then.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -21,7 +22,8 @@ use crate::text::{
 
 /// A search begins this many revisions before an incident, to include the incident's first change.
 pub const LOOKBACK_REVISIONS: i64 = 10_000;
-/// If another incident is this close to the latest incident, the user may have to choose which to undo.
+/// If another incident is this close to the latest incident, the user may have to choose which to
+/// undo.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident whose last change is within this window may still be in progress.
 const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
@@ -29,7 +31,8 @@ const MAX_CANDIDATES_SHOWN: usize = 10;
 
 /// The state that an undo restores.
 pub struct PastState {
-    /// The user's selection, narrowed to an incident and extended with the PVs that are bound to selected PVCs.
+    /// The user's selection, narrowed to an incident and extended with the PVs that are bound to
+    /// selected PVCs.
     pub selection: Selection,
     pub revision: i64,
     pub timeline: Option<u32>,
@@ -42,7 +45,8 @@ pub struct PastState {
     pub leases: State,
     /// How and when the incident changed each key.
     pub changes: HashMap<Bytes, (&'static str, RevisionTime)>,
-    /// The keys whose edits are reverted, each with its fingerprint after the edit. `None` if the key was deleted.
+    /// The keys whose edits are reverted, each with its fingerprint after the edit. `None` if the
+    /// key was deleted.
     pub edit_fingerprints: HashMap<Bytes, Option<u64>>,
     /// Whether the values may come from another cluster.
     pub may_be_other_cluster: bool,
@@ -88,16 +92,24 @@ pub struct RestorePointSearch<'a> {
     pub age_key: Option<&'a str>,
 }
 
-/// Returns the key range to search for incidents. For Kubernetes objects, that is the whole registry prefix.
+/// Returns the key range to search for incidents. For Kubernetes objects, that is the whole
+/// registry prefix.
 pub fn search_range(selection: &Selection) -> KeyRange {
     let (bounds, registry) = (selection.bounds(), selection.registry.0.as_bytes());
-    if bounds.start.starts_with(registry) { prefix_range(registry) } else { bounds }
+    if bounds.start.starts_with(registry) {
+        prefix_range(registry)
+    } else {
+        bounds
+    }
 }
 
 impl RestorePointSearch<'_> {
-    /// Reads the keys at a restore point, or by default just before the incident that affected them.
+    /// Reads the keys at a restore point, or by default just before the incident that affected
+    /// them.
     pub async fn past_state(&self, point: Option<RestorePoint>) -> anyhow::Result<PastState> {
-        let Self { reader, selection, .. } = *self;
+        let Self {
+            reader, selection, ..
+        } = *self;
         let mut past = match (&selection.subject, point, reader.source) {
             (Subject::Incident(_) | Subject::Revert(_), Some(_), _) => {
                 bail!("{} has its own restore point; omit --at", selection.text)
@@ -119,7 +131,8 @@ impl RestorePointSearch<'_> {
         Ok(past)
     }
 
-    /// Reads the selected keys, the PVs bound to selected PVCs, and the Leases of `kube-system` at `point`.
+    /// Reads the selected keys, the PVs bound to selected PVCs, and the Leases of `kube-system` at
+    /// `point`.
     async fn read_at(
         &self,
         selection: Selection,
@@ -137,11 +150,18 @@ impl RestorePointSearch<'_> {
         }
         let view = self.reader.state_at(&extended, point).await?;
         let mut past = PastState::new(selection, view.revision, view.state);
-        let selected = past.state.values().filter(|pair| past.selection.contains(&pair.key));
+        let selected = past
+            .state
+            .values()
+            .filter(|pair| past.selection.contains(&pair.key));
         let volumes: Vec<_> = selected
             .filter_map(|pair| registry.bound_volume_key(&registry.object(pair)?))
             .collect();
-        past.selection.keys.extend(volumes.into_iter().filter(|key| past.state.contains_key(key)));
+        past.selection.keys.extend(
+            volumes
+                .into_iter()
+                .filter(|key| past.state.contains_key(key)),
+        );
         past.leases = past.state.clone();
         past.leases.retain(|key, _| key.starts_with(&leases_prefix));
         past.state.retain(|key, _| past.selection.contains(key));
@@ -149,28 +169,41 @@ impl RestorePointSearch<'_> {
         if let RestorePoint::TimeMs(time_ms) = point {
             past.time_ms = Some(time_ms);
             let text = "without an archive, the revision is estimated from timestamps in the store, and can be a few seconds late";
-            past.warnings.extend(view.timeline.is_none().then(|| text.to_owned()));
+            past.warnings
+                .extend(view.timeline.is_none().then(|| text.to_owned()));
         }
         Ok(past)
     }
 
-    /// Reads a snapshot at its latest revision or, if the selection was already deleted, just before that deletion.
-    /// Fails if any other incident affected the selection, because the user must decide whether to undo it.
+    /// Reads a snapshot at its latest revision or, if the selection was already deleted, just
+    /// before that deletion. Fails if any other incident affected the selection, because the
+    /// user must decide whether to undo it.
     async fn read_from_snapshot(&self, newest: i64) -> anyhow::Result<PastState> {
-        let past = self.read_at(self.selection.clone(), RestorePoint::Revision(newest)).await?;
+        let past = self
+            .read_at(self.selection.clone(), RestorePoint::Revision(newest))
+            .await?;
         let is_deleted = match self.selection.root() {
-            Some(root) => {
-                past.state.get(root).is_none_or(|pair| self.selection.registry.is_terminating(pair))
-            }
+            Some(root) => past
+                .state
+                .get(root)
+                .is_none_or(|pair| self.selection.registry.is_terminating(pair)),
             None => past.state.is_empty(),
         };
         // Earlier edits of a single key are normal, and do not indicate an incident.
         let reverts_edits = self.reverts_edits && !is_deleted && !self.selection.is_single();
         let is_missing = |key: &Bytes| {
-            past.state.get(key).is_none_or(|pair| self.selection.registry.is_terminating(pair))
+            past.state
+                .get(key)
+                .is_none_or(|pair| self.selection.registry.is_terminating(pair))
         };
         let hint = format!("--at={newest} selects the snapshot's newest revision");
-        match (Self { reverts_edits, ..*self }).before_last_incident().await {
+        match (Self {
+            reverts_edits,
+            ..*self
+        })
+        .before_last_incident()
+        .await
+        {
             Err(error) if error.is::<NothingToUndo>() => Ok(past),
             before if is_deleted => before,
             Err(error) => bail!("{}; {hint}", error_chain(&error)),
@@ -179,7 +212,9 @@ impl RestorePointSearch<'_> {
             {
                 Ok(past)
             }
-            Ok(PastState { revision, cause, .. }) => bail!(
+            Ok(PastState {
+                revision, cause, ..
+            }) => bail!(
                 "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} selects the state before the incident; {hint}",
                 cause.unwrap_or_default()
             ),
@@ -189,11 +224,14 @@ impl RestorePointSearch<'_> {
     async fn detect(&self, first: i64) -> anyhow::Result<(Vec<(Incident, bool)>, Coverage)> {
         let mut detector = Detector::new(self.selection.registry.clone());
         let range = search_range(self.selection);
-        let coverage =
-            self.reader.revisions(&range, first, |events, when| detector.add(events, when)).await?;
+        let coverage = self
+            .reader
+            .revisions(&range, first, |events, when| detector.add(events, when))
+            .await?;
         let mut incidents = detector.incidents();
         incidents.retain(|(incident, _)| {
-            self.planned_at.is_none_or(|planned_at| incident.id() <= planned_at)
+            self.planned_at
+                .is_none_or(|planned_at| incident.id() <= planned_at)
         });
         Ok((incidents, coverage))
     }
@@ -208,7 +246,9 @@ impl RestorePointSearch<'_> {
         );
         // Later changes can merge two incidents. Both ids stay valid.
         let has_id = |incident: &&Incident| {
-            incident.non_routine_changes().any(|(_, change)| change.when.revision == id)
+            incident
+                .non_routine_changes()
+                .any(|(_, change)| change.when.revision == id)
         };
         let incident = incidents
             .iter()
@@ -231,11 +271,20 @@ impl RestorePointSearch<'_> {
     }
 
     fn not_found(&self, coverage: &Coverage, hint: Option<String>) -> anyhow::Error {
-        let change = if self.reverts_edits { "change" } else { "deletion" };
-        let advice =
-            hint.or(coverage.gaps.last().cloned()).unwrap_or_else(|| self.advice().to_owned());
+        let change = if self.reverts_edits {
+            "change"
+        } else {
+            "deletion"
+        };
+        let advice = hint
+            .or(coverage.gaps.last().cloned())
+            .unwrap_or_else(|| self.advice().to_owned());
         let (what, oldest) = (&self.selection.text, coverage.oldest);
-        let churn_note = if self.selection.is_single() { "" } else { " (ignoring routine churn)" };
+        let churn_note = if self.selection.is_single() {
+            ""
+        } else {
+            " (ignoring routine churn)"
+        };
         NothingToUndo(format!(
             "{what} has no {change} since revision {oldest}{churn_note}; {advice}"
         ))
@@ -245,9 +294,15 @@ impl RestorePointSearch<'_> {
     /// Finds the last deletion (or edit, with `reverts_edits`) of one key or object, without any
     /// heuristic. The returned state has only the key's value before that change.
     pub async fn last_change(&self) -> anyhow::Result<PastState> {
-        let Self { reader, selection, .. } = *self;
+        let Self {
+            reader, selection, ..
+        } = *self;
         let registry = &selection.registry;
-        let is_edit = |Event { is_deletion, pair, previous }: &Event| match previous {
+        let is_edit = |Event {
+                           is_deletion,
+                           pair,
+                           previous,
+                       }: &Event| match previous {
             Some(old) if registry.is_kubernetes_value(old) => {
                 !is_deletion && registry.fingerprint(old) != registry.fingerprint(pair)
             }
@@ -259,8 +314,12 @@ impl RestorePointSearch<'_> {
         loop {
             let (start, mut last, mut has_edits) = (reader.lookback_start(lookback), None, false);
             let collect = |events: &[Event], when: RevisionTime| {
-                if let Some(event) = events.iter().find(|event| selection.contains(&event.pair.key))
-                    && self.planned_at.is_none_or(|planned_at| when.revision <= planned_at)
+                if let Some(event) = events
+                    .iter()
+                    .find(|event| selection.contains(&event.pair.key))
+                    && self
+                        .planned_at
+                        .is_none_or(|planned_at| when.revision <= planned_at)
                 {
                     // An object that is being deleted can still be edited.
                     let is_edit = is_edit(event) && !registry.is_terminating(&event.pair);
@@ -270,7 +329,9 @@ impl RestorePointSearch<'_> {
                     }
                 }
             };
-            let coverage = reader.revisions(&selection.bounds(), start, collect).await?;
+            let coverage = reader
+                .revisions(&selection.bounds(), start, collect)
+                .await?;
             let Some((event, when)) = last else {
                 if start == 1 {
                     let hint = has_edits.then(|| "--overwrite reverts its last edit".to_owned());
@@ -284,10 +345,16 @@ impl RestorePointSearch<'_> {
                 (false, true) => "marked for deletion",
                 (false, false) => "written",
             };
-            let state =
-                event.previous.iter().map(|pair| (pair.key.clone(), deep_copy(pair))).collect();
+            let state = event
+                .previous
+                .iter()
+                .map(|pair| (pair.key.clone(), deep_copy(pair)))
+                .collect();
             // A time estimated from a single key is unreliable.
-            let when = RevisionTime { time_ms: when.time_ms.filter(|_| !when.is_estimate), ..when };
+            let when = RevisionTime {
+                time_ms: when.time_ms.filter(|_| !when.is_estimate),
+                ..when
+            };
             return Ok(PastState {
                 cause: Some(format!(
                     "{} was {verb} at {}",
@@ -314,18 +381,28 @@ impl RestorePointSearch<'_> {
             let revision = last_change.revision + 1;
             let (incidents, coverage) = self.detect((revision - LOOKBACK_REVISIONS).max(1)).await?;
             let has_deletion = |incident: &&Incident| {
-                let mut changes =
-                    incident.changes.iter().filter(|(key, _)| selection.contains(key));
+                let mut changes = incident
+                    .changes
+                    .iter()
+                    .filter(|(key, _)| selection.contains(key));
                 !incident.is_edit && changes.any(|(_, change)| change.when.revision == revision)
             };
-            if let Some(incident) =
-                incidents.iter().map(|(incident, _)| incident).find(has_deletion)
+            if let Some(incident) = incidents
+                .iter()
+                .map(|(incident, _)| incident)
+                .find(has_deletion)
             {
                 return self.before_incident(incident, coverage).await;
             }
         }
 
-        match self.read_at(selection.clone(), RestorePoint::Revision(last_change.revision)).await {
+        match self
+            .read_at(
+                selection.clone(),
+                RestorePoint::Revision(last_change.revision),
+            )
+            .await
+        {
             Ok(past) => Ok(PastState {
                 cause: last_change.cause,
                 time_ms: last_change.time_ms,
@@ -334,7 +411,10 @@ impl RestorePointSearch<'_> {
             }),
             Err(error) if !last_change.state.is_empty() => {
                 let text = format!("only this key's value is known: {}", error_chain(&error));
-                Ok(PastState { warnings: vec![text], ..last_change })
+                Ok(PastState {
+                    warnings: vec![text],
+                    ..last_change
+                })
             }
             Err(error) => Err(error),
         }
@@ -343,17 +423,24 @@ impl RestorePointSearch<'_> {
     /// Reads the state just before the incident that affected the selection.
     ///
     /// # Errors
-    /// [`NothingToUndo`] if there is no such incident. If there are several incidents, prints them and fails, so that
-    /// the user can choose one.
+    /// [`NothingToUndo`] if there is no such incident. If there are several incidents, prints them
+    /// and fails, so that the user can choose one.
     async fn before_last_incident(&self) -> anyhow::Result<PastState> {
-        let Self { reader, selection, .. } = *self;
+        let Self {
+            reader, selection, ..
+        } = *self;
         if selection.is_single() {
             return self.before_last_change().await;
         }
         let count_changes = |incident: &Incident, include_recreated: bool| {
-            let selected = incident.changes.iter().filter(|(key, _)| selection.contains(key));
+            let selected = incident
+                .changes
+                .iter()
+                .filter(|(key, _)| selection.contains(key));
             let changes = selected.filter(|(_, change)| !change.is_routine);
-            changes.filter(|(_, change)| include_recreated || !change.is_recreated).count()
+            changes
+                .filter(|(_, change)| include_recreated || !change.is_recreated)
+                .count()
         };
         let affected_keys = |incident: &Incident| count_changes(incident, true);
         let unrestored_keys = |incident: &Incident| count_changes(incident, false);
@@ -386,17 +473,34 @@ impl RestorePointSearch<'_> {
         };
         let (last, _) = candidates.pop().context("there is no incident")?;
         let is_alternative = |other: &&Incident| {
-            let age_ms = last.first.time_ms.zip(other.last.time_ms).map_or(0, |(a, b)| a - b);
+            let age_ms = last
+                .first
+                .time_ms
+                .zip(other.last.time_ms)
+                .map_or(0, |(a, b)| a - b);
             age_ms <= AMBIGUITY_WINDOW_MS && unrestored_keys(other) > 0
         };
-        let alternatives: Vec<_> =
-            candidates.iter().map(|(other, _)| other).rev().filter(is_alternative).collect();
-        // Prefer the deletion of the Namespace or CRD itself if it affected more keys than each earlier incident.
-        let is_unambiguous = selection.root().is_some_and(|root| last.changes.contains_key(root))
-            && alternatives.iter().all(|other| affected_keys(other) < affected_keys(&last));
+        let alternatives: Vec<_> = candidates
+            .iter()
+            .map(|(other, _)| other)
+            .rev()
+            .filter(is_alternative)
+            .collect();
+        // Prefer the deletion of the Namespace or CRD itself if it affected more keys than each
+        // earlier incident.
+        let is_unambiguous = selection
+            .root()
+            .is_some_and(|root| last.changes.contains_key(root))
+            && alternatives
+                .iter()
+                .all(|other| affected_keys(other) < affected_keys(&last));
         if !alternatives.is_empty() && !is_unambiguous {
             let summary = |incident: &Incident| {
-                format!("\n  {} (before it: --at={})", self.summary(incident), incident.id() - 1)
+                format!(
+                    "\n  {} (before it: --at={})",
+                    self.summary(incident),
+                    incident.id() - 1
+                )
             };
             let lines: String = [&last]
                 .into_iter()
@@ -412,7 +516,10 @@ impl RestorePointSearch<'_> {
         }
         let mut past = self.before_incident(&last, coverage).await?;
         past.warnings.extend(alternatives.iter().map(|other| {
-            format!("this undo does not include an earlier incident: {}", self.summary(other))
+            format!(
+                "this undo does not include an earlier incident: {}",
+                self.summary(other)
+            )
         }));
         Ok(past)
     }
@@ -420,13 +527,20 @@ impl RestorePointSearch<'_> {
     /// Describes an incident's changes to the selected keys.
     fn summary(&self, incident: &Incident) -> String {
         let Self { selection, .. } = *self;
-        let affects_selection =
-            incident.non_routine_changes().any(|(key, _)| selection.contains(key));
-        let what = incident
-            .describe(&selection.registry, |key| !affects_selection || selection.contains(key));
+        let affects_selection = incident
+            .non_routine_changes()
+            .any(|(key, _)| selection.contains(key));
+        let what = incident.describe(&selection.registry, |key| {
+            !affects_selection || selection.contains(key)
+        });
         let (first, last) = (incident.first, incident.last);
-        let span = first.time_ms.zip(last.time_ms).map(|(first, last)| (last - first) / SECOND_MS);
-        let span = span.filter(|seconds| *seconds > 0).map(|seconds| format!(", over {seconds} s"));
+        let span = first
+            .time_ms
+            .zip(last.time_ms)
+            .map(|(first, last)| (last - first) / SECOND_MS);
+        let span = span
+            .filter(|seconds| *seconds > 0)
+            .map(|seconds| format!(", over {seconds} s"));
         let (when, span) = (format_when(first), span.unwrap_or_default());
         format!("incident/{} {what}, at {when}{span}", incident.id())
     }
@@ -437,11 +551,21 @@ impl RestorePointSearch<'_> {
         incident: &Incident,
         coverage: Coverage,
     ) -> anyhow::Result<PastState> {
-        let Self { reader, selection, .. } = *self;
+        let Self {
+            reader, selection, ..
+        } = *self;
         let registry = &selection.registry;
-        let mut keys: BTreeSet<_> =
-            incident.changes.keys().filter(|key| selection.contains(key)).cloned().collect();
-        ensure!(!keys.is_empty(), "{} has changed nothing in that namespace", selection.text);
+        let mut keys: BTreeSet<_> = incident
+            .changes
+            .keys()
+            .filter(|key| selection.contains(key))
+            .cloned()
+            .collect();
+        ensure!(
+            !keys.is_empty(),
+            "{} has changed nothing in that namespace",
+            selection.text
+        );
         let is_range = matches!(selection.subject, Subject::Range(_));
         if !is_range {
             keys = incident.with_cascade(keys);
@@ -455,23 +579,35 @@ impl RestorePointSearch<'_> {
         let is_namespace_or_crd = |key: &&Bytes| {
             !is_range
                 && !incident.is_edit
-                && registry.parse_key(key).is_some_and(|name| name.is_namespace_or_crd())
+                && registry
+                    .parse_key(key)
+                    .is_some_and(|name| name.is_namespace_or_crd())
         };
-        undo_selection
-            .roots
-            .extend(undo_selection.keys.iter().filter(is_namespace_or_crd).cloned());
+        undo_selection.roots.extend(
+            undo_selection
+                .keys
+                .iter()
+                .filter(is_namespace_or_crd)
+                .cloned(),
+        );
 
         let cause = self.summary(incident);
         let mut past = self
             .read_at(undo_selection, RestorePoint::Revision(incident.id() - 1))
             .await
             .with_context(|| cause.clone())?;
-        let changes: Vec<_> =
-            incident.changes.iter().filter(|(key, _)| past.selection.contains(key)).collect();
+        let changes: Vec<_> = incident
+            .changes
+            .iter()
+            .filter(|(key, _)| past.selection.contains(key))
+            .collect();
         if changes.iter().any(|(_, change)| {
-            change.previous_revision.is_none_or(|revision| revision >= incident.id())
+            change
+                .previous_revision
+                .is_none_or(|revision| revision >= incident.id())
         }) {
-            // A PV becomes `Released` before it is deleted, but must be restored as it was while `Bound`.
+            // A PV becomes `Released` before it is deleted, but must be restored as it was while
+            // `Bound`.
             let is_released = |event: &Event| {
                 registry
                     .object(&event.pair)
@@ -480,9 +616,12 @@ impl RestorePointSearch<'_> {
             };
             let apply_earlier_edits = |events: &[Event], when: RevisionTime| {
                 for event in events.iter().filter(|event| !event.is_deletion) {
-                    // In a cascade, the edit of an encrypted object is most likely its deletion mark.
+                    // In a cascade, the edit of an encrypted object is most likely its deletion
+                    // mark.
                     let may_be_mark = event.pair.version > 1
-                        && registry.object(&event.pair).is_some_and(|object| !object.is_readable());
+                        && registry
+                            .object(&event.pair)
+                            .is_some_and(|object| !object.is_readable());
                     let key = &event.pair.key;
                     let Some(change) = incident.changes.get(key).filter(|change| {
                         when.revision < change.when.revision
@@ -503,14 +642,23 @@ impl RestorePointSearch<'_> {
                     }
                 }
             };
-            reader.revisions(&search_range(selection), incident.id(), apply_earlier_edits).await?;
+            reader
+                .revisions(&search_range(selection), incident.id(), apply_earlier_edits)
+                .await?;
         }
-        let verb = if incident.is_edit { "changed" } else { "deleted" };
+        let verb = if incident.is_edit {
+            "changed"
+        } else {
+            "deleted"
+        };
         for (key, change) in changes {
             past.changes.insert(key.clone(), (verb, change.when));
-            past.state.extend(change.helm_release.clone().map(|pair| (key.clone(), pair)));
+            past.state
+                .extend(change.helm_release.clone().map(|pair| (key.clone(), pair)));
             past.edit_fingerprints.extend(
-                change.edit_fingerprint.map(|fingerprint| (key.clone(), Some(fingerprint))),
+                change
+                    .edit_fingerprint
+                    .map(|fingerprint| (key.clone(), Some(fingerprint))),
             );
         }
         if incident
@@ -525,7 +673,10 @@ impl RestorePointSearch<'_> {
         }
         if coverage.oldest > 2
             && are_close_in_time(
-                RevisionTime { revision: coverage.oldest, ..coverage.first },
+                RevisionTime {
+                    revision: coverage.oldest,
+                    ..coverage.first
+                },
                 incident.first,
             )
         {
@@ -550,12 +701,19 @@ impl RestorePointSearch<'_> {
             past.warnings.push("informers may have missed a part of this incident, which changed many objects in one revision. Restart the API servers after the undo".into());
         }
         past.warnings.extend(coverage.gaps);
-        Ok(PastState { cause: Some(cause), time_ms: incident.first.time_ms, ..past })
+        Ok(PastState {
+            cause: Some(cause),
+            time_ms: incident.first.time_ms,
+            ..past
+        })
     }
 
-    /// Reads the values that an undo has overwritten. `undo_ref` is that undo's saved file, or a list of its revisions.
+    /// Reads the values that an undo has overwritten. `undo_ref` is that undo's saved file, or a
+    /// list of its revisions.
     async fn before_undo(&self, undo_ref: &str) -> anyhow::Result<PastState> {
-        let Self { reader, selection, .. } = *self;
+        let Self {
+            reader, selection, ..
+        } = *self;
         let (revision, events) = match parse_revisions(undo_ref) {
             Some(ranges) => {
                 let first = ranges.iter().map(|range| *range.start()).min().unwrap_or(1);
@@ -571,7 +729,11 @@ impl RestorePointSearch<'_> {
                 reader.revisions(&KeyRange::all(), first, collect).await?;
                 let available: BTreeSet<_> = events.iter().map(Event::revision).collect();
                 ensure!(
-                    ranges.iter().cloned().flatten().all(|revision| available.contains(&revision))
+                    ranges
+                        .iter()
+                        .cloned()
+                        .flatten()
+                        .all(|revision| available.contains(&revision))
                         && !reader.may_be_other_cluster()
                         && !events.iter().any(Event::is_missing_previous),
                     "these revisions are compacted, or their previous values are not available"
@@ -580,10 +742,9 @@ impl RestorePointSearch<'_> {
             }
             None => {
                 let saved = saved::read(Path::new(undo_ref), self.age_key)?;
-                let probe = saved
-                    .events()
-                    .next()
-                    .map_or_else(KeyRange::all, |event| KeyRange::single(event.pair.key.clone()));
+                let probe = saved.events().next().map_or_else(KeyRange::all, |event| {
+                    KeyRange::single(event.pair.key.clone())
+                });
                 let cluster_id = reader.cluster.header(&probe).await?.cluster_id;
                 ensure!(
                     saved.base.cluster_id == cluster_id,
@@ -594,10 +755,20 @@ impl RestorePointSearch<'_> {
         };
         let keys = events.iter().map(|event| event.pair.key.clone()).collect();
         let mut past = PastState::new(selection.narrowed(keys), revision, State::new());
-        for Event { is_deletion, pair, previous } in events {
+        for Event {
+            is_deletion,
+            pair,
+            previous,
+        } in events
+        {
             let fingerprint = (!is_deletion).then(|| selection.registry.fingerprint(&pair));
-            if past.edit_fingerprints.insert(pair.key.clone(), fingerprint).is_none() {
-                past.state.extend(previous.map(|previous| (pair.key, previous)));
+            if past
+                .edit_fingerprints
+                .insert(pair.key.clone(), fingerprint)
+                .is_none()
+            {
+                past.state
+                    .extend(previous.map(|previous| (pair.key, previous)));
             }
         }
         Ok(past)
@@ -606,5 +777,9 @@ impl RestorePointSearch<'_> {
 
 /// Formats a revision and its time, if known: "2026-12-20T12:00:00Z, revision 8".
 pub fn format_when(when: RevisionTime) -> String {
-    format!("{}revision {}", when.time().map(|time| time + ", ").unwrap_or_default(), when.revision)
+    format!(
+        "{}revision {}",
+        when.time().map(|time| time + ", ").unwrap_or_default(),
+        when.revision
+    )
 }

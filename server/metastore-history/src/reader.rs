@@ -1,4 +1,5 @@
-//! Reads past revisions and states from a source. Revisions outside an archive are read from the live cluster.
+//! Reads past revisions and states from a source. Revisions outside an archive are read from the
+//! live cluster.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -76,20 +77,34 @@ impl<'a> Reader<'a> {
     ) -> anyhow::Result<Self> {
         let registry = selection.registry.clone();
         let continuity = Continuity::Continues;
-        let mut reader =
-            Self { cluster, source, registry, scratch_dir, end: None, damage: None, continuity };
+        let mut reader = Self {
+            cluster,
+            source,
+            registry,
+            scratch_dir,
+            end: None,
+            damage: None,
+            continuity,
+        };
         match source {
             Source::Cluster => {}
             Source::Snapshot(snapshot) => {
-                let is_same_cluster =
-                    reader.is_origin_of(snapshot, &selection.bounds()).await.unwrap_or(false);
-                reader.continuity =
-                    if is_same_cluster { Continuity::Compacted } else { Continuity::Foreign };
+                let is_same_cluster = reader
+                    .is_origin_of(snapshot, &selection.bounds())
+                    .await
+                    .unwrap_or(false);
+                reader.continuity = if is_same_cluster {
+                    Continuity::Compacted
+                } else {
+                    Continuity::Foreign
+                };
             }
             Source::Archive(timelines) => {
                 let newest = timelines.last().context("there is no timeline")?;
                 let (end, damage) = newest.end().await?;
-                reader.continuity = reader.continuity(newest, &end, &selection.probe_key()).await;
+                reader.continuity = reader
+                    .continuity(newest, &end, &selection.probe_key())
+                    .await;
                 (reader.end, reader.damage) = (Some(end), damage.map(|damage| damage.to_string()));
             }
         }
@@ -127,8 +142,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether a snapshot was taken from this cluster. Snapshots have no cluster id, so this compares a sample of the
-    /// keys that are unchanged since the snapshot's revision or, if there are none, the member ids.
+    /// Whether a snapshot was taken from this cluster. Snapshots have no cluster id, so this
+    /// compares a sample of the keys that are unchanged since the snapshot's revision or, if
+    /// there are none, the member ids.
     async fn is_origin_of(&self, snapshot: &Snapshot, range: &KeyRange) -> anyhow::Result<bool> {
         if self.cluster.header(range).await?.revision < snapshot.revision {
             return Ok(false);
@@ -142,11 +158,20 @@ impl<'a> Reader<'a> {
         };
         self.cluster.scan(range, 0, false, collect).await?;
         if unchanged.is_empty() {
-            let list: MemberListResponse =
-                self.cluster.call(&rpc::MEMBER_LIST, &MemberListRequest::default()).await?;
-            let ids: Vec<_> =
-                list.members.iter().map(|member| format!("{:x}", member.id).into_bytes()).collect();
-            return Ok(snapshot.file.rows("members")?.iter().any(|(id, _)| ids.contains(id)));
+            let list: MemberListResponse = self
+                .cluster
+                .call(&rpc::MEMBER_LIST, &MemberListRequest::default())
+                .await?;
+            let ids: Vec<_> = list
+                .members
+                .iter()
+                .map(|member| format!("{:x}", member.id).into_bytes())
+                .collect();
+            return Ok(snapshot
+                .file
+                .rows("members")?
+                .iter()
+                .any(|(id, _)| ids.contains(id)));
         }
         snapshot.rows(&mut |row| {
             if let Some(pair) = unchanged.get(row.key())
@@ -165,7 +190,10 @@ impl<'a> Reader<'a> {
         match (self.source, self.end) {
             (Source::Archive(timelines), Some(end)) => {
                 let start = end.position.revision.saturating_sub(revisions);
-                if timelines.last().is_some_and(|newest| start > newest.oldest_revision()) {
+                if timelines
+                    .last()
+                    .is_some_and(|newest| start > newest.oldest_revision())
+                {
                     start
                 } else {
                     1
@@ -177,15 +205,23 @@ impl<'a> Reader<'a> {
 
     /// Returns a start revision for a search that covers everything since `time_ms`.
     pub async fn start_revision(&self, time_ms: i64) -> i64 {
-        let (Source::Archive(timelines), Some(end)) = (self.source, &self.end) else { return 1 };
-        let Some(newest) = timelines.last().filter(|newest| newest.start.time_ms <= time_ms) else {
+        let (Source::Archive(timelines), Some(end)) = (self.source, &self.end) else {
             return 1;
         };
-        newest.revision_at(time_ms.min(end.complete_ms), end).await.unwrap_or(1)
+        let Some(newest) = timelines
+            .last()
+            .filter(|newest| newest.start.time_ms <= time_ms)
+        else {
+            return 1;
+        };
+        newest
+            .revision_at(time_ms.min(end.complete_ms), end)
+            .await
+            .unwrap_or(1)
     }
 
-    /// Visits the revisions that changed a key range, from `first` or the oldest available one. In an archive, only the
-    /// newest timeline is read.
+    /// Visits the revisions that changed a key range, from `first` or the oldest available one. In
+    /// an archive, only the newest timeline is read.
     pub async fn revisions(
         &self,
         range: &KeyRange,
@@ -203,33 +239,46 @@ impl<'a> Reader<'a> {
         let mut gaps = Vec::new();
         let oldest = match self.source {
             Source::Cluster => {
-                self.cluster.replay(range, first, |events| visit(events, None)).await?
+                self.cluster
+                    .replay(range, first, |events| visit(events, None))
+                    .await?
             }
             Source::Snapshot(snapshot) => {
                 snapshot.revisions(range, first, |events| visit(events, None))?;
                 first.max(snapshot.compact_revision)
             }
             Source::Archive(timelines) => {
-                let (newest, end) =
-                    timelines.last().zip(self.end).context("there is no timeline")?;
+                let (newest, end) = timelines
+                    .last()
+                    .zip(self.end)
+                    .context("there is no timeline")?;
                 let (start, last) = (newest.oldest_revision(), end.position.revision);
                 let mut oldest = first.max(start + 1);
                 if first <= start
                     && !self.may_be_other_cluster()
-                    && self.cluster.try_header_at(range, start.max(1)).await?.is_some()
+                    && self
+                        .cluster
+                        .try_header_at(range, start.max(1))
+                        .await?
+                        .is_some()
                 {
                     let visit_before_archive = |events: &[Event]| {
                         if events[0].revision() <= start {
                             visit(events, None);
                         }
                     };
-                    oldest = self.cluster.replay(range, first, visit_before_archive).await?;
+                    oldest = self
+                        .cluster
+                        .replay(range, first, visit_before_archive)
+                        .await?;
                 }
                 let mut visit_archived = |history: History| {
                     for mut changes in history.changes {
                         let has_reliable_time =
                             changes.until_ms - changes.after_ms <= ARCHIVE_DELAY_MAX_MS;
-                        changes.events.retain(|event| range.contains(&event.pair.key));
+                        changes
+                            .events
+                            .retain(|event| range.contains(&event.pair.key));
                         for events in changes.events.chunk_by(|a, b| a.revision() == b.revision()) {
                             visit(events, has_reliable_time.then_some(changes.until_ms));
                         }
@@ -246,7 +295,11 @@ impl<'a> Reader<'a> {
                 let next = first.max(last + 1);
                 // Events at the compact revision may be incomplete.
                 if self.may_be_other_cluster()
-                    || self.cluster.replay(range, next, |events| visit(events, None)).await? > next
+                    || self
+                        .cluster
+                        .replay(range, next, |events| visit(events, None))
+                        .await?
+                        > next
                 {
                     gaps.push(format!(
                         "the archive ends at {}, revision {last}, which is behind this cluster; later deletions are not archived; if the archiver is running, wait for its next upload",
@@ -256,7 +309,11 @@ impl<'a> Reader<'a> {
                 oldest
             }
         };
-        Ok(Coverage { first: first_visited.unwrap_or_default(), oldest, gaps })
+        Ok(Coverage {
+            first: first_visited.unwrap_or_default(),
+            oldest,
+            gaps,
+        })
     }
 
     /// Visits the revisions from `first` up to now. Returns whether none was missing.
@@ -266,7 +323,9 @@ impl<'a> Reader<'a> {
         first: i64,
         mut visit: impl FnMut(&[Event]),
     ) -> anyhow::Result<bool> {
-        let coverage = self.revisions(range, first, |events, _| visit(events)).await?;
+        let coverage = self
+            .revisions(range, first, |events, _| visit(events))
+            .await?;
         let mut is_complete = coverage.oldest <= first && coverage.gaps.is_empty();
         if let Source::Snapshot(snapshot) = self.source {
             let next = snapshot.revision + 1;
@@ -301,7 +360,11 @@ impl<'a> Reader<'a> {
                 format!("the cluster does not have revision {revision}: it is compacted or in the future; {FROM_FLAG_HINT}")
             })?,
         };
-        Ok(StateAtRevision { revision, timeline: None, state })
+        Ok(StateAtRevision {
+            revision,
+            timeline: None,
+            state,
+        })
     }
 
     /// Returns the last revision whose estimated time is at or before `time_ms`.
@@ -313,8 +376,12 @@ impl<'a> Reader<'a> {
                 last_revision = Some(when.revision);
             }
         };
-        self.revisions(&crate::selection::prefix_range(self.registry.0.as_bytes()), 1, collect)
-            .await?;
+        self.revisions(
+            &crate::selection::prefix_range(self.registry.0.as_bytes()),
+            1,
+            collect,
+        )
+        .await?;
         match (last_revision, oldest_ms) {
             (Some(revision), _) => Ok(revision),
             (None, Some(oldest_ms)) => {
@@ -341,40 +408,55 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the selected keys from an archive. If the live cluster still has the revision, reads the cluster instead,
-    /// for speed.
+    /// Reads the selected keys from an archive. If the live cluster still has the revision, reads
+    /// the cluster instead, for speed.
     async fn read_from_archive(
         &self,
         timelines: &[Timeline],
         selection: &Selection,
         point: RestorePoint,
     ) -> anyhow::Result<StateAtRevision> {
-        let (newest, end) = timelines.last().zip(self.end).context("there is no timeline")?;
+        let (newest, end) = timelines
+            .last()
+            .zip(self.end)
+            .context("there is no timeline")?;
         let end = end.position.revision;
         if let RestorePoint::Revision(revision) = point
             && !self.may_be_other_cluster()
         {
             if let Some(state) = self.read_from_cluster(selection, revision).await? {
-                return Ok(StateAtRevision { revision, timeline: Some(newest.number), state });
+                return Ok(StateAtRevision {
+                    revision,
+                    timeline: Some(newest.number),
+                    state,
+                });
             }
             ensure!(
                 revision <= end
                     || self.damage.is_some()
-                    || newest.snapshots.iter().any(|file| file.revision == revision),
+                    || newest
+                        .snapshots
+                        .iter()
+                        .any(|file| file.revision == revision),
                 "revision {revision} is neither in the newest timeline nor in the cluster; wait for the archiver's next upload, or choose an older timeline with --timeline"
             );
         }
         let (timeline, revision) = locate(timelines, Some(point)).await?;
-        let to_result =
-            |state| StateAtRevision { revision, timeline: Some(timeline.number), state };
+        let to_result = |state| StateAtRevision {
+            revision,
+            timeline: Some(timeline.number),
+            state,
+        };
         if timeline.number == newest.number && self.continuity == Continuity::Continues {
             let forward_bytes = |file: &crate::bucket::SnapshotFile| {
                 file.bytes + timeline.bytes_between(file.revision, revision)
             };
-            let is_rewind_cheaper =
-                timeline.snapshot_for(revision, None).map_or(u64::MAX, forward_bytes)
-                    > timeline.bytes_between(revision, end);
-            // If rewinding fails, fall back to replaying the changes on top of an archived snapshot.
+            let is_rewind_cheaper = timeline
+                .snapshot_for(revision, None)
+                .map_or(u64::MAX, forward_bytes)
+                > timeline.bytes_between(revision, end);
+            // If rewinding fails, fall back to replaying the changes on top of an archived
+            // snapshot.
             if is_rewind_cheaper
                 && revision <= end
                 && let Ok(Some(state)) = self.rewind(timeline, selection, revision, end).await
@@ -385,15 +467,20 @@ impl<'a> Reader<'a> {
         let snapshot = timeline.download(revision, None, self.scratch_dir).await?;
         let mut state = snapshot.state(selection, snapshot.revision)?;
         let replay_forward = |history: History| {
-            let selected = history.events().filter(|event| selection.contains(&event.pair.key));
+            let selected = history
+                .events()
+                .filter(|event| selection.contains(&event.pair.key));
             selected.for_each(|event| apply(&mut state, event));
             Ok(())
         };
-        timeline.read(snapshot.revision, revision, replay_forward).await?;
+        timeline
+            .read(snapshot.revision, revision, replay_forward)
+            .await?;
         Ok(to_result(state))
     }
 
-    /// Reads the cluster at revision `end`, and reverts the changes after `revision`. `None` if a previous value is missing.
+    /// Reads the cluster at revision `end`, and reverts the changes after `revision`. `None` if a
+    /// previous value is missing.
     async fn rewind(
         &self,
         timeline: &Timeline,
@@ -405,7 +492,10 @@ impl<'a> Reader<'a> {
         let mut before: HashMap<Vec<u8>, Option<KeyValue>> = HashMap::new();
         let mut is_complete = true;
         let collect = |history: History| {
-            for event in history.events().filter(|event| selection.contains(&event.pair.key)) {
+            for event in history
+                .events()
+                .filter(|event| selection.contains(&event.pair.key))
+            {
                 before.entry(event.pair.key.to_vec()).or_insert_with(|| {
                     is_complete &= !event.is_missing_previous();
                     event.previous.as_ref().map(deep_copy)

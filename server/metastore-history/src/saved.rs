@@ -1,4 +1,5 @@
-//! The file in which an undo saves the values that it overwrites. It has the format of an archive's change file.
+//! The file in which an undo saves the values that it overwrites. It has the format of an archive's
+//! change file.
 
 use std::fs::{DirBuilder, File};
 use std::io::Write;
@@ -14,7 +15,10 @@ use crate::format::History;
 pub fn write(path: &Path, writes: &History, encryption_key: Option<&str>) -> anyhow::Result<()> {
     let save = || {
         let directory = path.parent().context("the path has no parent directory")?;
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(&encode(writes, encryption_key)?)?;
         file.as_file().sync_all()?;
@@ -22,7 +26,10 @@ pub fn write(path: &Path, writes: &History, encryption_key: Option<&str>) -> any
         anyhow::Ok(File::open(directory)?.sync_all()?)
     };
     save().with_context(|| {
-        format!("cannot save the current values in {}; use another --save-dir", path.display())
+        format!(
+            "cannot save the current values in {}; use another --save-dir",
+            path.display()
+        )
     })
 }
 

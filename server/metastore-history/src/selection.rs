@@ -35,8 +35,15 @@ pub fn apply(state: &mut State, event: &Event) {
 
 /// Returns a key-value pair that shares no memory with the buffer from which it was decoded.
 pub fn deep_copy(pair: &KeyValue) -> KeyValue {
-    let (key, value) = (Bytes::copy_from_slice(&pair.key), Bytes::copy_from_slice(&pair.value));
-    KeyValue { key, value, ..*pair }
+    let (key, value) = (
+        Bytes::copy_from_slice(&pair.key),
+        Bytes::copy_from_slice(&pair.value),
+    );
+    KeyValue {
+        key,
+        value,
+        ..*pair
+    }
 }
 
 /// A command's *subject*: its parsed positional argument, which names the keys to work on.
@@ -47,7 +54,10 @@ pub enum Subject {
     /// `namespace/NAME` or `crd/NAME`, with the key of that object.
     NamespaceOrCrd(Bytes),
     /// `deployment/front`, or `deployments`.
-    Objects { resource: String, name: Option<String> },
+    Objects {
+        resource: String,
+        name: Option<String>,
+    },
     /// `incident/ID`.
     Incident(i64),
     /// `revert=FILE` or `revert=REVISIONS`.
@@ -63,7 +73,8 @@ pub struct Selection {
     pub subject: Subject,
     /// The value of `--namespace`.
     pub namespace: Option<String>,
-    /// Whether the keys that match `subject` are selected. If false, only `roots`, `keys` and `prefixes` select keys.
+    /// Whether the keys that match `subject` are selected. If false, only `roots`, `keys` and
+    /// `prefixes` select keys.
     pub includes_subject: bool,
     /// Namespaces and CRDs that are selected with all their objects.
     pub roots: BTreeSet<Bytes>,
@@ -86,10 +97,13 @@ impl Selection {
         registry: Registry,
     ) -> anyhow::Result<Self> {
         let argument = String::from_utf8_lossy(text);
-        let (resource, name) =
-            argument.split_once('/').map_or((&argument[..], None), |(a, b)| (a, Some(b)));
+        let (resource, name) = argument
+            .split_once('/')
+            .map_or((&argument[..], None), |(a, b)| (a, Some(b)));
         let is_resource_syntax = resource.starts_with(|c: char| c.is_ascii_alphabetic())
-            && resource.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
+            && resource
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
             && name.is_none_or(|name| !name.is_empty() && !name.contains('/'));
         let subject = if let Some(prefix) = text.strip_prefix(b"prefix=") {
             Subject::Range(prefix_range(prefix))
@@ -134,13 +148,28 @@ impl Selection {
             _ => BTreeSet::new(),
         };
         let (keys, prefixes) = Default::default();
-        Self { text, registry, subject, namespace, includes_subject: true, roots, keys, prefixes }
+        Self {
+            text,
+            registry,
+            subject,
+            namespace,
+            includes_subject: true,
+            roots,
+            keys,
+            prefixes,
+        }
     }
 
     /// Returns a selection of only these keys.
     pub fn narrowed(&self, keys: BTreeSet<Bytes>) -> Self {
         let (roots, prefixes) = Default::default();
-        Self { includes_subject: false, roots, keys, prefixes, ..self.clone() }
+        Self {
+            includes_subject: false,
+            roots,
+            keys,
+            prefixes,
+            ..self.clone()
+        }
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
@@ -170,7 +199,8 @@ impl Selection {
         }
     }
 
-    /// Whether a key passes `--namespace`. As in kubectl, objects are looked up in `default`, unless they are cluster-scoped.
+    /// Whether a key passes `--namespace`. As in kubectl, objects are looked up in `default`,
+    /// unless they are cluster-scoped.
     fn is_in_namespace(&self, key: &[u8]) -> bool {
         let requested = self.namespace.as_deref();
         let parse_key = || self.registry.parse_key(key);
@@ -189,7 +219,11 @@ impl Selection {
 
     /// Returns the key of the Namespace or the CRD that the user has named.
     pub fn root(&self) -> Option<&Bytes> {
-        if let Subject::NamespaceOrCrd(key) = &self.subject { Some(key) } else { None }
+        if let Subject::NamespaceOrCrd(key) = &self.subject {
+            Some(key)
+        } else {
+            None
+        }
     }
 
     pub fn is_single_key(&self) -> bool {
@@ -212,15 +246,21 @@ impl Selection {
         }
     }
 
-    /// Returns a key to read when only the response header is needed. The key is within the selection, so reading it
-    /// needs no extra permission.
+    /// Returns a key to read when only the response header is needed. The key is within the
+    /// selection, so reading it needs no extra permission.
     pub fn probe_key(&self) -> KeyRange {
-        KeyRange::single(self.keys.first().cloned().unwrap_or_else(|| self.bounds().start))
+        KeyRange::single(
+            self.keys
+                .first()
+                .cloned()
+                .unwrap_or_else(|| self.bounds().start),
+        )
     }
 
     /// Whether the subject may include Kubernetes objects.
     pub fn may_include_kubernetes_objects(&self) -> bool {
-        self.bounds().overlaps(&prefix_range(self.registry.0.as_bytes()))
+        self.bounds()
+            .overlaps(&prefix_range(self.registry.0.as_bytes()))
     }
 
     /// Whether an event deletes a key, or marks an object for deletion for the first time.

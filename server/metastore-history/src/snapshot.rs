@@ -28,7 +28,9 @@ pub fn scratch_file(directory: &Path) -> anyhow::Result<File> {
 /// Returns the default directory for files that outlive the process.
 pub fn state_directory() -> Option<PathBuf> {
     let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
-    let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
+    let state = std::env::var_os("XDG_STATE_HOME")
+        .map(PathBuf::from)
+        .or_else(home)?;
     Some(state.join("metastore-history"))
 }
 
@@ -46,8 +48,15 @@ impl Row<'_> {
     }
 
     fn event(&self) -> anyhow::Result<Event> {
-        let pair = KeyValue { mod_revision: self.revision.main, ..KeyValue::decode(self.pair)? };
-        Ok(Event { is_deletion: self.is_deletion, pair, previous: None })
+        let pair = KeyValue {
+            mod_revision: self.revision.main,
+            ..KeyValue::decode(self.pair)?
+        };
+        Ok(Event {
+            is_deletion: self.is_deletion,
+            pair,
+            previous: None,
+        })
     }
 }
 
@@ -72,16 +81,27 @@ impl Snapshot {
     pub fn from_file(file: File, path: &Path) -> anyhow::Result<Self> {
         let check = digest::check_file(&file, path)?;
         if let DigestCheck::Mismatch { .. } = check {
-            bail!("{} is damaged: its digest is wrong; use another copy", path.display());
+            bail!(
+                "{} is damaged: its digest is wrong; use another copy",
+                path.display()
+            );
         }
         let file = BoltFile::from_file(file, path)?;
         if let DigestCheck::Absent = check {
-            eprintln!("{} has no digest, so damaged values cannot be detected", path.display());
+            eprintln!(
+                "{} has no digest, so damaged values cannot be detected",
+                path.display()
+            );
         }
-        let compacted =
-            file.row("meta", COMPACT_REVISION_KEYS[0])?.and_then(|row| Revision::from_key(&row));
+        let compacted = file
+            .row("meta", COMPACT_REVISION_KEYS[0])?
+            .and_then(|row| Revision::from_key(&row));
         let compact_revision = compacted.map_or(0, |(revision, _)| revision.main);
-        let mut snapshot = Self { file, revision: 0, compact_revision };
+        let mut snapshot = Self {
+            file,
+            revision: 0,
+            compact_revision,
+        };
         let mut revision = compact_revision.max(1);
         snapshot.rows(&mut |row| {
             revision = revision.max(row.revision.main);
@@ -106,12 +126,18 @@ impl Snapshot {
 
     /// Visits all rows in revision order.
     pub fn rows(&self, visit: &mut RowVisitor<'_>) -> anyhow::Result<()> {
-        let bucket =
-            self.file.bucket("key").context("the file is not a snapshot: it has no keys")?;
+        let bucket = self
+            .file
+            .bucket("key")
+            .context("the file is not a snapshot: it has no keys")?;
         self.file.try_for_each(bucket, |key, pair| {
             let (revision, is_deletion) =
                 Revision::from_key(key).context("a row of the snapshot has no revision")?;
-            visit(Row { revision, is_deletion, pair })
+            visit(Row {
+                revision,
+                is_deletion,
+                pair,
+            })
         })
     }
 
@@ -127,7 +153,8 @@ impl Snapshot {
         Ok(state)
     }
 
-    /// Visits a range's events with previous values, one revision at a time, from `max(first, compact_revision)`.
+    /// Visits a range's events with previous values, one revision at a time, from `max(first,
+    /// compact_revision)`.
     pub fn revisions(
         &self,
         range: &KeyRange,
@@ -145,8 +172,13 @@ impl Snapshot {
         })?;
         let mut events: Vec<Event> = Vec::new();
         self.rows(&mut |row| {
-            let Some(value) = values.get_mut(row.key()) else { return Ok(()) };
-            if events.last().is_some_and(|last| last.revision() != row.revision.main) {
+            let Some(value) = values.get_mut(row.key()) else {
+                return Ok(());
+            };
+            if events
+                .last()
+                .is_some_and(|last| last.revision() != row.revision.main)
+            {
                 visit(&std::mem::take(&mut events));
             }
             let mut event = row.event()?;

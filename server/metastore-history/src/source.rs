@@ -13,8 +13,8 @@ use crate::timeline::Timeline;
 /// The flags that choose a source.
 #[derive(Default, clap::Args)]
 pub struct Flags {
-    /// An archive (as passed to `archive --to`) or a snapshot file, including an operator backup in a bucket [default: the
-    /// revisions that the cluster has not compacted]
+    /// An archive (as passed to `archive --to`) or a snapshot file, including an operator backup
+    /// in a bucket [default: the revisions that the cluster has not compacted]
     #[arg(long, value_name = "LOCATION")]
     pub from: Option<String>,
     /// Read only this timeline of an archive [default: the newest that has the restore point]
@@ -32,7 +32,9 @@ pub enum Source {
 
 impl Flags {
     pub async fn open(&self, age_key: Option<String>, tmp_dir: &Path) -> anyhow::Result<Source> {
-        let Some(from) = &self.from else { return Ok(Source::Cluster) };
+        let Some(from) = &self.from else {
+            return Ok(Source::Cluster);
+        };
         let _progress = ProgressReporter::with_message("Reading --from");
         let is_artifact = from.ends_with(COMPRESSED_SUFFIX) || from.ends_with(ENCRYPTED_SUFFIX);
         let is_remote = from.contains("://");
@@ -42,8 +44,13 @@ impl Flags {
             Path::new(from).is_file()
         };
         if !is_file {
-            let bucket = Bucket { store: Location::parse(from)?.open()?, age_key };
-            return Ok(Source::Archive(Timeline::open_selected(&bucket, self.timeline).await?));
+            let bucket = Bucket {
+                store: Location::parse(from)?.open()?,
+                age_key,
+            };
+            return Ok(Source::Archive(
+                Timeline::open_selected(&bucket, self.timeline).await?,
+            ));
         }
         anyhow::ensure!(
             self.timeline.is_none(),
@@ -54,6 +61,8 @@ impl Flags {
         }
         let (directory, name) = from.rsplit_once('/').unwrap_or((".", from));
         let store = Location::parse(&format!("{directory}/"))?.open()?;
-        Ok(Source::Snapshot(Snapshot::download(&store, name, age_key, tmp_dir).await?))
+        Ok(Source::Snapshot(
+            Snapshot::download(&store, name, age_key, tmp_dir).await?,
+        ))
     }
 }

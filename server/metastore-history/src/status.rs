@@ -55,7 +55,9 @@ impl Status {
                 until: None,
                 revision: None,
                 snapshots: timeline.snapshots.len(),
-                bytes: snapshot_sizes.chain(timeline.changes.iter().map(|file| file.bytes)).sum(),
+                bytes: snapshot_sizes
+                    .chain(timeline.changes.iter().map(|file| file.bytes))
+                    .sum(),
             }
         };
         let timelines: Vec<_> = timelines.iter().map(describe).collect();
@@ -82,14 +84,18 @@ impl Status {
         for (index, timeline) in timelines.iter().enumerate() {
             let (mut end, damage) = timeline.end().await?;
             // A new timeline's first snapshot can be newer than its last change file.
-            end.complete_ms =
-                end.complete_ms.max(timeline.snapshots.first().map_or(0, |file| file.time_ms));
+            end.complete_ms = end
+                .complete_ms
+                .max(timeline.snapshots.first().map_or(0, |file| file.time_ms));
             status.set_end(end);
             let entry = &mut status.timelines[index];
             (entry.until, entry.revision) = (status.until.clone(), Some(status.revision));
             let mut problem = damage.map(anyhow::Error::from);
             if let (None, Some(directory)) = (&problem, verify_scratch_dir) {
-                problem = timeline.verify(end.position.revision, directory).await.err();
+                problem = timeline
+                    .verify(end.position.revision, directory)
+                    .await
+                    .err();
             }
             if let Some(problem) = problem {
                 let cause = crate::text::error_chain(&problem);

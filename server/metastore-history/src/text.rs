@@ -18,7 +18,8 @@ pub fn now_ms() -> i64 {
     Timestamp::now().as_millisecond()
 }
 
-/// Returns the later of two times. Ignores a time far in the future, which comes from a wrong clock.
+/// Returns the later of two times. Ignores a time far in the future, which comes from a wrong
+/// clock.
 pub fn later_valid_time(first_ms: i64, second_ms: i64) -> i64 {
     let now = now_ms();
     [first_ms, second_ms]
@@ -41,9 +42,15 @@ pub fn format_time(ms: i64) -> String {
     }
 }
 
-/// Formats a duration in the largest unit that divides it evenly. [`parse_duration`] parses this format.
+/// Formats a duration in the largest unit that divides it evenly. [`parse_duration`] parses this
+/// format.
 pub fn format_duration(ms: i64) -> String {
-    let units = [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "m"), (SECOND_MS, "s")];
+    let units = [
+        (DAY_MS, "d"),
+        (HOUR_MS, "h"),
+        (MINUTE_MS, "m"),
+        (SECOND_MS, "s"),
+    ];
     match units.into_iter().find(|(unit, _)| ms % unit == 0) {
         _ if ms == i64::MAX => "unlimited".to_owned(),
         Some((unit, name)) => format!("{}{name}", ms / unit),
@@ -58,7 +65,11 @@ pub fn format_revisions(revisions: &BTreeSet<i64>) -> String {
         [first, .., last] => format!("{first}-{last}"),
         _ => run[0].to_string(),
     };
-    revisions.chunk_by(|a, b| a + 1 == *b).map(range).collect::<Vec<_>>().join(",")
+    revisions
+        .chunk_by(|a, b| a + 1 == *b)
+        .map(range)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Parses the output of [`format_revisions`].
@@ -77,7 +88,10 @@ pub fn shell_quote(bytes: &[u8]) -> String {
     if text.as_bytes() != bytes {
         return format!("$'{text}'");
     }
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/=:.,_-+@%".contains(c)) {
+    if text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/=:.,_-+@%".contains(c))
+    {
         text
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
@@ -93,7 +107,10 @@ pub fn count(number: usize, noun: &str) -> String {
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let span = text.parse::<Span>().ok();
     let duration = span.and_then(|span| {
-        span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
+        span.to_duration(SpanRelativeTo::days_are_24_hours())
+            .ok()?
+            .try_into()
+            .ok()
     });
     duration.ok_or_else(|| "use a duration such as 30s, 15m, 2h or 30d".to_owned())
 }
@@ -109,16 +126,29 @@ impl FromStr for RestorePoint {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let revision = text.parse().ok().filter(|revision| *revision > 0).map(Self::Revision);
-        let time = || Some(Self::TimeMs(text.parse::<Timestamp>().ok()?.as_millisecond()));
-        let ago = || Some(Self::TimeMs(now_ms() - milliseconds(parse_duration(text).ok()?)));
+        let revision = text
+            .parse()
+            .ok()
+            .filter(|revision| *revision > 0)
+            .map(Self::Revision);
+        let time = || {
+            Some(Self::TimeMs(
+                text.parse::<Timestamp>().ok()?.as_millisecond(),
+            ))
+        };
+        let ago = || {
+            Some(Self::TimeMs(
+                now_ms() - milliseconds(parse_duration(text).ok()?),
+            ))
+        };
         revision.or_else(time).or_else(ago).ok_or(
             "use a revision, a time with its zone such as 2026-12-20T12:00:00Z, or an age such as 2h",
         )
     }
 }
 
-/// Prints a line. Returns false instead of panicking, because a broken pipe must not abort an undo halfway.
+/// Prints a line. Returns false instead of panicking, because a broken pipe must not abort an undo
+/// halfway.
 pub fn print(line: &str) -> bool {
     use std::io::Write;
     writeln!(std::io::stdout(), "{line}").is_ok()
@@ -129,14 +159,22 @@ pub fn error_chain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for part in error.chain().map(ToString::to_string) {
         if !text.contains(&part) {
-            text = if text.is_empty() { part } else { format!("{text}: {part}") };
+            text = if text.is_empty() {
+                part
+            } else {
+                format!("{text}: {part}")
+            };
         }
     }
     // An object store's XML error body varies between requests, so keep only its error code.
     if let Some((start, xml)) = text.split_once("<?xml")
-        && let Some((code, _)) = xml.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'))
+        && let Some((code, _)) = xml
+            .split_once("<Code>")
+            .and_then(|(_, rest)| rest.split_once('<'))
     {
-        let start = start.split_once("Error performing").map_or(start, |(start, _)| start);
+        let start = start
+            .split_once("Error performing")
+            .map_or(start, |(start, _)| start);
         text = format!(
             "{start}{code}; check the name of the bucket, and the credentials in the environment"
         );

@@ -14,12 +14,15 @@ use crate::snapshot::Snapshot;
 use crate::text::{RestorePoint, SECOND_MS, format_time, later_valid_time};
 
 const MAX_CONCURRENT_FETCHES: usize = 8;
-/// How many extra unmerged files from before the start revision are read: the files of two archivers can overlap.
+/// How many extra unmerged files from before the start revision are read: the files of two
+/// archivers can overlap.
 const OVERLAP_FILES: usize = 2;
-/// How many times a reader lists the files, since an archiver may merge and delete listed files before they are read.
+/// How many times a reader lists the files, since an archiver may merge and delete listed files
+/// before they are read.
 const LIST_ATTEMPTS_MAX: usize = 3;
-/// The time of a change is only known as an interval. If a restore point falls inside that interval, the change is
-/// excluded; but if the interval is longer than this limit, the restore point is rejected.
+/// The time of a change is only known as an interval. If a restore point falls inside that
+/// interval, the change is excluded; but if the interval is longer than this limit, the restore
+/// point is rejected.
 const UNCERTAINTY_MAX_MS: i64 = 2 * SECOND_MS;
 /// How many revisions [`Timeline::has_diverged`] compares, and how long it may take.
 const COMPARED_REVISIONS: i64 = 256;
@@ -62,7 +65,8 @@ pub struct Timeline {
     pub bucket: Bucket,
     pub number: u32,
     pub start: TimelineStart,
-    /// `heartbeat.json`. Read before the files are listed, so the listing must cover the heartbeat's revision.
+    /// `heartbeat.json`. Read before the files are listed, so the listing must cover the
+    /// heartbeat's revision.
     heartbeat: Option<Heartbeat>,
     pub changes: Vec<ChangeFile>,
     pub snapshots: Vec<SnapshotFile>,
@@ -71,17 +75,25 @@ pub struct Timeline {
 impl Timeline {
     /// Lists a timeline's files. Returns `None` if the timeline does not exist.
     pub async fn open(bucket: &Bucket, number: u32) -> anyhow::Result<Option<Self>> {
-        let (start, heartbeat) =
-            (bucket.timeline_start(number).await?, bucket.heartbeat(number).await?);
+        let (start, heartbeat) = (
+            bucket.timeline_start(number).await?,
+            bucket.heartbeat(number).await?,
+        );
         let (changes, snapshots) = bucket.files(number).await?;
         let infer_start = || {
-            let first_change =
-                changes.first().map(|file| (file.first_revision - 1, file.written_ms));
-            let (revision, time_ms) =
-                snapshots.first().map(|file| (file.revision, file.time_ms)).or(first_change)?;
+            let first_change = changes
+                .first()
+                .map(|file| (file.first_revision - 1, file.written_ms));
+            let (revision, time_ms) = snapshots
+                .first()
+                .map(|file| (file.revision, file.time_ms))
+                .or(first_change)?;
             let reason = "its timeline.json is missing or damaged".to_owned();
             Some(TimelineStart {
-                position: Position { revision, ..Position::default() },
+                position: Position {
+                    revision,
+                    ..Position::default()
+                },
                 time_ms,
                 reason,
             })
@@ -106,7 +118,8 @@ impl Timeline {
         Ok(timelines)
     }
 
-    /// Returns timeline `number`, or all timelines if it is `None`. Fails if the result would be empty.
+    /// Returns timeline `number`, or all timelines if it is `None`. Fails if the result would be
+    /// empty.
     pub async fn open_selected(bucket: &Bucket, number: Option<u32>) -> anyhow::Result<Vec<Self>> {
         let mut timelines = Self::open_all(bucket).await?;
         ensure!(
@@ -114,7 +127,10 @@ impl Timeline {
             "--from is not an archive; use the location that was passed to `archive --to`"
         );
         timelines.retain(|timeline| number.is_none_or(|number| timeline.number == number));
-        ensure!(!timelines.is_empty(), "there is no such timeline; `status` lists the timelines");
+        ensure!(
+            !timelines.is_empty(),
+            "there is no such timeline; `status` lists the timelines"
+        );
         Ok(timelines)
     }
 
@@ -124,7 +140,9 @@ impl Timeline {
             .changes
             .first()
             .map_or(self.start.position.revision, |file| file.first_revision - 1);
-        self.snapshots.first().map_or(before_changes, |file| file.revision.min(before_changes))
+        self.snapshots
+            .first()
+            .map_or(before_changes, |file| file.revision.min(before_changes))
     }
 
     /// Returns the last readable position of the timeline, and any damage beyond that position.
@@ -136,19 +154,32 @@ impl Timeline {
                 break;
             }
             let (changes, _) = self.bucket.files(self.number).await?;
-            result = Self { changes, ..self.clone() }.end_from_listing().await?;
+            result = Self {
+                changes,
+                ..self.clone()
+            }
+            .end_from_listing()
+            .await?;
         }
         result.context("the last file of the archive has disappeared; try again")
     }
 
     /// Finds the end among the listed files. `None` if one of them was deleted.
     async fn end_from_listing(&self) -> anyhow::Result<Option<(TimelineEnd, Option<Damage>)>> {
-        let mut end =
-            TimelineEnd { position: self.start.position, complete_ms: self.start.time_ms };
+        let mut end = TimelineEnd {
+            position: self.start.position,
+            complete_ms: self.start.time_ms,
+        };
         let mut damage = None;
-        // The archiver merges small files into large files. An unmerged file can overlap the last merged file.
+        // The archiver merges small files into large files. An unmerged file can overlap the last
+        // merged file.
         for is_merged in [true, false] {
-            for file in self.changes.iter().rev().filter(|file| file.is_merged == is_merged) {
+            for file in self
+                .changes
+                .iter()
+                .rev()
+                .filter(|file| file.is_merged == is_merged)
+            {
                 let history = match self.bucket.read(&file.name).await {
                     Ok(Some(history)) => history,
                     Ok(None) => return Ok(None),
@@ -161,7 +192,10 @@ impl Timeline {
                     }
                 };
                 if history.last_revision() > end.position.revision {
-                    end = TimelineEnd { position: history.end(), complete_ms: history.complete_ms };
+                    end = TimelineEnd {
+                        position: history.end(),
+                        complete_ms: history.complete_ms,
+                    };
                 }
                 break;
             }
@@ -176,7 +210,10 @@ impl Timeline {
                 end.complete_ms = later_valid_time(end.complete_ms, heartbeat.time_ms)
             }
             Some(heartbeat) => {
-                damage = damage.or(Some(Damage::Missing { revision, until: heartbeat.revision }))
+                damage = damage.or(Some(Damage::Missing {
+                    revision,
+                    until: heartbeat.revision,
+                }))
             }
             None => {}
         }
@@ -197,9 +234,9 @@ impl Timeline {
         Ok(None)
     }
 
-    /// Whether the cluster's history differs from this timeline just before `revision`; false if the comparison fails.
-    /// Comparing only `revision` is not enough: after a snapshot restore, the same write (e.g. an unlock) can recur at
-    /// the same revision.
+    /// Whether the cluster's history differs from this timeline just before `revision`; false if
+    /// the comparison fails. Comparing only `revision` is not enough: after a snapshot restore,
+    /// the same write (e.g. an unlock) can recur at the same revision.
     pub async fn has_diverged(&self, cluster: &Cluster, revision: i64) -> bool {
         let compare = async {
             let after = self.oldest_revision().max(revision - COMPARED_REVISIONS);
@@ -222,26 +259,41 @@ impl Timeline {
 
     /// Returns the files that may contain revisions in `(after, until]`.
     fn files_between(&self, after: i64, until: i64) -> Vec<ChangeFile> {
-        let split = self.changes.partition_point(|file| file.first_revision <= after + 1);
+        let split = self
+            .changes
+            .partition_point(|file| file.first_revision <= after + 1);
         let (earlier, later) = self.changes.split_at(split);
         let merged = earlier.iter().rfind(|file| file.is_merged);
-        let unmerged = earlier.iter().rev().filter(|file| !file.is_merged).take(1 + OVERLAP_FILES);
+        let unmerged = earlier
+            .iter()
+            .rev()
+            .filter(|file| !file.is_merged)
+            .take(1 + OVERLAP_FILES);
         let later = later.iter().take_while(|file| file.first_revision <= until);
-        let mut files: Vec<_> = merged.into_iter().chain(unmerged).chain(later).cloned().collect();
+        let mut files: Vec<_> = merged
+            .into_iter()
+            .chain(unmerged)
+            .chain(later)
+            .cloned()
+            .collect();
         files.sort_by_key(|file| file.first_revision);
         files
     }
 
     /// Returns how many bytes a reader fetches for these revisions.
     pub fn bytes_between(&self, after: i64, until: i64) -> u64 {
-        self.files_between(after, until).iter().map(|file| file.bytes).sum()
+        self.files_between(after, until)
+            .iter()
+            .map(|file| file.bytes)
+            .sum()
     }
 
     /// Visits each revision in `(after, until]` exactly once, file by file.
     ///
     /// # Errors
-    /// [`MissingRevisions`] at the first gap; all earlier revisions have been visited, and the caller can resume after
-    /// [`MissingRevisions::last`]. Errors from the bucket and from `visit` are propagated.
+    /// [`MissingRevisions`] at the first gap; all earlier revisions have been visited, and the
+    /// caller can resume after [`MissingRevisions::last`]. Errors from the bucket and from
+    /// `visit` are propagated.
     pub async fn read(
         &self,
         mut after: i64,
@@ -294,7 +346,10 @@ impl Timeline {
             }
             timeline.changes = self.bucket.files(self.number).await?.0;
         }
-        let next = self.snapshots.iter().find(|snapshot| snapshot.revision >= missing_until);
+        let next = self
+            .snapshots
+            .iter()
+            .find(|snapshot| snapshot.revision >= missing_until);
         let advice = next.map(|next| format!(", or from revision {} on", next.revision));
         let missing = MissingRevisions {
             timeline: self.number,
@@ -325,17 +380,28 @@ impl Timeline {
 
     /// Returns the revision that was current at `time_ms`, which must not be later than `end`.
     pub async fn revision_at(&self, time_ms: i64, end: &TimelineEnd) -> anyhow::Result<i64> {
-        // Start at the last snapshot up to `time_ms`, so that damage in earlier files cannot fail the search.
-        let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.time_ms <= time_ms);
-        let mut low = snapshot.map_or(0, |snapshot| snapshot.revision).max(self.oldest_revision());
+        // Start at the last snapshot up to `time_ms`, so that damage in earlier files cannot fail
+        // the search.
+        let snapshot = self
+            .snapshots
+            .iter()
+            .rfind(|snapshot| snapshot.time_ms <= time_ms);
+        let mut low = snapshot
+            .map_or(0, |snapshot| snapshot.revision)
+            .max(self.oldest_revision());
         let mut high = end.position.revision;
         // Binary search: the target revision is between `low` and `high`.
-        let mut files =
-            &self.changes[self.changes.partition_point(|file| file.first_revision <= low)..];
+        let mut files = &self.changes[self
+            .changes
+            .partition_point(|file| file.first_revision <= low)..];
         while let Some(middle) = files.get(files.len() / 2)
             && let Ok(Some(history)) = self.bucket.read(&middle.name).await
         {
-            if history.changes.first().is_some_and(|first| first.until_ms <= time_ms) {
+            if history
+                .changes
+                .first()
+                .is_some_and(|first| first.until_ms <= time_ms)
+            {
                 (low, files) = (middle.first_revision, &files[files.len() / 2 + 1..])
             } else {
                 (high, files) = (middle.first_revision, &files[..files.len() / 2])
@@ -343,7 +409,12 @@ impl Timeline {
         }
         let (mut revision, mut next_change_interval) = (low, None);
         let collect = |history: History| {
-            for Changes { after_ms, until_ms, events } in history.changes {
+            for Changes {
+                after_ms,
+                until_ms,
+                events,
+            } in history.changes
+            {
                 if until_ms > time_ms {
                     next_change_interval.get_or_insert((after_ms, until_ms));
                 } else if next_change_interval.is_none() {
@@ -370,13 +441,17 @@ impl Timeline {
         Ok(revision)
     }
 
-    /// Returns the base snapshot for `revision`. Prefers one taken no later than `time_ms`, to exclude later auth changes.
+    /// Returns the base snapshot for `revision`. Prefers one taken no later than `time_ms`, to
+    /// exclude later auth changes.
     pub fn snapshot_for(
         &self,
         revision: i64,
         time_ms: Option<i64>,
     ) -> anyhow::Result<&SnapshotFile> {
-        let mut usable = self.snapshots.iter().filter(|snapshot| snapshot.revision <= revision);
+        let mut usable = self
+            .snapshots
+            .iter()
+            .filter(|snapshot| snapshot.revision <= revision);
         let is_before =
             |snapshot: &&SnapshotFile| time_ms.is_none_or(|time| snapshot.time_ms <= time);
         usable.clone().rfind(is_before).or(usable.next()).ok_or_else(|| match self.snapshots.first() {
@@ -389,7 +464,8 @@ impl Timeline {
         })
     }
 
-    /// Downloads the snapshot that [`Self::snapshot_for`] selects, falling back to the preceding one.
+    /// Downloads the snapshot that [`Self::snapshot_for`] selects, falling back to the preceding
+    /// one.
     pub async fn download(
         &self,
         revision: i64,
@@ -397,8 +473,12 @@ impl Timeline {
         scratch_dir: &Path,
     ) -> anyhow::Result<Snapshot> {
         let best = self.snapshot_for(revision, time_ms)?;
-        let mut earlier_files =
-            self.snapshots.iter().rev().skip_while(|file| file.name != best.name).skip(1);
+        let mut earlier_files = self
+            .snapshots
+            .iter()
+            .rev()
+            .skip_while(|file| file.name != best.name)
+            .skip(1);
         let mut file = best;
         loop {
             let snapshot = Snapshot::download(
@@ -411,21 +491,28 @@ impl Timeline {
             let error = match snapshot {
                 Ok(snapshot) if snapshot.revision == file.revision => return Ok(snapshot),
                 Ok(snapshot) => {
-                    anyhow!("{} is at an unexpected revision: {}", file.name, snapshot.revision)
+                    anyhow!(
+                        "{} is at an unexpected revision: {}",
+                        file.name,
+                        snapshot.revision
+                    )
                 }
                 Err(error) => error,
             };
             let Some(earlier) = earlier_files.next().filter(|_| file.name == best.name) else {
                 return Err(error);
             };
-            eprintln!("{}; using the previous snapshot", crate::text::error_chain(&error));
+            eprintln!(
+                "{}; using the previous snapshot",
+                crate::text::error_chain(&error)
+            );
             file = earlier;
         }
     }
 }
 
-/// Returns the timeline and the revision of a restore point; by default, the end of the newest timeline. After a
-/// restore, several timelines can have the same revision; the newest one is used.
+/// Returns the timeline and the revision of a restore point; by default, the end of the newest
+/// timeline. After a restore, several timelines can have the same revision; the newest one is used.
 pub async fn locate(
     timelines: &[Timeline],
     point: Option<RestorePoint>,
@@ -443,7 +530,10 @@ pub async fn locate(
         }
         let (end, damage) = timeline.end().await?;
         let last = end.position.revision;
-        let newest_snapshot = timeline.snapshots.last().map_or(0, |snapshot| snapshot.revision);
+        let newest_snapshot = timeline
+            .snapshots
+            .last()
+            .map_or(0, |snapshot| snapshot.revision);
         match point {
             None if damage.is_none() => return Ok((timeline, last.max(newest_snapshot))),
             Some(RestorePoint::Revision(revision))

@@ -48,8 +48,8 @@ const QUIET_PERIOD: Duration = Duration::from_secs(2);
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the incident; in a
-    /// snapshot file its newest revision]
+    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before
+    /// the incident; in a snapshot file its newest revision]
     #[arg(long, value_name = "WHEN")]
     at: Option<RestorePoint>,
     #[command(flatten)]
@@ -64,8 +64,8 @@ pub struct Flags {
     /// Show every field that each write changes. The contents of Secrets are masked
     #[arg(long)]
     diff: bool,
-    /// Directory in which the overwritten values are saved, so that the undo can be reverted [default:
-    /// ~/.local/state/metastore-history]
+    /// Directory in which the overwritten values are saved, so that the undo can be reverted
+    /// [default: ~/.local/state/metastore-history]
     #[arg(long, value_name = "DIRECTORY")]
     save_dir: Option<PathBuf>,
     /// Do not ask for confirmation
@@ -74,11 +74,13 @@ pub struct Flags {
     /// List every key in the plan
     #[arg(long, short)]
     verbose: bool,
-    /// The revision of a dry run that the user has confirmed. Only the writes of that plan are made
+    /// The revision of a dry run that the user has confirmed. Only the writes of that plan are
+    /// made
     #[arg(long, hide = true)]
     planned_at: Option<i64>,
-    /// The command name to print in the "to revert it" hint, for an undo that runs in a Pod. If set, the hint lists
-    /// revisions instead of a saved file, because the file would be lost when that Pod exits
+    /// The command name to print in the "to revert it" hint, for an undo that runs in a Pod. If
+    /// set, the hint lists revisions instead of a saved file, because the file would be lost
+    /// when that Pod exits
     #[arg(long, hide = true)]
     command_name: Option<String>,
     /// The global flags, such as `--endpoints`, to include in the printed revert command.
@@ -99,7 +101,11 @@ struct Confirmed {
 impl Confirmed {
     fn add(&mut self, plan: &Plan) {
         self.includes_creations |= plan.cancels_deletion;
-        self.writes.extend(plan.writes.iter().map(|write| (write.key().clone(), write.clone())));
+        self.writes.extend(
+            plan.writes
+                .iter()
+                .map(|write| (write.key().clone(), write.clone())),
+        );
     }
 
     fn is_pending(&self, key: &Bytes) -> bool {
@@ -109,7 +115,10 @@ impl Confirmed {
     fn allows(&self, registry: &Registry, write: &Write) -> bool {
         // A controller's status update does not count as a change.
         let content = |write: &Write| {
-            write.current.as_ref().map(|pair| (registry.fingerprint(pair), pair.lease))
+            write
+                .current
+                .as_ref()
+                .map(|pair| (registry.fingerprint(pair), pair.lease))
         };
         let is_creation = write.action == Action::Create;
         let is_same = |seen: &Write| {
@@ -136,7 +145,8 @@ struct Undo<'a> {
     saved_writes: History,
 }
 
-/// Plans the undo of one key's deletion, for the web UI. The result is empty if no deletion is found.
+/// Plans the undo of one key's deletion, for the web UI. The result is empty if no deletion is
+/// found.
 pub async fn preview(
     cluster: &Cluster,
     selection: &Selection,
@@ -145,7 +155,13 @@ pub async fn preview(
 ) -> anyhow::Result<ReportRequest> {
     let reader = &Reader::new(cluster, source, selection, scratch_dir).await?;
     let (reverts_edits, planned_at, age_key) = (false, None, None);
-    let search = RestorePointSearch { reader, selection, reverts_edits, planned_at, age_key };
+    let search = RestorePointSearch {
+        reader,
+        selection,
+        reverts_edits,
+        planned_at,
+        age_key,
+    };
     let mut past = match search.last_change().await {
         Err(error) if error.is::<NothingToUndo>() => return Ok(ReportRequest::default()),
         past => past?,
@@ -156,16 +172,23 @@ pub async fn preview(
 
     let flags = &Flags::default();
     let mut printer = Printer::new(&past, false, false, |_| {});
-    let versions: Vec<_> =
-        past.state.values().filter(|pair| selection.contains(&pair.key)).collect();
+    let versions: Vec<_> = past
+        .state
+        .values()
+        .filter(|pair| selection.contains(&pair.key))
+        .collect();
     let mut can_undo = false;
     // The web UI writes the key itself, and cannot stop the controllers.
-    if let Some(object) = versions.iter().find(|pair| selection.registry.is_kubernetes_value(pair))
+    if let Some(object) = versions
+        .iter()
+        .find(|pair| selection.registry.is_kubernetes_value(pair))
     {
         let target = shell_quote(&[b"key=", &object.key[..]].concat());
         printer.line("Kubernetes' controllers must be stopped while an object is restored. Run:");
         printer.line(&format!("metastore-history undo {target} --from=ARCHIVE"));
-        printer.line(&format!("or, with the operator: kubectl metastore undo CLUSTER {target}"));
+        printer.line(&format!(
+            "or, with the operator: kubectl metastore undo CLUSTER {target}"
+        ));
     } else {
         let mut observer = Observer::new(reader, &past, &flags.options);
         match observer.observe().await {
@@ -178,7 +201,10 @@ pub async fn preview(
         }
     }
 
-    let version = |pair: &KeyValue| ArchivedVersion { pair: Some(pair.into()), time_ms: 0 };
+    let version = |pair: &KeyValue| ArchivedVersion {
+        pair: Some(pair.into()),
+        time_ms: 0,
+    };
     Ok(ReportRequest {
         versions: versions.into_iter().map(version).collect(),
         plan: printer.report.text,
@@ -200,7 +226,13 @@ pub async fn run<F: Future<Output = ()>>(
 ) -> anyhow::Result<Report> {
     let reverts_edits = flags.options.exact || flags.options.overwrite;
     let planned_at = flags.planned_at;
-    let search = RestorePointSearch { reader, selection, reverts_edits, planned_at, age_key };
+    let search = RestorePointSearch {
+        reader,
+        selection,
+        reverts_edits,
+        planned_at,
+        age_key,
+    };
     let progress = ProgressReporter::with_message("Searching the history");
     let past = &search.past_state(flags.at).await?;
     drop(progress);
@@ -262,19 +294,26 @@ impl Undo<'_> {
                 Some(then) => {
                     self.confirmed.add(&self.observer.plan(&then, &|_| true));
                     let registry = &past.selection.registry;
-                    self.observer.plan(&now, &|write| self.confirmed.allows(registry, write))
+                    self.observer
+                        .plan(&now, &|write| self.confirmed.allows(registry, write))
                 }
-                // The dry run's revision is compacted, so overwrite only what is certain to be older.
+                // The dry run's revision is compacted, so overwrite only what is certain to be
+                // older.
                 None => self.observer.plan(&now, &|write| {
                     write.action == Action::Create
-                        || write.current.as_ref().is_some_and(|pair| pair.mod_revision <= revision)
+                        || write
+                            .current
+                            .as_ref()
+                            .is_some_and(|pair| pair.mod_revision <= revision)
                 }),
             },
         };
         drop(progress);
 
         let has_objects = plan.writes.iter().any(|write| write.is_object);
-        let is_old = past.time_ms.is_some_and(|time_ms| now_ms() - time_ms > DAY_MS);
+        let is_old = past
+            .time_ms
+            .is_some_and(|time_ms| now_ms() - time_ms > DAY_MS);
         let is_unsaved =
             flags.command_name.is_some() && past.timeline.is_none() && !plan.writes.is_empty();
         let stops = plan.needs_stopped_controllers();
@@ -304,18 +343,30 @@ impl Undo<'_> {
                 "check",
                 "the overwritten values are not saved. Without an archive, the undo can be reverted only until the next compaction",
             ),
-            (has_objects, "note", "the undo of Kubernetes objects is experimental"),
+            (
+                has_objects,
+                "note",
+                "the undo of Kubernetes objects is experimental",
+            ),
         ];
         let notes = notes.into_iter().filter(|note| note.0);
-        let mut notes: Vec<_> = notes.map(|(_, verb, text)| (verb, text.to_owned())).collect();
+        let mut notes: Vec<_> = notes
+            .map(|(_, verb, text)| (verb, text.to_owned()))
+            .collect();
         notes.extend(self.observer.unknown_resources(&now).map(|word| {
-            ("check", format!("no object belongs to the resource {word}; check its spelling"))
+            (
+                "check",
+                format!("no object belongs to the resource {word}; check its spelling"),
+            )
         }));
         self.printer.plan(&plan, &notes);
 
         self.printer.report.planned_at = now.revision;
-        self.saved_writes.base =
-            Position { cluster_id: now.cluster_id, revision: now.revision, digest: 0 };
+        self.saved_writes.base = Position {
+            cluster_id: now.cluster_id,
+            revision: now.revision,
+            digest: 0,
+        };
         self.confirmed.writes.clear();
         self.confirmed.add(&plan);
         Ok(plan)
@@ -323,24 +374,38 @@ impl Undo<'_> {
 
     /// Executes a confirmed plan, and lets the controllers resume however that ends.
     async fn apply(&mut self, plan: Plan, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
-        let Self { cluster, past, flags, .. } = *self;
+        let Self {
+            cluster,
+            past,
+            flags,
+            ..
+        } = *self;
         let pause = plan.needs_stopped_controllers();
         let pause = pause.then(|| Pause::new(cluster, &past.selection.registry));
 
         let work = async {
-            let writer = Writer { cluster, pause: pause.as_ref() };
+            let writer = Writer {
+                cluster,
+                pause: pause.as_ref(),
+            };
             let Some(pause) = &pause else {
                 return self.execute(flags.yes.then_some(plan), &writer).await;
             };
 
             let progress = ProgressReporter::with_message("Stopping kube-controller-manager");
             if flags.controllers_stopped {
-                pause.verify_stopped().await.context("nothing was written")?;
+                pause
+                    .verify_stopped()
+                    .await
+                    .context("nothing was written")?;
             } else {
                 let lease = pause.find_lease_in_use(&past.leases).await;
                 let lease = lease.context("nothing was written")?;
                 self.retain_volumes(plan).await?;
-                pause.stop_controllers(lease).await.context("nothing was restored")?;
+                pause
+                    .stop_controllers(lease)
+                    .await
+                    .context("nothing was restored")?;
             }
             drop(progress);
             self.execute(None, &writer).await
@@ -380,7 +445,10 @@ impl Undo<'_> {
     /// Protects the existing volumes, because a deletion in progress goes on until the controllers
     /// have stopped.
     async fn retain_volumes(&mut self, mut plan: Plan) -> anyhow::Result<()> {
-        let writer = Writer { cluster: self.cluster, pause: None };
+        let writer = Writer {
+            cluster: self.cluster,
+            pause: None,
+        };
         for _ in 0..MAX_STALLED_PLANS {
             self.save_overwritten(&plan.urgent_writes)?;
 
@@ -443,7 +511,9 @@ impl Undo<'_> {
             stalled_plans = if has_progress { 0 } else { stalled_plans + 1 };
             if stalled_plans == MAX_STALLED_PLANS {
                 let reason = "a client keeps changing this object, or one that it depends on";
-                plan.writes.iter().for_each(|write| self.printer.fail(&write.item, reason));
+                plan.writes
+                    .iter()
+                    .for_each(|write| self.printer.fail(&write.item, reason));
             }
             if !has_conflict || stalled_plans == MAX_STALLED_PLANS {
                 self.printer.summary(started.elapsed());
@@ -457,11 +527,14 @@ impl Undo<'_> {
     async fn plan_once(&mut self) -> anyhow::Result<(Plan, bool)> {
         let now = self.observer.observe().await?;
         let (confirmed, registry) = (&self.confirmed, &self.past.selection.registry);
-        let plan = self.observer.plan(&now, &|write| confirmed.allows(registry, write));
+        let plan = self
+            .observer
+            .plan(&now, &|write| confirmed.allows(registry, write));
 
         let is_new = |key: &Bytes| !confirmed.writes.contains_key(key);
         let has_grown = plan.writes.iter().any(|write| is_new(write.key()));
-        self.printer.changed_plan(&plan, &is_new, &|key| confirmed.is_pending(key));
+        self.printer
+            .changed_plan(&plan, &is_new, &|key| confirmed.is_pending(key));
         self.confirmed.add(&plan);
         Ok((plan, has_grown))
     }
@@ -485,14 +558,18 @@ impl Undo<'_> {
         }
         let event = |write: &Write| Event {
             is_deletion: write.target.is_none(),
-            pair: write
-                .target
-                .clone()
-                .unwrap_or(KeyValue { key: write.key().clone(), ..KeyValue::default() }),
+            pair: write.target.clone().unwrap_or(KeyValue {
+                key: write.key().clone(),
+                ..KeyValue::default()
+            }),
             previous: write.current.clone(),
         };
         let (now, events) = (now_ms(), writes.iter().map(event).collect());
-        self.saved_writes.changes.push(Changes { after_ms: now, until_ms: now, events });
+        self.saved_writes.changes.push(Changes {
+            after_ms: now,
+            until_ms: now,
+            events,
+        });
         if self.flags.command_name.is_some() {
             return Ok(());
         }
@@ -511,10 +588,18 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Prints the command that reverts the writes so far, deliberately leaving out `--allow-delete`.
+    /// Prints the command that reverts the writes so far, deliberately leaving out
+    /// `--allow-delete`.
     fn print_revert_command(&mut self) {
-        let Flags { command_name, revert_flags, source, .. } = self.flags;
-        let Report { saved, revisions, .. } = &self.printer.report;
+        let Flags {
+            command_name,
+            revert_flags,
+            source,
+            ..
+        } = self.flags;
+        let Report {
+            saved, revisions, ..
+        } = &self.printer.report;
         let mut arguments = match saved {
             Some(path) => [&[format!("revert={}", path.display())][..], revert_flags].concat(),
             None if revisions.is_empty() => return,
@@ -523,7 +608,10 @@ impl Undo<'_> {
         let registry = &self.past.selection.registry.0;
         arguments
             .extend((registry != "/registry/").then(|| format!("--kubernetes-prefix={registry}")));
-        let arguments: Vec<_> = arguments.iter().map(|word| shell_quote(word.as_bytes())).collect();
+        let arguments: Vec<_> = arguments
+            .iter()
+            .map(|word| shell_quote(word.as_bytes()))
+            .collect();
 
         if command_name.is_some() && source.from.is_none() {
             let text =
@@ -531,6 +619,9 @@ impl Undo<'_> {
             self.printer.line(text);
         }
         let command = command_name.as_deref().unwrap_or("metastore-history undo");
-        self.printer.line(&format!("to revert it, run: {command} {}", arguments.join(" ")));
+        self.printer.line(&format!(
+            "to revert it, run: {command} {}",
+            arguments.join(" ")
+        ));
     }
 }

@@ -1,4 +1,5 @@
-//! Because this integration test exists, `cargo test --workspace` builds the binary before the system tests need it.
+//! Because this integration test exists, `cargo test --workspace` builds the binary before the
+//! system tests need it.
 
 use std::process::Command;
 
@@ -9,7 +10,10 @@ fn a_mistyped_command_fails_with_a_suggestion() {
         .output()
         .expect("spawn failed");
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("'incidents'"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("'incidents'"),
+        "{output:?}"
+    );
 }
 
 #[test]

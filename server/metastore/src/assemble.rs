@@ -1,4 +1,5 @@
-//! Builds a member's components from its configuration. The cluster simulation uses the same functions.
+//! Builds a member's components from its configuration. The cluster simulation uses the same
+//! functions.
 
 use std::io;
 use std::path::PathBuf;
@@ -30,11 +31,12 @@ use crate::memory_budget::MemoryBudget;
 /// The allowance for gRPC overhead on top of `--max-request-bytes`; etcd's `grpcOverheadBytes`.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 const MEBIBYTE: u64 = 1 << 20;
-/// Minimum log bytes between snapshots, unless `--snapshot-count` is set. The memory engine replays this much in under a
-/// second at startup.
+/// Minimum log bytes between snapshots, unless `--snapshot-count` is set. The memory engine replays
+/// this much in under a second at startup.
 const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
-/// Log bytes between Raft snapshots with RocksDB, which flushes on its own and only replays unflushed entries. A
-/// snapshot forces a flush and only serves to truncate the log, so snapshots are rare.
+/// Log bytes between Raft snapshots with RocksDB, which flushes on its own and only replays
+/// unflushed entries. A snapshot forces a flush and only serves to truncate the log, so snapshots
+/// are rare.
 const ROCKSDB_SNAPSHOT_LOG_BYTES: u64 = 128 << 20;
 
 /// The largest message that a client may send.
@@ -70,9 +72,12 @@ pub fn consensus_options(
     options.election_timeout = config.election_timeout;
     options.pre_vote = config.pre_vote;
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
-    // The limit must fit the largest request, or that request alone would look like a backlog on the log disk.
-    options.in_flight_bytes_max =
-        memory.proposals.max(receive_bytes_max(config)).min(options.in_flight_bytes_max);
+    // The limit must fit the largest request, or that request alone would look like a backlog on
+    // the log disk.
+    options.in_flight_bytes_max = memory
+        .proposals
+        .max(receive_bytes_max(config))
+        .min(options.in_flight_bytes_max);
     if let Some(entries) = config.snapshot_count {
         options.snapshot_entries = entries;
     }
@@ -101,7 +106,8 @@ pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
             .iter()
             .map(|seed| MemberRecord {
                 id: seed.id.0,
-                // A member with a name counts as started, so each member sets its own name through Raft later.
+                // A member with a name counts as started, so each member sets its own name through
+                // Raft later.
                 name: String::new(),
                 peer_urls: seed.peer_urls.clone(),
                 client_urls: Vec::new(),
@@ -116,7 +122,10 @@ pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
 /// # Errors
 /// An I/O error if the record and its copy are both corrupt or unreadable. Treat it as fatal.
 pub fn open_health(config: &Config, identity: &Identity) -> io::Result<Arc<Health>> {
-    let others = identity.seeds.iter().filter(|seed| seed.id != identity.member_id);
+    let others = identity
+        .seeds
+        .iter()
+        .filter(|seed| seed.id != identity.member_id);
     Health::open(&config.member_dir(), others.cloned().collect()).map(Arc::new)
 }
 
@@ -131,7 +140,10 @@ pub fn storage(config: &Config, identity: &Identity, health: &Arc<Health>) -> St
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
         },
-        log_options: LogOptions { observer: Some(Arc::new(LogObserver)), ..LogOptions::default() },
+        log_options: LogOptions {
+            observer: Some(Arc::new(LogObserver)),
+            ..LogOptions::default()
+        },
         open_log: RaftLog::open,
         has_dedicated_wal_dir: config.wal_dir.is_some(),
         log_exists: identity.log_exists,
@@ -139,7 +151,8 @@ pub fn storage(config: &Config, identity: &Identity, health: &Arc<Health>) -> St
     }
 }
 
-/// Resolves the addresses of peers. A repair empties the member list, so the health record comes next.
+/// Resolves the addresses of peers. A repair empties the member list, so the health record comes
+/// next.
 pub fn peers(identity: &Identity, health: &Health, state_machine: &StateMachine) -> Arc<Peers> {
     let known = [health.peers(), identity.seeds.clone()].concat();
     Arc::new(Peers::new(Arc::clone(&state_machine.member_list), known))
@@ -157,7 +170,9 @@ pub fn log_directory(config: &Config) -> PathBuf {
 pub fn open_engines(config: &Config, health: &Arc<Health>) -> Result<EngineDirectory, EngineError> {
     let engines = EngineDirectory::new(engine_kind(config), &config.member_dir())?;
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
-    Ok(engines.with_health(Arc::clone(health)).with_memory_bytes(memory.engine))
+    Ok(engines
+        .with_health(Arc::clone(health))
+        .with_memory_bytes(memory.engine))
 }
 
 /// Whether the member must write the cluster's initial membership to its log.
@@ -165,10 +180,12 @@ pub fn should_bootstrap(identity: &Identity, log: &RaftLog, health: &Health) -> 
     identity.should_bootstrap && log.state().last.is_none() && health.recovery().is_none()
 }
 
-/// Opens the state machine. `last_index` is the end of the Raft log. Request ids start at `first_request_id`.
+/// Opens the state machine. `last_index` is the end of the Raft log. Request ids start at
+/// `first_request_id`.
 ///
 /// # Errors
-/// An [`EngineError`] if the engine is unreadable. Treat it as fatal. Corruption is recorded for repair at restart.
+/// An [`EngineError`] if the engine is unreadable. Treat it as fatal. Corruption is recorded for
+/// repair at restart.
 pub fn state_machine(
     config: &Config,
     identity: &Identity,
@@ -210,7 +227,9 @@ pub fn state_machine(
             PendingRequests::new(first_request_id),
         )
     };
-    open().map(Arc::new).inspect_err(|error| health.report_if_corruption(error))
+    open()
+        .map(Arc::new)
+        .inspect_err(|error| health.report_if_corruption(error))
 }
 
 /// Builds the member around a running Raft node. `stopping` becomes true at shutdown.
@@ -254,8 +273,15 @@ pub fn member(
     let threshold = config.bootstrap_defrag_threshold_megabytes;
     let options = MemberOptions {
         name: config.name.clone(),
-        client_urls: config.advertise_client_urls.iter().map(ToString::to_string).collect(),
-        directories: std::iter::once(&config.data_dir).chain(&config.wal_dir).cloned().collect(),
+        client_urls: config
+            .advertise_client_urls
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        directories: std::iter::once(&config.data_dir)
+            .chain(&config.wal_dir)
+            .cloned()
+            .collect(),
         learners_max: config.max_learners,
         strict_reconfig_check: config.strict_reconfig_check,
         corrupt_check_interval: config.corrupt_check_time,
@@ -274,7 +300,11 @@ pub fn member(
         features: [("AllAlpha", true), ("AllBeta", false)]
             .into_iter()
             .chain(FEATURE_GATES.iter().map(|gate| (gate.name, gate.is_alpha)))
-            .map(|(name, is_alpha)| Feature { name, is_alpha, is_enabled: gates.is_enabled(name) })
+            .map(|(name, is_alpha)| Feature {
+                name,
+                is_alpha,
+                is_enabled: gates.is_enabled(name),
+            })
             .collect(),
     };
     Arc::new(Member::new(Arc::new(keyspace), state_machine, options))

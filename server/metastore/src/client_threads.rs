@@ -1,7 +1,7 @@
 //! The threads that serve clients.
 //!
-//! Each thread has its own single-threaded runtime, so a request is handled on the thread that read it. A cross-thread
-//! wakeup would cost more than handling a small request.
+//! Each thread has its own single-threaded runtime, so a request is handled on the thread that read
+//! it. A cross-thread wakeup would cost more than handling a small request.
 
 use std::sync::Arc;
 use std::thread;
@@ -24,8 +24,8 @@ const PENDING_CONNECTIONS_MAX: usize = 1024;
 
 /// Keeps a timer pending that fires before any request timeout.
 ///
-/// When a new timer is the earliest one, tokio wakes its driver with a system call. Without this timer, every request
-/// that sets a timeout on an idle thread would incur that call.
+/// When a new timer is the earliest one, tokio wakes its driver with a system call. Without this
+/// timer, every request that sets a timeout on an idle thread would incur that call.
 async fn keep_timer_armed() {
     loop {
         tokio::time::sleep(TICK_INTERVAL).await;
@@ -57,21 +57,29 @@ impl ClientThreads {
         for number in 0..count.max(1) {
             let (sender, mut receiver) =
                 mpsc::channel::<AcceptedConnection>(PENDING_CONNECTIONS_MAX);
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
             runtimes::register(&runtime);
             let context = Arc::clone(&context);
-            thread::Builder::new().name(format!("client-{number}")).spawn(move || {
-                runtime.block_on(async move {
-                    Mailbox::install();
-                    tokio::spawn(keep_timer_armed());
-                    while let Some((socket, endpoint)) = receiver.recv().await {
-                        tokio::spawn(serve(socket, endpoint, Arc::clone(&context)));
-                    }
-                });
-            })?;
+            thread::Builder::new()
+                .name(format!("client-{number}"))
+                .spawn(move || {
+                    runtime.block_on(async move {
+                        Mailbox::install();
+                        tokio::spawn(keep_timer_armed());
+                        while let Some((socket, endpoint)) = receiver.recv().await {
+                            tokio::spawn(serve(socket, endpoint, Arc::clone(&context)));
+                        }
+                    });
+                })?;
             senders.push(sender);
         }
-        Ok(Self { senders, context, ready })
+        Ok(Self {
+            senders,
+            context,
+            ready,
+        })
     }
 
     /// Shuts down all connections gracefully and waits for in-flight requests to finish.

@@ -1,7 +1,8 @@
 //! Connections that arrive before the member is ready.
 //!
-//! Browsers are served immediately, so that the web UI can show what the member is waiting for. gRPC connections are
-//! held before the handshake, which makes their clients send requests to other members.
+//! Browsers are served immediately, so that the web UI can show what the member is waiting for.
+//! gRPC connections are held before the handshake, which makes their clients send requests to other
+//! members.
 
 use std::time::Duration;
 
@@ -9,11 +10,13 @@ use metastore_network::sockets::{DetachedSocket, StreamSocket};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-/// A held connection is closed after this time, because its client may be gone. gRPC clients reconnect after 20 seconds.
+/// A held connection is closed after this time, because its client may be gone. gRPC clients
+/// reconnect after 20 seconds.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough for a request line, and for a TLS `ClientHello` with post-quantum key shares.
 const PEEK_BYTES: usize = 4096;
-/// The first message may arrive in several segments. `peek` cannot wait for more data, so it is repeated.
+/// The first message may arrive in several segments. `peek` cannot wait for more data, so it is
+/// repeated.
 const PEEK_ATTEMPTS: usize = 5;
 const PEEK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -36,13 +39,15 @@ pub async fn admit(
     socket.detach().ok()
 }
 
-/// Whether the client offers HTTP/1.1, in its request line or in the ALPN list of its `ClientHello`. gRPC clients offer only
-/// HTTP/2.
+/// Whether the client offers HTTP/1.1, in its request line or in the ALPN list of its
+/// `ClientHello`. gRPC clients offer only HTTP/2.
 async fn offers_http1(stream: &TcpStream) -> bool {
     const PROTOCOL: &[u8] = b"http/1.1";
     let mut buffer = vec![0; PEEK_BYTES];
     for _ in 0..PEEK_ATTEMPTS {
-        let Ok(length) = stream.peek(&mut buffer).await else { break };
+        let Ok(length) = stream.peek(&mut buffer).await else {
+            break;
+        };
         if buffer[..length]
             .windows(PROTOCOL.len())
             .any(|bytes| bytes.eq_ignore_ascii_case(PROTOCOL))

@@ -24,12 +24,21 @@ pub struct EndpointPlan {
 /// The sockets for `--listen-client-urls`, `--listen-client-http-urls` and `--listen-metrics-urls`.
 ///
 /// # Errors
-/// [`TlsError::Settings`] if one address is given for two kinds of traffic or an `https` URL has no certificate. Fix the options.
+/// [`TlsError::Settings`] if one address is given for two kinds of traffic or an `https` URL has no
+/// certificate. Fix the options.
 pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, TlsError> {
     let has_http_urls = !config.listen_client_http_urls.is_empty();
-    let client_traffic = if has_http_urls { Traffic::Grpc } else { Traffic::Both };
+    let client_traffic = if has_http_urls {
+        Traffic::Grpc
+    } else {
+        Traffic::Both
+    };
     let mut plans = Vec::new();
-    for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
+    for url in config
+        .listen_client_urls
+        .iter()
+        .chain(&config.listen_client_http_urls)
+    {
         if url.scheme.is_secure() && config.client_tls.is_empty() {
             return Err(TlsError::Settings(format!(
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
@@ -44,7 +53,9 @@ pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, TlsError> {
     }
     for url in &config.listen_metrics_urls {
         if url.scheme.is_secure() && config.client_tls.is_empty() {
-            return Err(TlsError::Settings(metastore_options::METRICS_NEED_TLS.to_owned()));
+            return Err(TlsError::Settings(
+                metastore_options::METRICS_NEED_TLS.to_owned(),
+            ));
         }
         add(&mut plans, url, Traffic::Metrics)?;
     }
@@ -55,7 +66,9 @@ fn add(plans: &mut Vec<EndpointPlan>, url: &ListenUrl, traffic: Traffic) -> Resu
     let address = Address::from_url(url).map_err(|error| TlsError::Settings(error.to_string()))?;
     let secure = url.scheme.is_secure();
     let is_ephemeral = matches!(&address, Address::Tcp(address) if address.port() == 0);
-    let existing = plans.iter_mut().find(|plan| plan.address == address && !is_ephemeral);
+    let existing = plans
+        .iter_mut()
+        .find(|plan| plan.address == address && !is_ephemeral);
     match existing {
         Some(plan) if plan.traffic == traffic => {
             plan.secure |= secure;

@@ -9,7 +9,8 @@ pub fn exit_with_error(error: &str) -> ! {
     exit(1)
 }
 
-/// Exits without running C++ static destructors, which would crash threads that are still reading the store.
+/// Exits without running C++ static destructors, which would crash threads that are still reading
+/// the store.
 pub fn exit(status: i32) -> ! {
     log::flush();
     // SAFETY: `_exit` takes an integer and does not return.

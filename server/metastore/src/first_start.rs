@@ -1,4 +1,5 @@
-//! Determines a member's identity on first start, by bootstrapping a new cluster or joining an existing one.
+//! Determines a member's identity on first start, by bootstrapping a new cluster or joining an
+//! existing one.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -92,11 +93,12 @@ pub async fn resolve_identity(
     }
 }
 
-/// Returns this member if it bootstraps a new mirror cluster, and therefore has to copy the source cluster's data.
-/// Returns `None` if this member is joining an existing cluster.
+/// Returns this member if it bootstraps a new mirror cluster, and therefore has to copy the source
+/// cluster's data. Returns `None` if this member is joining an existing cluster.
 ///
 /// # Errors
-/// [`BootstrapError::Configuration`] unless `--initial-cluster` lists exactly this member. Fix the option.
+/// [`BootstrapError::Configuration`] unless `--initial-cluster` lists exactly this member. Fix the
+/// option.
 pub async fn mirror_seed_member(config: &Config) -> Result<Option<SeedMember>, BootstrapError> {
     if config.initial_cluster_state == ClusterState::Existing {
         return Ok(None);
@@ -113,8 +115,8 @@ pub async fn mirror_seed_member(config: &Config) -> Result<Option<SeedMember>, B
     }
 }
 
-/// The configured members, and the token from which their ids are derived. With a discovery service, only this member
-/// is known at first.
+/// The configured members, and the token from which their ids are derived. With a discovery
+/// service, only this member is known at first.
 async fn configured_members(config: &Config) -> Result<(InitialCluster, &str), BootstrapError> {
     let invalid = |error: ConfigError| BootstrapError::Configuration(error.to_string());
     if let Some(discovery) = &config.discovery {
@@ -162,8 +164,8 @@ async fn discover(
     Ok(seed_members(&cluster, &discovery.token))
 }
 
-/// Fails if a running cluster lists this member as started. The member has then lost its data directory, including its
-/// Raft vote, and must be removed and re-added.
+/// Fails if a running cluster lists this member as started. The member has then lost its data
+/// directory, including its Raft vote, and must be removed and re-added.
 async fn check_not_bootstrapped(
     config: &Config,
     dialer: &PeerDialer,
@@ -187,8 +189,9 @@ async fn check_not_bootstrapped(
     Ok(())
 }
 
-/// Joins an existing cluster. Retries after a timeout, because a NetworkPolicy drops a new Pod's packets until the CNI
-/// catches up. Waits indefinitely while the cluster responds but has no quorum.
+/// Joins an existing cluster. Retries after a timeout, because a NetworkPolicy drops a new Pod's
+/// packets until the CNI catches up. Waits indefinitely while the cluster responds but has no
+/// quorum.
 async fn join(
     config: &Config,
     dialer: &PeerDialer,
@@ -229,7 +232,11 @@ async fn try_join(
 ) -> Result<Option<Identity>, BootstrapError> {
     let peers = seeds.iter().filter(|seed| seed.name != config.name);
     for list in fetch_member_lists(dialer, peers).await? {
-        let PeerMemberList { cluster_id, members, is_stale } = list;
+        let PeerMemberList {
+            cluster_id,
+            members,
+            is_stale,
+        } = list;
 
         // If the cluster is just the peer and this member, the peer is in every quorum, so it lacks
         // no committed entry. It may also have no quorum, if this member was added by etcd.
@@ -253,8 +260,8 @@ async fn try_join(
     Ok(None)
 }
 
-/// Finds this member in the cluster's list, by the peer URLs that `--initial-cluster` gives for its name. As in etcd,
-/// every other member must be listed there too.
+/// Finds this member in the cluster's list, by the peer URLs that `--initial-cluster` gives for its
+/// name. As in etcd, every other member must be listed there too.
 fn find_local_member<'a>(
     name: &str,
     initial_cluster: &InitialCluster,
@@ -324,8 +331,10 @@ fn configured_name<'a>(
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| BootstrapError::Configuration(error.to_string()))?;
     urls.sort_by_cached_key(ToString::to_string);
-    if let Some((name, _)) =
-        initial_cluster.members.iter().find(|(_, peer_urls)| **peer_urls == urls)
+    if let Some((name, _)) = initial_cluster
+        .members
+        .iter()
+        .find(|(_, peer_urls)| **peer_urls == urls)
     {
         return Ok(name);
     }
@@ -344,7 +353,8 @@ fn configured_name<'a>(
     )))
 }
 
-/// Checks that the cluster version is compatible with this binary. Also fails if no peer reports a cluster version.
+/// Checks that the cluster version is compatible with this binary. Also fails if no peer reports a
+/// cluster version.
 async fn check_versions(
     dialer: &PeerDialer,
     local_id: MemberId,
@@ -355,7 +365,10 @@ async fn check_versions(
     let versions = requests.await;
     let requests = others().map(|member| fetch_from(dialer, member, DOWNGRADE_ENABLED_PATH));
     let responses = futures::future::join_all(requests).await;
-    let is_downgrading = responses.iter().flatten().any(|response| response == "true");
+    let is_downgrading = responses
+        .iter()
+        .flatten()
+        .any(|response| response == "true");
     let allowed = joinable_versions(is_downgrading);
     let mut has_cluster_version = false;
     for (member, version) in others().zip(versions) {
@@ -379,8 +392,8 @@ async fn check_versions(
     Err(incompatible())
 }
 
-/// The cluster versions that this binary may join: normally from the oldest supported version up to its own. During a
-/// downgrade, the cluster must be exactly one minor version ahead of this binary.
+/// The cluster versions that this binary may join: normally from the oldest supported version up to
+/// its own. During a downgrade, the cluster must be exactly one minor version ahead of this binary.
 fn joinable_versions(is_downgrading: bool) -> RangeInclusive<Version> {
     let binary_version = Version::local();
     if is_downgrading {
@@ -438,12 +451,21 @@ pub async fn find_leaders(
     peers: Vec<SeedMember>,
 ) -> Vec<RepairSource> {
     let cluster_id = &format!("{cluster_id:x}");
-    let reports = peers.iter().flat_map(|peer| &peer.peer_urls).map(|url| async move {
-        let (_, headers, body) = fetch(dialer, url, REPAIR_SOURCE_PATH).await.ok()?;
-        headers.get(CLUSTER_ID_HEADER).filter(|id| *id == cluster_id)?;
-        serde_json::from_slice::<Option<RepairSource>>(&body).ok()?
-    });
-    futures::future::join_all(reports).await.into_iter().flatten().collect()
+    let reports = peers
+        .iter()
+        .flat_map(|peer| &peer.peer_urls)
+        .map(|url| async move {
+            let (_, headers, body) = fetch(dialer, url, REPAIR_SOURCE_PATH).await.ok()?;
+            headers
+                .get(CLUSTER_ID_HEADER)
+                .filter(|id| *id == cluster_id)?;
+            serde_json::from_slice::<Option<RepairSource>>(&body).ok()?
+        });
+    futures::future::join_all(reports)
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// A peer's view of the cluster.
@@ -460,12 +482,18 @@ async fn fetch_member_lists(
     peers: impl Iterator<Item = &SeedMember>,
 ) -> Result<Vec<PeerMemberList>, BootstrapError> {
     let request = async |url: &String| {
-        fetch_members(dialer, url).await.map_err(|error| format!("{url}: {error}"))
+        fetch_members(dialer, url)
+            .await
+            .map_err(|error| format!("{url}: {error}"))
     };
-    let mut responses: FuturesUnordered<_> =
-        peers.flat_map(|peer| &peer.peer_urls).map(request).collect();
+    let mut responses: FuturesUnordered<_> = peers
+        .flat_map(|peer| &peer.peer_urls)
+        .map(request)
+        .collect();
     if responses.is_empty() {
-        return Err(BootstrapError::Peers("--initial-cluster lists no other member".to_owned()));
+        return Err(BootstrapError::Peers(
+            "--initial-cluster lists no other member".to_owned(),
+        ));
     }
 
     let (mut stale_lists, mut failures) = (Vec::new(), Vec::new());
@@ -494,7 +522,11 @@ async fn fetch_members(dialer: &PeerDialer, peer_url: &str) -> Result<PeerMember
     if members.is_empty() {
         return Err("the cluster is not formed yet".into());
     }
-    Ok(PeerMemberList { cluster_id, members, is_stale: headers.contains_key(STALE_READ_HEADER) })
+    Ok(PeerMemberList {
+        cluster_id,
+        members,
+        is_stale: headers.contains_key(STALE_READ_HEADER),
+    })
 }
 
 async fn fetch(
@@ -511,8 +543,14 @@ async fn send(
     request: http::request::Builder,
 ) -> Result<(StatusCode, HeaderMap, Bytes), BoxError> {
     let url = ListenUrl::parse(peer_url)?;
-    let host = if url.is_unix() { "localhost" } else { url.authority() };
-    let request = request.header(header::HOST, host).body(Empty::<Bytes>::new())?;
+    let host = if url.is_unix() {
+        "localhost"
+    } else {
+        url.authority()
+    };
+    let request = request
+        .header(header::HOST, host)
+        .body(Empty::<Bytes>::new())?;
     let exchange = async {
         let stream = dialer.dial(&peer_address(&url)).await?;
         let (mut sender, connection) =
@@ -521,7 +559,10 @@ async fn send(
         tokio::spawn(connection);
         let response = sender.send_request(request).await?;
         let (parts, body) = response.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX)
+            .collect()
+            .await?
+            .to_bytes();
         Ok::<_, BoxError>((parts.status, parts.headers, body))
     };
     tokio::time::timeout(PEER_TIMEOUT, exchange)

@@ -1,7 +1,7 @@
 //! The `metastore` server: wires a member's components together and runs it.
 //!
-//! [`start`] has the startup sequence, [`assemble`] builds the components from the configuration, and `routes` passes
-//! each request to its handler.
+//! [`start`] has the startup sequence, [`assemble`] builds the components from the configuration,
+//! and `routes` passes each request to its handler.
 
 pub mod assemble;
 mod client_threads;

@@ -27,18 +27,22 @@ use crate::run_error::RunError;
 
 /// Timeout for the headers of an HTTP request on the peer port.
 const PEER_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limits HTTP connections to the peer port, which use file descriptors reserved for peers. At the limit, the oldest
-/// connection is closed.
+/// Limits HTTP connections to the peer port, which use file descriptors reserved for peers. At the
+/// limit, the oldest connection is closed.
 const PEER_HTTP_CONNECTIONS_MAX: usize = 16;
 
-/// Generates the certificates for `--auto-tls` and `--peer-auto-tls` in the data directory, or reuses existing ones.
+/// Generates the certificates for `--auto-tls` and `--peer-auto-tls` in the data directory, or
+/// reuses existing ones.
 ///
 /// # Errors
 /// A [`TlsError`] if the certificates cannot be generated or written. Treat it as fatal.
 pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
     let directory = config.data_dir.join("fixtures");
     let years = config.self_signed_cert_validity_years;
-    let client_urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
+    let client_urls = config
+        .listen_client_urls
+        .iter()
+        .chain(&config.listen_client_http_urls);
     let client_hosts = tls::url_hosts(client_urls);
     let peer_hosts = tls::url_hosts(&config.listen_peer_urls);
     for (side, settings, hosts) in [
@@ -81,8 +85,11 @@ fn warn_if_plaintext(url: &ListenUrl, settings: &TlsSettings, scheme: &str, log_
         ));
     }
     if settings.client_cert_auth {
-        let option =
-            if log_field == "peer-url" { "--peer-client-cert-auth" } else { "--client-cert-auth" };
+        let option = if log_field == "peer-url" {
+            "--peer-client-cert-auth"
+        } else {
+            "--client-cert-auth"
+        };
         warn(format!(
             "scheme is {scheme} while {option} is enabled; ignoring client cert auth for this URL"
         ));
@@ -102,7 +109,8 @@ fn log_tls(side: &str, config: &Config, settings: &TlsSettings) {
 /// Binds `--listen-peer-urls`.
 ///
 /// # Errors
-/// [`RunError::Tls`] for unusable certificates, or [`RunError::Io`] if an address cannot be bound. Both are fatal.
+/// [`RunError::Tls`] for unusable certificates, or [`RunError::Io`] if an address cannot be bound.
+/// Both are fatal.
 pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
     let settings = &config.peer_tls;
     tracing::info!(
@@ -123,22 +131,32 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
             .into());
         }
         let (address_tls, insecure) = addresses.entry(address).or_default();
-        if url.scheme.is_secure() { address_tls.clone_from(&tls) } else { *insecure = true }
+        if url.scheme.is_secure() {
+            address_tls.clone_from(&tls)
+        } else {
+            *insecure = true
+        }
     }
     addresses
         .into_iter()
         .map(|(address, (tls, insecure))| {
             let socket = BoundSocket::bind(&address, config.socket_reuse_port)?;
             tracing::info!(address = %socket.address(), "serving peer traffic");
-            Ok(PeerSocket { socket, tls, insecure })
+            Ok(PeerSocket {
+                socket,
+                tls,
+                insecure,
+            })
         })
         .collect()
 }
 
-/// Closes incoming peer connections for as long as this future is polled. Used before Raft starts: members that start
-/// together query each other's peer ports, and would otherwise wait for those requests to time out.
+/// Closes incoming peer connections for as long as this future is polled. Used before Raft starts:
+/// members that start together query each other's peer ports, and would otherwise wait for those
+/// requests to time out.
 pub async fn refuse_connections(sockets: &[PeerSocket]) -> Infallible {
-    // This fails if file descriptors run out. Peers then wait instead of being refused, which is harmless.
+    // This fails if file descriptors run out. Peers then wait instead of being refused, which is
+    // harmless.
     let _ = futures::future::join_all(sockets.iter().map(|peer| peer.socket.refuse_connections()))
         .await;
     std::future::pending().await
@@ -146,7 +164,8 @@ pub async fn refuse_connections(sockets: &[PeerSocket]) -> Infallible {
 
 /// A client socket that is not being served yet.
 pub struct ClientSocket {
-    /// `None` after accepting starts, or while the source cluster of a live migration may still hold the address.
+    /// `None` after accepting starts, or while the source cluster of a live migration may still
+    /// hold the address.
     socket: Option<BoundSocket>,
     /// The bound address, once connections are being accepted.
     bound_address: Option<String>,
@@ -160,14 +179,19 @@ pub struct ClientSocket {
 /// Binds all URLs for clients and metrics.
 ///
 /// # Errors
-/// [`RunError::Tls`] for unusable certificates or conflicting URLs, or [`RunError::Io`] if an address cannot be bound. Both are fatal.
+/// [`RunError::Tls`] for unusable certificates or conflicting URLs, or [`RunError::Io`] if an
+/// address cannot be bound. Both are fatal.
 pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
     let settings = &config.client_tls;
     tracing::info!(
         "listen-client-urls" = metastore_network::join(&config.listen_client_urls),
         "configuring client listeners"
     );
-    for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
+    for url in config
+        .listen_client_urls
+        .iter()
+        .chain(&config.listen_client_http_urls)
+    {
         warn_if_plaintext(url, settings, "http or unix", "client-url");
     }
     let plans = plan(config)?;
@@ -205,8 +229,9 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
         .collect()
 }
 
-/// Whether this member takes over the address from the source cluster during a live migration. Only unadvertised client
-/// addresses are taken over, because an advertised address must be bound at startup.
+/// Whether this member takes over the address from the source cluster during a live migration. Only
+/// unadvertised client addresses are taken over, because an advertised address must be bound at
+/// startup.
 fn is_inherited_from_source(config: &Config, plan: &EndpointPlan) -> bool {
     let advertised = &config.advertise_client_urls;
     let is_advertised = |url: &ListenUrl| advertised.iter().any(|other| other.port == url.port);
@@ -245,12 +270,16 @@ impl ClientSocket {
         self.socket = None;
     }
 
-    /// Starts accepting connections if the socket is bound. Only the web UI is served until the member is ready.
+    /// Starts accepting connections if the socket is bound. Only the web UI is served until the
+    /// member is ready.
     ///
     /// # Errors
-    /// An I/O error if the socket cannot be registered with the runtime. The socket is then closed, so do not retry.
+    /// An I/O error if the socket cannot be registered with the runtime. The socket is then closed,
+    /// so do not retry.
     pub fn accept(&mut self, threads: &Arc<ClientThreads>) -> io::Result<()> {
-        let Some(socket) = self.socket.take() else { return Ok(()) };
+        let Some(socket) = self.socket.take() else {
+            return Ok(());
+        };
         self.bound_address = Some(socket.address().to_string());
         let socket = socket.register(match self.plan.traffic {
             Traffic::Metrics => ListenerKind::Metrics,
@@ -264,10 +293,15 @@ impl ClientSocket {
     /// Starts accepting connections, and logs the listen address.
     ///
     /// # Errors
-    /// `AddrInUse` if the address is not bound, or an I/O error if the socket cannot be registered. Neither can be retried.
+    /// `AddrInUse` if the address is not bound, or an I/O error if the socket cannot be registered.
+    /// Neither can be retried.
     pub fn serve(mut self, threads: &Arc<ClientThreads>) -> io::Result<()> {
         self.accept(threads)?;
-        let Self { bound_address, plan, .. } = self;
+        let Self {
+            bound_address,
+            plan,
+            ..
+        } = self;
         let address = bound_address.ok_or(io::ErrorKind::AddrInUse)?;
         if plan.traffic == Traffic::Metrics {
             for url in &plan.urls {

@@ -25,12 +25,14 @@ static ALLOCATOR: metastore_telemetry::heap_profile::SamplingAllocator<mimalloc:
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // Huge pages inflate the memory use of a small store, and zeroing one stalls a put for 4 to 6 ms on a virtual
-    // machine. Disabling them is best effort.
+    // Huge pages inflate the memory use of a small store, and zeroing one stalls a put for 4 to 6
+    // ms on a virtual machine. Disabling them is best effort.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     raise_open_file_limit();
     let mut arguments = std::env::args_os().skip(1).peekable();
-    let command = arguments.peek().map(|first| first.to_string_lossy().into_owned());
+    let command = arguments
+        .peek()
+        .map(|first| first.to_string_lossy().into_owned());
     match command.as_deref() {
         Some(tcp::COMMAND) => return tcp::run(arguments),
         Some(grpc::COMMAND) => return grpc::run(arguments),
@@ -70,7 +72,8 @@ fn main() -> ExitCode {
     if memory.is_low_memory {
         release_memory_eagerly();
     }
-    // The umask can only be read by setting it. The member changes it, but a restart must inherit the original.
+    // The umask can only be read by setting it. The member changes it, but a restart must inherit
+    // the original.
     let inherited_umask = umask(Mode::empty());
     umask(inherited_umask);
     match start::run(config) {
@@ -86,15 +89,16 @@ fn main() -> ExitCode {
     }
 }
 
-/// Re-executes the same command line. The process id stays the same, so this needs no supervisor and does not count
-/// against a supervisor's restart limit. Returns only on failure.
+/// Re-executes the same command line. The process id stays the same, so this needs no supervisor
+/// and does not count against a supervisor's restart limit. Returns only on failure.
 fn restart() -> io::Error {
     log::flush();
     let mut arguments = std::env::args_os();
     match std::env::current_exe() {
-        Ok(path) => {
-            Command::new(path).arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
-        }
+        Ok(path) => Command::new(path)
+            .arg0(arguments.next().unwrap_or_default())
+            .args(arguments)
+            .exec(),
         Err(error) => error,
     }
 }
@@ -107,7 +111,8 @@ fn release_memory_eagerly() {
     unsafe extern "C" {
         fn mi_option_set_default(option: c_int, value: c_long);
     }
-    // SAFETY: the function takes no pointers and validates `option`. The member has not started its threads yet.
+    // SAFETY: the function takes no pointers and validates `option`. The member has not started its
+    // threads yet.
     unsafe { mi_option_set_default(PURGE_DELAY, 0) };
 }
 

@@ -11,7 +11,8 @@ const BYTES_MIN: u64 = 64 * MEBIBYTE;
 /// With a budget this small, freed memory that the allocator retains can get the member OOM-killed.
 const LOW_MEMORY_BYTES_MAX: u64 = 256 * MEBIBYTE;
 
-/// The shares of the budget, in bytes. The rest is for requests in flight, the Raft log, and allocator overhead.
+/// The shares of the budget, in bytes. The rest is for requests in flight, the Raft log, and
+/// allocator overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     /// The effective budget, after defaults and limits.
@@ -24,31 +25,40 @@ pub struct MemoryBudget {
     pub engine: usize,
     /// The apply thread's cache of key metadata.
     pub metadata_cache: usize,
-    /// Deletions buffered per apply batch before they spill to disk. Taken from the memory left for requests in flight.
+    /// Deletions buffered per apply batch before they spill to disk. Taken from the memory left
+    /// for requests in flight.
     pub deletions: usize,
     /// Raft proposals in flight. Taken from the memory left for requests in flight.
     pub proposals: usize,
     /// The cache of recent events, for slightly lagging watchers.
     pub recent_events: usize,
-    /// Events between the apply thread and the watch hub. Large catch-up responses may use this much in addition.
+    /// Events between the apply thread and the watch hub. Large catch-up responses may use this
+    /// much in addition.
     pub watch_inbox: usize,
     /// Whether the allocator should spend CPU time to save memory.
     pub is_low_memory: bool,
 }
 
 impl MemoryBudget {
-    /// Caps `--memory-budget-bytes` at the available memory, and splits it into shares. 0 selects the cgroup limit, if there is one.
+    /// Caps `--memory-budget-bytes` at the available memory, and splits it into shares. 0 selects
+    /// the cgroup limit, if there is one.
     pub fn from_option(bytes: u64) -> Self {
         // RocksDB maps memory for its cache up front, and aborts if that fails.
         let machine = rustix::system::sysinfo();
         let machine_bytes = machine.totalram.saturating_mul(machine.mem_unit.into());
-        // An autoscaler may have lowered the cgroup limit since the operator set `--memory-budget-bytes`.
+        // An autoscaler may have lowered the cgroup limit since the operator set
+        // `--memory-budget-bytes`.
         let limit = cgroup_limit(Path::new("/"));
         let bytes = Some(bytes.min(limit.unwrap_or(machine_bytes))).filter(|bytes| *bytes > 0);
         let budget = Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES));
 
-        // The default budget is only a guess, so it is no reason to reject what the machine can hold.
-        let requests = if bytes.or(limit).is_none() { machine_bytes / 16 } else { 0 };
+        // The default budget is only a guess, so it is no reason to reject what the machine can
+        // hold.
+        let requests = if bytes.or(limit).is_none() {
+            machine_bytes / 16
+        } else {
+            0
+        };
         Self {
             limit: limit.unwrap_or(machine_bytes),
             requests: budget.requests.max(requests),
@@ -81,11 +91,14 @@ impl MemoryBudget {
     }
 }
 
-/// The lowest memory limit of this process's cgroup and its ancestors, if it is below the machine's memory.
+/// The lowest memory limit of this process's cgroup and its ancestors, if it is below the machine's
+/// memory.
 fn cgroup_limit(root: &Path) -> Option<u64> {
     let read = |path: &Path| fs::read_to_string(root.join(path)).ok();
     let meminfo = read(Path::new("proc/meminfo"))?;
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let total = meminfo
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
     let total_kibibytes: u64 = total.split_whitespace().next()?.parse().ok()?;
     let lowest_limit = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -94,11 +107,20 @@ fn cgroup_limit(root: &Path) -> Option<u64> {
             "memory" => ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
             _ => return None,
         };
-        // In a container, the cgroup itself may be mounted at the root. The last ancestor ("") covers that case.
-        let limit = |group| read(&Path::new(mount).join(group).join(file))?.trim().parse().ok();
+        // In a container, the cgroup itself may be mounted at the root. The last ancestor ("")
+        // covers that case.
+        let limit = |group| {
+            read(&Path::new(mount).join(group).join(file))?
+                .trim()
+                .parse()
+                .ok()
+        };
         Path::new(group).ancestors().filter_map(limit).min()
     };
-    let limit: u64 = read(Path::new("proc/self/cgroup"))?.lines().filter_map(lowest_limit).min()?;
+    let limit: u64 = read(Path::new("proc/self/cgroup"))?
+        .lines()
+        .filter_map(lowest_limit)
+        .min()?;
     (limit / 1024 < total_kibibytes).then_some(limit)
 }
 
@@ -113,7 +135,10 @@ mod tests {
             let budget = MemoryBudget::new(bytes);
             let sum =
                 budget.engine + budget.metadata_cache + budget.recent_events + budget.watch_inbox;
-            assert!(sum as u64 <= bytes / 100 * 55, "{mebibytes} MiB: {budget:?}");
+            assert!(
+                sum as u64 <= bytes / 100 * 55,
+                "{mebibytes} MiB: {budget:?}"
+            );
         }
         assert!(MemoryBudget::new(8192 * MEBIBYTE).engine as u64 > 3072 * MEBIBYTE);
         assert_eq!(MemoryBudget::new(1), MemoryBudget::new(BYTES_MIN));
@@ -146,7 +171,10 @@ mod tests {
         let nested = [("a/memory.max", "4000"), ("a/b/memory.max", "5000")];
         assert_eq!(limit("0::/a/b", &nested), Some(4000));
         let version_1 = "5:cpu:/other\n4:memory:/docker/id";
-        assert_eq!(limit(version_1, &[("memory/memory.limit_in_bytes", "3000")]), Some(3000));
+        assert_eq!(
+            limit(version_1, &[("memory/memory.limit_in_bytes", "3000")]),
+            Some(3000)
+        );
         let unlimited = [("memory/memory.limit_in_bytes", "9223372036854771712")];
         assert_eq!(limit(version_1, &unlimited), None);
     }

@@ -9,11 +9,12 @@ use crate::run_error::RunError;
 const MEMLOCK_HINT: &str = "raise the memlock limit (`ulimit -l unlimited`, LimitMEMLOCK=infinity for systemd, the capability \
     IPC_LOCK for containers), or remove --memory-mlock";
 
-/// Locks all current and future pages. They are locked on first use, so reserved address space costs no memory.
+/// Locks all current and future pages. They are locked on first use, so reserved address space
+/// costs no memory.
 ///
 /// # Errors
-/// [`RunError::Fatal`] if the process may not lock unlimited memory. No finite limit is enough: the first allocation
-/// above it would abort the process.
+/// [`RunError::Fatal`] if the process may not lock unlimited memory. No finite limit is enough: the
+/// first allocation above it would abort the process.
 pub fn lock() -> Result<(), RunError> {
     let limit = getrlimit(Resource::Memlock).current;
     let has_ipc_lock =

@@ -1,4 +1,5 @@
-//! Sets up mirroring for a live migration. The *source* is the cluster whose data this cluster replicates.
+//! Sets up mirroring for a live migration. The *source* is the cluster whose data this cluster
+//! replicates.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,11 +29,13 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Timeout for a liveness probe of a source member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Keepalive interval for active connections to the source. etcd rejects more than one ping per 5 s.
+/// Keepalive interval for active connections to the source. etcd rejects more than one ping per 5
+/// s.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The client for the source cluster, if one is configured. An error is only fatal while this cluster is mirroring.
+/// The client for the source cluster, if one is configured. An error is only fatal while this
+/// cluster is mirroring.
 pub type Source = Result<Option<Arc<SourceCluster>>, RunError>;
 
 /// Builds the client for the configured source.
@@ -44,7 +47,9 @@ pub fn source(config: &Config) -> Source {
 fn source_client(settings: &MirrorSettings) -> Result<Arc<SourceCluster>, RunError> {
     let tls = settings.tls.as_ref().map(ClientTls::open).transpose();
     let tls = tls.map_err(|error| {
-        RunError::Fatal(format!("--mirror-cacert, --mirror-cert, --mirror-key: {error}"))
+        RunError::Fatal(format!(
+            "--mirror-cacert, --mirror-cert, --mirror-key: {error}"
+        ))
     })?;
     let credentials = settings.user.clone();
     let options = DialOptions {
@@ -59,22 +64,26 @@ fn source_client(settings: &MirrorSettings) -> Result<Arc<SourceCluster>, RunErr
         .map_err(|error| RunError::Fatal(format!("--mirror-endpoints: {error}")))
 }
 
-/// The marker file that records, across restarts, that this member has inherited an address from the source.
+/// The marker file that records, across restarts, that this member has inherited an address from
+/// the source.
 pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
     data_directory.join(format!("serves-{}", socket.address().replace('/', "_")))
 }
 
 /// Serves clients on an address of the source cluster once the source has permanently released it.
 ///
-/// A restarting etcd member frees its addresses only temporarily. The address therefore counts as released only if:
+/// A restarting etcd member frees its addresses only temporarily. The address therefore counts as
+/// released only if:
 ///
 /// * it is free while all local source members are up, and
-/// * a source member has just restarted without binding it, or it has been free for [`SHUTDOWN_TIME_MAX`].
+/// * a source member has just restarted without binding it, or it has been free for
+///   [`SHUTDOWN_TIME_MAX`].
 ///
 /// The `marker` file records the release, so that later starts do not depend on the source.
 ///
 /// # Errors
-/// An I/O error if the address cannot be bound or the marker cannot be written. Log it: the other addresses are still served.
+/// An I/O error if the address cannot be bound or the marker cannot be written. Log it: the other
+/// addresses are still served.
 pub async fn serve_on_source_address(
     settings: MirrorSettings,
     keyspace: Arc<Keyspace>,
@@ -90,8 +99,11 @@ pub async fn serve_on_source_address(
         fs::remove_file(marker)?;
     }
     let client_for = |endpoint: &String| {
-        source_client(&MirrorSettings { endpoints: vec![endpoint.clone()], ..settings.clone() })
-            .inspect(|member| member.restrict_to_source_of(&keyspace))
+        source_client(&MirrorSettings {
+            endpoints: vec![endpoint.clone()],
+            ..settings.clone()
+        })
+        .inspect(|member| member.restrict_to_source_of(&keyspace))
     };
     let endpoints = local_endpoints(&settings.endpoints).await;
     let members: Result<Vec<_>, _> = endpoints.iter().map(client_for).collect();
@@ -121,10 +133,13 @@ pub async fn serve_on_source_address(
     }
 }
 
-/// Returns the endpoints on this host, because only local source members can hold a local address. If there are none
-/// (e.g. when etcd runs in another container), or if the host's addresses are unknown, returns all endpoints.
+/// Returns the endpoints on this host, because only local source members can hold a local address.
+/// If there are none (e.g. when etcd runs in another container), or if the host's addresses are
+/// unknown, returns all endpoints.
 async fn local_endpoints(endpoints: &[String]) -> Vec<String> {
-    let Ok(interfaces) = if_addrs::get_if_addrs() else { return endpoints.to_vec() };
+    let Ok(interfaces) = if_addrs::get_if_addrs() else {
+        return endpoints.to_vec();
+    };
     let is_local = |address: SocketAddr| {
         let ip = address.ip();
         ip.is_loopback() || interfaces.iter().any(|interface| interface.ip() == ip)
@@ -140,21 +155,29 @@ async fn local_endpoints(endpoints: &[String]) -> Vec<String> {
             local.push(endpoint.clone());
         }
     }
-    if local.is_empty() { endpoints.to_vec() } else { local }
+    if local.is_empty() {
+        endpoints.to_vec()
+    } else {
+        local
+    }
 }
 
-/// Whether all members respond, and belong to the source. False if their clients could not be built.
+/// Whether all members respond, and belong to the source. False if their clients could not be
+/// built.
 async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, RunError>) -> bool {
     let Ok(members) = members else { return false };
     let probes = members.iter().map(|member| async {
         let response = tokio::time::timeout(PROBE_TIMEOUT, member.header()).await;
         matches!(response, Ok(Ok(_)))
     });
-    join_all(probes).await.into_iter().all(|is_running| is_running)
+    join_all(probes)
+        .await
+        .into_iter()
+        .all(|is_running| is_running)
 }
 
-/// If this member has no client for the source, waits until the cluster is mirroring, and returns an error message.
-/// Never returns if the member has such a client.
+/// If this member has no client for the source, waits until the cluster is mirroring, and returns
+/// an error message. Never returns if the member has such a client.
 pub async fn detect_mirroring_without_source(keyspace: &Keyspace, source: &Source) -> String {
     if let Ok(Some(_)) = source {
         return std::future::pending().await;
@@ -182,7 +205,10 @@ pub async fn seed(
         wal_directory: config.wal_dir.as_deref(),
         engine: assemble::engine_kind(config),
     };
-    let endpoints = config.mirror.as_ref().map(|settings| settings.endpoints.join(","));
+    let endpoints = config
+        .mirror
+        .as_ref()
+        .map(|settings| settings.endpoints.join(","));
     metastore_mirror::seed(source, seed).await.map_err(|error| {
         let endpoints = endpoints.unwrap_or_default();
         RunError::Fatal(format!("--mirror-endpoints {endpoints}: {error}"))

@@ -25,7 +25,8 @@ use metastore_network::tls::PeerCertificate;
 const CERTIFICATE_IGNORED: &str = "CommonName of client sending a request against gateway will be \
     ignored and not used as expected";
 
-/// How long a request waits for a starting member to become ready. This is etcd's default request timeout.
+/// How long a request waits for a starting member to become ready. This is etcd's default request
+/// timeout.
 const READY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The services that a member offers to clients.
@@ -52,7 +53,9 @@ impl ConnectionService for Routes {
         traffic: Traffic,
     ) -> BoxFuture<'static, HttpResponse> {
         if !is_grpc(&request) || matches!(traffic, Traffic::Http | Traffic::Metrics) {
-            return Arc::clone(self).handle_http(request, remote, traffic).boxed();
+            return Arc::clone(self)
+                .handle_http(request, remote, traffic)
+                .boxed();
         }
         if *self.services.member().ready.borrow() {
             return self.handle_grpc(request, remote);
@@ -80,7 +83,10 @@ impl Routes {
             () = tokio::time::sleep(READY_TIMEOUT) => "the member is not ready",
             () = member.replication.wait_for_drain() => "the member is stopping",
         };
-        Some(http_response::error(StatusCode::SERVICE_UNAVAILABLE, reason))
+        Some(http_response::error(
+            StatusCode::SERVICE_UNAVAILABLE,
+            reason,
+        ))
     }
 
     fn handle_grpc(
@@ -116,7 +122,9 @@ impl Routes {
             Traffic::Grpc => return non_grpc_response(&request),
             Traffic::Metrics => {
                 clean_path(&mut request);
-                self.http_endpoints.serve(Listener::Metrics, &request.map(drop)).await
+                self.http_endpoints
+                    .serve(Listener::Metrics, &request.map(drop))
+                    .await
             }
             Traffic::Both | Traffic::Http => self.handle_client(request).await,
         };
@@ -174,7 +182,8 @@ impl Routes {
                 not_found()
             }
         };
-        self.access.add_cors_headers(origin, is_extension, response.headers_mut());
+        self.access
+            .add_cors_headers(origin, is_extension, response.headers_mut());
         response
     }
 
@@ -214,11 +223,17 @@ impl Routes {
         let response = match route.handler {
             Handler::Gateway => {
                 let handler = |request| self.gateway.call_or_upgrade(request);
-                return self.services.throttle_http(request.map(|()| body), handler).await;
+                return self
+                    .services
+                    .throttle_http(request.map(|()| body), handler)
+                    .await;
             }
             Handler::Plain => {
                 let handler = |request| self.plain.call(request);
-                return self.services.throttle_http(request.map(|()| body), handler).await;
+                return self
+                    .services
+                    .throttle_http(request.map(|()| body), handler)
+                    .await;
             }
             Handler::Endpoint(endpoint) => self.http_endpoints.handle(endpoint, &request).await,
             Handler::Ui => self.ui.serve(&request).unwrap_or_else(not_found),

@@ -62,12 +62,12 @@ use crate::{assemble, memory_lock};
 
 /// The maximum number of queued HTTP connections on the peer port.
 const PEER_HTTP_BACKLOG: usize = 256;
-/// How long a new member waits for the cluster version before serving clients. If a member is unreachable, the leader
-/// sets the version after one second.
+/// How long a new member waits for the cluster version before serving clients. If a member is
+/// unreachable, the leader sets the version after one second.
 const CLUSTER_VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Timeout for flushing the storage engine at shutdown. The flush only speeds up the next start. Any unused
-/// part of the leadership transfer's timeout is added to this timeout.
+/// Timeout for flushing the storage engine at shutdown. The flush only speeds up the next start.
+/// Any unused part of the leadership transfer's timeout is added to this timeout.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a member until it is stopped.
@@ -75,8 +75,10 @@ const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// # Errors
 /// On [`RunError::Restart`], re-execute the process. Log any other error and exit.
 pub fn run(config: Config) -> Result<(), RunError> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().thread_name("admin").build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .thread_name("admin")
+        .build()?;
     runtimes::register(&runtime);
     let outcome = runtime.block_on(run_steps(config));
     // Do not wait for blocking tasks, such as hashing a large store.
@@ -97,22 +99,32 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     layout::check_format(&directory, config.wal_dir.as_deref())?;
     marker::check_single_store(&directory, config.wal_dir.as_deref())?;
     let sockets = BoundSockets::open(&mut config)?;
-    // The member keeps a file that reserves disk space. Release that space only after binding the ports, so that a duplicate
-    // process cannot release the space of a running member.
+    // The member keeps a file that reserves disk space. Release that space only after binding the
+    // ports, so that a duplicate process cannot release the space of a running member.
     reserve::release_if_needed(&directory);
-    // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs stay accessible.
+    // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs
+    // stay accessible.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    file_system::check(&directory, config.wal_dir.as_deref(), assemble::engine_kind(&config))?;
+    file_system::check(
+        &directory,
+        config.wal_dir.as_deref(),
+        assemble::engine_kind(&config),
+    )?;
     let source = crate::mirror::source(&config);
     let identity = resolve_identity(&config, &directory, &sockets, &source, &mut signals);
     let Some(identity) = identity.await? else {
         return Ok(());
     };
-    let guard =
-        DirectoryGuard::start(&directory, &assemble::log_directory(&config), exit_with_error)?;
+    let guard = DirectoryGuard::start(
+        &directory,
+        &assemble::log_directory(&config),
+        exit_with_error,
+    )?;
     let health = assemble::open_health(&config, &identity)?;
-    let storage =
-        Storage { disk: Arc::clone(&guard) as _, ..assemble::storage(&config, &identity, &health) };
+    let storage = Storage {
+        disk: Arc::clone(&guard) as _,
+        ..assemble::storage(&config, &identity, &health)
+    };
     let engines = assemble::open_engines(&config, &health)?;
     let find_leaders =
         || first_start::find_leaders(&sockets.dialer, identity.cluster_id, health.peers());
@@ -128,8 +140,13 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         MemberData::open(&config, &storage, engines, identity, tokens).map_err(handle_failure)?;
     let (log, state_machine) = (data.log.clone(), Arc::clone(&data.state_machine));
     mark_directory(&config, &directory);
-    let running = join(&config, data, &health, sockets).await.map_err(handle_failure)?;
-    tokio::spawn(reserve::maintain(Arc::clone(&running.member), directory.clone()));
+    let running = join(&config, data, &health, sockets)
+        .await
+        .map_err(handle_failure)?;
+    tokio::spawn(reserve::maintain(
+        Arc::clone(&running.member),
+        directory.clone(),
+    ));
     let keyspace = Arc::clone(&running.member.keyspace);
     let mirror = match &source {
         Ok(Some(source)) => {
@@ -142,7 +159,13 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
             None
         }
     };
-    let clients = serve(&config, &running.member, mirror, running.client_sockets, root_password)?;
+    let clients = serve(
+        &config,
+        &running.member,
+        mirror,
+        running.client_sockets,
+        root_password,
+    )?;
     let exit_reason = tokio::select! {
         exit_reason = wait_for_exit(&mut signals, running.events) => exit_reason,
         reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
@@ -225,19 +248,29 @@ fn prepare_process(config: &Config) -> Result<Signals, RunError> {
     Ok(Signals {
         terminate: signal(SignalKind::terminate())?,
         interrupt: signal(SignalKind::interrupt())?,
-        _ignored: [signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?],
+        _ignored: [
+            signal(SignalKind::user_defined1())?,
+            signal(SignalKind::user_defined2())?,
+        ],
     })
 }
 
 fn prepare_data_directory(config: &Config) -> std::io::Result<PathBuf> {
     use std::os::unix::fs::DirBuilderExt;
     let directory = config.member_dir();
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(|error| {
-        std::io::Error::new(
-            error.kind(),
-            format!("cannot create data directory {}: {error}", directory.display()),
-        )
-    })?;
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&directory)
+        .map_err(|error| {
+            std::io::Error::new(
+                error.kind(),
+                format!(
+                    "cannot create data directory {}: {error}",
+                    directory.display()
+                ),
+            )
+        })?;
     Ok(directory)
 }
 
@@ -246,7 +279,9 @@ fn prepare_data_directory(config: &Config) -> std::io::Result<PathBuf> {
 fn warn_if_root_is_not_the_owner(config: &Config) {
     use std::os::unix::fs::MetadataExt;
     let directory = config.member_dir();
-    let mut directories = [&directory, &config.data_dir].into_iter().flat_map(std::fs::metadata);
+    let mut directories = [&directory, &config.data_dir]
+        .into_iter()
+        .flat_map(std::fs::metadata);
     if rustix::process::geteuid().is_root()
         && let Some(owned) = directories.find(|directory| directory.uid() != 0)
     {
@@ -262,8 +297,8 @@ fn warn_if_root_is_not_the_owner(config: &Config) {
     }
 }
 
-/// Writes marker files, so that etcd refuses to start on this directory and MetaStore can detect a copy of it.
-/// Best effort: a full disk must not prevent startup.
+/// Writes marker files, so that etcd refuses to start on this directory and MetaStore can detect a
+/// copy of it. Best effort: a full disk must not prevent startup.
 fn mark_directory(config: &Config, directory: &Path) {
     if let Err(error) = placeholders::create(directory, config.wal_dir.as_deref()) {
         tracing::warn!(%error, "failed to protect the data directory from etcd");
@@ -283,9 +318,12 @@ struct BoundSockets {
 impl BoundSockets {
     fn open(config: &mut Config) -> Result<Self, RunError> {
         listeners::generate_certificates(config)?;
-        // As in etcd: without a peer CA, members discovered through DNS are verified against the domain.
-        let server_name =
-            config.discovery_srv.clone().filter(|_| config.peer_tls.trusted_ca_file.is_none());
+        // As in etcd: without a peer CA, members discovered through DNS are verified against the
+        // domain.
+        let server_name = config
+            .discovery_srv
+            .clone()
+            .filter(|_| config.peer_tls.trusted_ca_file.is_none());
         Ok(Self {
             peer_sockets: listeners::bind_peers(config)?,
             client_sockets: listeners::bind_clients(config)?,
@@ -294,8 +332,8 @@ impl BoundSockets {
     }
 }
 
-/// Determines this member's identity: from its data directory, an imported etcd directory, the mirror's source, or the
-/// other members. Returns `None` if a stop signal arrived first.
+/// Determines this member's identity: from its data directory, an imported etcd directory, the
+/// mirror's source, or the other members. Returns `None` if a stop signal arrived first.
 async fn resolve_identity(
     config: &Config,
     directory: &Path,
@@ -323,7 +361,9 @@ async fn resolve_identity(
     // A joining member needs the source etcd only while the cluster is mirroring.
     if !matches!(source, Ok(None))
         && let Some(member) = first_start::mirror_seed_member(config).await?
-        && let Some(source) = source.as_ref().map_err(|error| RunError::Fatal(error.to_string()))?
+        && let Some(source) = source
+            .as_ref()
+            .map_err(|error| RunError::Fatal(error.to_string()))?
     {
         tokio::select! {
             seeded = crate::mirror::seed(config, source, directory, member) => seeded?,
@@ -359,7 +399,11 @@ impl MemberData {
         mut identity: Identity,
         tokens: TokenProvider,
     ) -> Result<Self, RunError> {
-        let Storage { health, member_directory: directory, .. } = storage;
+        let Storage {
+            health,
+            member_directory: directory,
+            ..
+        } = storage;
         tracing::info!(
             "local-member-id" = format!("{:x}", identity.member_id),
             "cluster-id" = format!("{:x}", identity.cluster_id),
@@ -400,7 +444,13 @@ impl MemberData {
         let hash_at_start = hash
             .transpose()
             .map_err(|error| RunError::Fatal(format!("cannot hash the store: {error}")))?;
-        Ok(Self { identity, log, state_machine, should_bootstrap, hash_at_start })
+        Ok(Self {
+            identity,
+            log,
+            state_machine,
+            should_bootstrap,
+            hash_at_start,
+        })
     }
 }
 
@@ -442,7 +492,13 @@ async fn join(
     health: &Arc<Health>,
     sockets: BoundSockets,
 ) -> Result<StartedMember, RunError> {
-    let MemberData { identity, log, state_machine, should_bootstrap, hash_at_start } = data;
+    let MemberData {
+        identity,
+        log,
+        state_machine,
+        should_bootstrap,
+        hash_at_start,
+    } = data;
     // The first event ends the process, so one slot is enough.
     let (events, event_receiver) = mpsc::channel(1);
     let (http_sender, http_connections) = mpsc::channel(PEER_HTTP_BACKLOG);
@@ -519,23 +575,32 @@ fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) ->
         flags: route_flags(config),
         audit_level: config.audit_level,
     };
-    let limits = Limits { receive_bytes_max, request_bytes_max: config.max_request_bytes };
+    let limits = Limits {
+        receive_bytes_max,
+        request_bytes_max: config.max_request_bytes,
+    };
     let services = Services::new(Arc::clone(member), mirror, options);
     let streams_max = config.max_concurrent_streams as usize;
-    let hosts: Vec<_> = config.advertise_client_urls.iter().map(|url| url.host.clone()).collect();
+    let hosts: Vec<_> = config
+        .advertise_client_urls
+        .iter()
+        .map(|url| url.host.clone())
+        .collect();
 
     Routes {
         http_endpoints: HttpEndpoints::new(Arc::clone(member), options.flags),
         access: AccessRules::new(&config.cors, &config.host_whitelist, &hosts),
         gateway: Gateway::new(services.clone(), limits, streams_max),
         plain: PlainApi::new(services.clone(), limits),
-        ui: Ui { is_read_only: config.ui_read_only },
+        ui: Ui {
+            is_read_only: config.ui_read_only,
+        },
         services,
     }
 }
 
-/// Serves health, metrics and the web UI's Overview immediately, so that they work during startup, and the other
-/// endpoints once the member is ready.
+/// Serves health, metrics and the web UI's Overview immediately, so that they work during startup,
+/// and the other endpoints once the member is ready.
 fn serve(
     config: &Config,
     member: &Arc<Member>,
@@ -550,15 +615,21 @@ fn serve(
         ping_timeout: config.grpc_keepalive_timeout,
     };
     let count = config.client_threads;
-    let threads = Arc::new(ClientThreads::start(routes(config, member, mirror), &options, count)?);
-    let (metrics_sockets, mut client_sockets): (Vec<_>, Vec<_>) =
-        sockets.into_iter().partition(|socket| socket.endpoint.traffic == Traffic::Metrics);
+    let threads = Arc::new(ClientThreads::start(
+        routes(config, member, mirror),
+        &options,
+        count,
+    )?);
+    let (metrics_sockets, mut client_sockets): (Vec<_>, Vec<_>) = sockets
+        .into_iter()
+        .partition(|socket| socket.endpoint.traffic == Traffic::Metrics);
     for socket in metrics_sockets {
         socket.serve(&threads)?;
     }
     if route_flags(config).enable(Flag::Ui) {
-        for socket in
-            client_sockets.iter_mut().filter(|socket| socket.endpoint.traffic != Traffic::Grpc)
+        for socket in client_sockets
+            .iter_mut()
+            .filter(|socket| socket.endpoint.traffic != Traffic::Grpc)
         {
             socket.accept(&threads)?;
         }
@@ -572,8 +643,8 @@ fn serve(
     tokio::spawn(async move {
         // As in etcd, a member is not ready until it has published its name and client URLs.
         tasks::publish(Arc::clone(&member)).await;
-        // Wait until this member has caught up with the leader. etcd needs no such step, because it publishes its
-        // attributes through Raft at every start.
+        // Wait until this member has caught up with the leader. etcd needs no such step, because it
+        // publishes its attributes through Raft at every start.
         if !tasks::catch_up(&member).await {
             return;
         }
@@ -583,8 +654,9 @@ fn serve(
         }
         member.ready.send_replace(true);
         for socket in client_sockets {
-            if let Some(mirror_settings) =
-                mirror_settings.clone().filter(|_| socket.is_waiting_for_address())
+            if let Some(mirror_settings) = mirror_settings
+                .clone()
+                .filter(|_| socket.is_waiting_for_address())
             {
                 let (keyspace, threads) = (Arc::clone(&member.keyspace), Arc::clone(&threads));
                 let marker = crate::mirror::address_marker(&data_directory, &socket);
@@ -613,8 +685,8 @@ fn serve(
     Ok(client_threads)
 }
 
-/// Waits for the leader to decide a new cluster's version, which takes milliseconds if all members are reachable.
-/// Until then, no member can join and version-dependent requests are rejected.
+/// Waits for the leader to decide a new cluster's version, which takes milliseconds if all members
+/// are reachable. Until then, no member can join and version-dependent requests are rejected.
 async fn wait_for_cluster_version(member: &Member) {
     let decided = async {
         while member.member_list.current().version().is_none() {
@@ -647,7 +719,8 @@ async fn wait_for_exit(signals: &mut Signals, mut events: mpsc::Receiver<PeerEve
     }
 }
 
-/// Handles this member's removal. As in etcd, the exit is clean only if the member had become ready.
+/// Handles this member's removal. As in etcd, the exit is clean only if the member had become
+/// ready.
 fn handle_removal(config: &Config, member: &Member) -> Result<(), RunError> {
     tracing::warn!(
         "local-member-id" = format!("{:x}", member.replication.member_id),
@@ -657,7 +730,11 @@ fn handle_removal(config: &Config, member: &Member) -> Result<(), RunError> {
         "data-dir" = %config.data_dir.display(),
         "data-dir used by this member must be removed"
     );
-    if *member.ready.borrow() { Ok(()) } else { Err(RunError::Removed) }
+    if *member.ready.borrow() {
+        Ok(())
+    } else {
+        Err(RunError::Removed)
+    }
 }
 
 /// Drains client connections, waiting up to one request timeout for in-flight requests.
@@ -685,7 +762,8 @@ async fn stop(config: &Config, member: &Member, stop: &watch::Sender<bool>, is_g
         tracing::warn!("failed to flush traces");
     }
     log_shutdown(config, "closed etcd server");
-    // The process is about to exit. Closing the database would needlessly wait for its background work.
+    // The process is about to exit. Closing the database would needlessly wait for its background
+    // work.
     std::mem::forget(member.keyspace.reader());
 }
 
@@ -700,8 +778,14 @@ fn log_shutdown(config: &Config, text: &'static str) {
         &[
             ("name", config.name.as_str().into()),
             ("data-dir", config.data_dir.display().to_string().into()),
-            ("advertise-peer-urls", urls(&config.initial_advertise_peer_urls).into()),
-            ("advertise-client-urls", urls(&config.advertise_client_urls).into()),
+            (
+                "advertise-peer-urls",
+                urls(&config.initial_advertise_peer_urls).into(),
+            ),
+            (
+                "advertise-client-urls",
+                urls(&config.advertise_client_urls).into(),
+            ),
         ],
     );
 }
@@ -734,7 +818,10 @@ async fn stop_gracefully(member: &Member, election_timeout: Duration) {
         match choose_successor(member, transfer_timeout / 3).await {
             Some(target) => {
                 let remaining = transfer_timeout.saturating_sub(started.elapsed());
-                let transfer = replication.consensus.transfer_leader(target, remaining).await;
+                let transfer = replication
+                    .consensus
+                    .transfer_leader(target, remaining)
+                    .await;
                 match transfer {
                     Ok(()) => tracing::info!(
                         "new-leader-member-id" = format!("{target:x}"),

@@ -7,18 +7,32 @@ use std::process::Command;
 #[test]
 fn joining_member_retries_after_a_timeout_but_not_after_a_refused_connection() -> io::Result<()> {
     let peer = TcpListener::bind("127.0.0.1:0")?;
-    let cluster = format!("default=http://localhost:2380,peer=http://{}", peer.local_addr()?);
+    let cluster = format!(
+        "default=http://localhost:2380,peer=http://{}",
+        peer.local_addr()?
+    );
     // Leaves the first connection open without a response, and refuses later ones.
     let _connection = std::thread::spawn(move || peer.accept());
     let directory = tempfile::tempdir()?;
     let output = Command::new(env!("CARGO_BIN_EXE_metastore"))
-        .args(["--initial-cluster-state=existing", "--initial-cluster", &cluster])
-        .args(["--listen-peer-urls=http://127.0.0.1:0", "--listen-client-urls=http://127.0.0.1:0"])
+        .args([
+            "--initial-cluster-state=existing",
+            "--initial-cluster",
+            &cluster,
+        ])
+        .args([
+            "--listen-peer-urls=http://127.0.0.1:0",
+            "--listen-client-urls=http://127.0.0.1:0",
+        ])
         .arg("--advertise-client-urls=http://127.0.0.1:1")
         .current_dir(directory.path())
         .output()?;
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && log.contains("refused"), "{log}");
-    assert_eq!(log.matches("failed to join the cluster; retrying").count(), 1, "{log}");
+    assert_eq!(
+        log.matches("failed to join the cluster; retrying").count(),
+        1,
+        "{log}"
+    );
     Ok(())
 }

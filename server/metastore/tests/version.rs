@@ -1,4 +1,5 @@
-//! Because this integration test exists, `cargo test --workspace` builds the binary before the system tests need it.
+//! Because this integration test exists, `cargo test --workspace` builds the binary before the
+//! system tests need it.
 
 use std::process::Command;
 

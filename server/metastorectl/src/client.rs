@@ -106,7 +106,10 @@ impl ClientOptions {
     /// Returns a copy of these options that connects only to `endpoint`.
     #[must_use]
     pub fn with_endpoint(&self, endpoint: &str) -> Self {
-        Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
+        Self {
+            endpoints: vec![endpoint.to_owned()],
+            ..self.clone()
+        }
     }
 
     /// Returns the options for the destination of `make-mirror`, from the `--dest-` flags.
@@ -155,8 +158,8 @@ impl ClientOptions {
     }
 }
 
-/// Returns the TLS settings from the flags with this prefix. As in clientv3, endpoints without a scheme use TLS if any
-/// TLS flag is set.
+/// Returns the TLS settings from the flags with this prefix. As in clientv3, endpoints without a
+/// scheme use TLS if any TLS flag is set.
 fn tls(
     arguments: &Arguments,
     prefix: &str,
@@ -242,7 +245,10 @@ impl Client {
     /// Overrides the command timeout.
     #[must_use]
     pub fn with_command_timeout(self, command_timeout: Duration) -> Self {
-        Self { command_timeout, ..self }
+        Self {
+            command_timeout,
+            ..self
+        }
     }
 
     /// The KV service.
@@ -288,7 +294,8 @@ impl Client {
 
     /// Requests the member's status, with `--command-timeout`.
     pub async fn status(&self) -> Result<StatusResponse, Failure> {
-        self.with_timeout(self.maintenance().status(StatusRequest::default())).await
+        self.with_timeout(self.maintenance().status(StatusRequest::default()))
+            .await
     }
 
     /// Runs a call with `--command-timeout`.

@@ -42,21 +42,36 @@ const HINTS: &[(&str, &str)] = &[
         "database space exceeded",
         "`metastorectl usage` shows what fills the store; free some space, then run `metastorectl alarm disarm`",
     ),
-    ("user name is empty", "authentication is enabled; log in with --user"),
-    ("connection reset by peer", "check whether the endpoint uses TLS: http:// or https://"),
-    ("unknown authority", "pass the certificate of the cluster's CA with --cacert"),
+    (
+        "user name is empty",
+        "authentication is enabled; log in with --user",
+    ),
+    (
+        "connection reset by peer",
+        "check whether the endpoint uses TLS: http:// or https://",
+    ),
+    (
+        "unknown authority",
+        "pass the certificate of the cluster's CA with --cacert",
+    ),
 ];
 
 /// Returns the candidate closest to a mistyped name, if any is close enough.
 pub fn most_similar<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |candidate: &&str| strsim::damerau_levenshtein(name, candidate);
-    candidates.min_by_key(distance).filter(|best| distance(best) <= name.len().div_ceil(3))
+    candidates
+        .min_by_key(distance)
+        .filter(|best| distance(best) <= name.len().div_ceil(3))
 }
 
 impl Failure {
     /// Creates a failure with this exit code.
     pub fn new(code: ExitCode, message: impl ToString) -> Self {
-        Self { code: code as u8, message: message.to_string(), hint: None }
+        Self {
+            code: code as u8,
+            message: message.to_string(),
+            hint: None,
+        }
     }
 
     /// Sets the hint that is printed after the message.
@@ -88,7 +103,11 @@ impl Failure {
 
     /// Creates a failure whose details have already been printed.
     pub fn silent(code: u8) -> Self {
-        Self { code, message: String::new(), hint: None }
+        Self {
+            code,
+            message: String::new(),
+            hint: None,
+        }
     }
 }
 

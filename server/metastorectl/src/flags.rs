@@ -1,7 +1,8 @@
-//! A flag parser compatible with Go's pflag: `--name value`, `--name=value`, `-n value`, `-nvalue` and bare
-//! booleans. Flags may appear anywhere before `--`.
+//! A flag parser compatible with Go's pflag: `--name value`, `--name=value`, `-n value`, `-nvalue`
+//! and bare booleans. Flags may appear anywhere before `--`.
 //!
-//! Keys, values and paths may contain any bytes, so arguments stay `OsString`s until a command needs a string.
+//! Keys, values and paths may contain any bytes, so arguments stay `OsString`s until a command
+//! needs a string.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -69,7 +70,13 @@ pub const fn flag(
     default: &'static str,
     help: &'static str,
 ) -> FlagSpec {
-    FlagSpec { name, short: None, kind, default, help }
+    FlagSpec {
+        name,
+        short: None,
+        kind,
+        default,
+        help,
+    }
 }
 
 /// Defines a boolean flag that defaults to false.
@@ -123,7 +130,10 @@ impl Arguments {
     /// A [`Failure`] if a flag is unknown, or its value is missing or invalid.
     pub fn parse(arguments: &[OsString], flags: &[&FlagSpec]) -> Result<Self, Failure> {
         let mut parsed = Self {
-            values: flags.iter().map(|flag| (flag.name, flag.default.into())).collect(),
+            values: flags
+                .iter()
+                .map(|flag| (flag.name, flag.default.into()))
+                .collect(),
             ..Self::default()
         };
         let mut rest = arguments.iter();
@@ -139,8 +149,10 @@ impl Arguments {
                     Some(end) => (&long[..end], Some(&long[end + 1..])),
                     None => (long, None),
                 };
-                let flag =
-                    flags.iter().find(|flag| flag.name.as_bytes() == name).ok_or_else(|| {
+                let flag = flags
+                    .iter()
+                    .find(|flag| flag.name.as_bytes() == name)
+                    .ok_or_else(|| {
                         let name = String::from_utf8_lossy(name);
                         let hint = match &*name {
                             "data-dir" => {
@@ -170,10 +182,13 @@ impl Arguments {
         let mut letters = &argument.as_bytes()[1..];
         while let Some((letter, attached)) = letters.split_first() {
             let letter = char::from(*letter);
-            let flag = flags.iter().find(|flag| flag.short == Some(letter)).ok_or_else(|| {
-                let argument = argument.display();
-                Failure::error(format!("unknown shorthand flag: {letter:?} in {argument}"))
-            })?;
+            let flag = flags
+                .iter()
+                .find(|flag| flag.short == Some(letter))
+                .ok_or_else(|| {
+                    let argument = argument.display();
+                    Failure::error(format!("unknown shorthand flag: {letter:?} in {argument}"))
+                })?;
             if let Some(value) = attached.strip_prefix(b"=") {
                 return self.parse_value(flag, Some(value), rest);
             }
@@ -284,7 +299,8 @@ impl Arguments {
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or_default())
     }
 
-    /// Returns the values of a list flag. Strips spaces and quotes, because `docker --env-file` keeps them in a value.
+    /// Returns the values of a list flag. Strips spaces and quotes, because `docker --env-file`
+    /// keeps them in a value.
     pub fn list(&self, name: &str) -> Vec<String> {
         self.text(name)
             .split([',', '"'])
@@ -340,7 +356,9 @@ mod tests {
         assert!(parse("--unknown").is_err());
         assert!(parse("--rev x").is_err());
         assert_eq!(
-            parse("--endpoints \"a\",b --endpoints \"c\"").expect("valid").list("endpoints"),
+            parse("--endpoints \"a\",b --endpoints \"c\"")
+                .expect("valid")
+                .list("endpoints"),
             ["a", "b", "c"]
         );
     }

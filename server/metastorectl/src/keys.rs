@@ -15,7 +15,9 @@ pub fn range(key: &[u8], end: Option<&OsString>, prefix: bool, from_key: bool) -
     let end = match (prefix, from_key) {
         (true, _) => prefix_end(key),
         (_, true) => zero_byte,
-        _ => end.map(|end| Bytes::copy_from_slice(end.as_bytes())).unwrap_or_default(),
+        _ => end
+            .map(|end| Bytes::copy_from_slice(end.as_bytes()))
+            .unwrap_or_default(),
     };
     (Bytes::copy_from_slice(key), end)
 }

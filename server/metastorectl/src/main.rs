@@ -1,7 +1,7 @@
 //! metastorectl: the command-line client of MetaStore and etcd.
 //!
-//! It has the commands, flags and output formats of etcdctl 3.7, so scripts only have to change the binary's name. It
-//! uses only the server's public API.
+//! It has the commands, flags and output formats of etcdctl 3.7, so scripts only have to change the
+//! binary's name. It uses only the server's public API.
 //!
 //! ```text
 //! arguments ─► flags ─► commands ─► client ─► server

@@ -1,4 +1,5 @@
-//! Progress indicators on stderr. They are drawn only on a terminal, and cleared when they are dropped.
+//! Progress indicators on stderr. They are drawn only on a terminal, and cleared when they are
+//! dropped.
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -40,10 +40,15 @@ fn push_character(text: &mut String, character: char) {
     }
 }
 
-/// Returns whether a non-ASCII character is printable. Rust's `escape_debug` escapes the same characters as Go, except
-/// that it also escapes a combining mark at the start of a string. The leading `a` avoids that case.
+/// Returns whether a non-ASCII character is printable. Rust's `escape_debug` escapes the same
+/// characters as Go, except that it also escapes a combining mark at the start of a string. The
+/// leading `a` avoids that case.
 fn is_printable(character: char) -> bool {
-    ['a', character].iter().collect::<String>().escape_debug().eq(['a', character])
+    ['a', character]
+        .iter()
+        .collect::<String>()
+        .escape_debug()
+        .eq(['a', character])
 }
 
 /// Parses a Go string literal at the start of `text`. Returns its bytes and the rest.
@@ -106,9 +111,9 @@ fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
 /// Parses a number with exactly `digits` digits.
 fn parse_digits(text: &[u8], digits: usize, radix: u32) -> Option<(u32, &[u8])> {
     let (digits, rest) = text.split_at_checked(digits)?;
-    let number = digits
-        .iter()
-        .try_fold(0, |number, digit| Some(number * radix + char::from(*digit).to_digit(radix)?));
+    let number = digits.iter().try_fold(0, |number, digit| {
+        Some(number * radix + char::from(*digit).to_digit(radix)?)
+    });
     Some((number?, rest))
 }
 
@@ -130,8 +135,10 @@ pub fn split_arguments(line: &[u8]) -> Result<Vec<OsString>, Failure> {
             }
         };
         let Some((argument, tail)) = argument else {
-            let text =
-                format!("unterminated quote or invalid escape: {}", String::from_utf8_lossy(rest));
+            let text = format!(
+                "unterminated quote or invalid escape: {}",
+                String::from_utf8_lossy(rest)
+            );
             return Err(Failure::new(ExitCode::InvalidInput, text));
         };
         arguments.push(OsString::from_vec(argument));
@@ -154,7 +161,11 @@ mod tests {
             "é✓\u{a0}\u{e000}\u{10ffff}".as_bytes(),
         ] {
             let quoted = quote(bytes);
-            assert_eq!(unquote(quoted.as_bytes()), Some((bytes.to_vec(), &b""[..])), "{quoted}");
+            assert_eq!(
+                unquote(quoted.as_bytes()),
+                Some((bytes.to_vec(), &b""[..])),
+                "{quoted}"
+            );
         }
         assert_eq!(quote(b"a\x01b\n\xff"), "\"a\\x01b\\n\\xff\"");
         // The expected text matches the output of Go's strconv.Quote.
@@ -174,7 +185,10 @@ mod tests {
     fn lines_are_split_as_in_etcdctl() {
         let arguments =
             split_arguments(b"put key \"over\\nwrote\" 'it is' --lease=1").expect("valid");
-        assert_eq!(arguments, ["put", "key", "over\nwrote", "it is", "--lease=1"]);
+        assert_eq!(
+            arguments,
+            ["put", "key", "over\nwrote", "it is", "--lease=1"]
+        );
         let arguments = split_arguments(b"k\xff '\xff' \"\xff\\xff\"").expect("valid");
         let arguments: Vec<_> = arguments.into_iter().map(OsString::into_vec).collect();
         assert_eq!(arguments, [&b"k\xff"[..], b"\xff", b"\xff\xff"]);

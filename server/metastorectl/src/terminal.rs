@@ -77,7 +77,11 @@ pub fn argument_or_stdin(argument: Option<&OsString>) -> Option<Vec<u8>> {
 /// Writes to stdout. Exits quietly on a broken pipe.
 pub fn write_stdout(text: &[u8]) {
     let mut stdout = std::io::stdout().lock();
-    if stdout.write_all(text).and_then(|()| stdout.flush()).is_err() {
+    if stdout
+        .write_all(text)
+        .and_then(|()| stdout.flush())
+        .is_err()
+    {
         std::process::exit(1);
     }
 }

@@ -64,7 +64,8 @@ impl Watch {
         let responses = match &mut self.responses {
             Some(responses) => responses,
             closed => {
-                // Refresh the auth token first: if it has expired, the member would cancel the resumed watch.
+                // Refresh the auth token first: if it has expired, the member would cancel the
+                // resumed watch.
                 if self.is_created {
                     self.cluster.log_in().await?;
                 }
@@ -75,8 +76,8 @@ impl Watch {
         responses.next().await
     }
 
-    /// Records the revision to resume from. Returns whether to pass the response to the caller, who must not get a
-    /// second `created` response when the watch resumes.
+    /// Records the revision to resume from. Returns whether to pass the response to the caller, who
+    /// must not get a second `created` response when the watch resumes.
     fn track_revision(&mut self, response: &pb::WatchResponse) -> bool {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.created && !response.canceled {
@@ -89,8 +90,11 @@ impl Watch {
         if let Some(last) = last {
             let last_revision = crate::output::decode_pair(last).mod_revision;
             // After a fragment, more events of the same revision may follow.
-            self.create.start_revision =
-                if response.fragment { last_revision } else { last_revision + 1 };
+            self.create.start_revision = if response.fragment {
+                last_revision
+            } else {
+                last_revision + 1
+            };
         } else if !response.canceled {
             // A progress notification means that all events up to its revision have been delivered.
             self.create.start_revision = self.create.start_revision.max(revision + 1);

@@ -45,7 +45,10 @@ impl OpenDirectory {
             text: overlay.with_original_paths(&failure.text),
             ..failure
         })?;
-        Ok(Self { _overlay: Some(overlay), ..opened })
+        Ok(Self {
+            _overlay: Some(overlay),
+            ..opened
+        })
     }
 
     /// Opens a data directory. `wal_directory` overrides the location of the Raft log.
@@ -67,8 +70,8 @@ impl OpenDirectory {
                 log_directory.display()
             )));
         }
-        // Opening an empty directory would create a new Raft log, and the member would then not detect that its old log
-        // was lost.
+        // Opening an empty directory would create a new Raft log, and the member would then not
+        // detect that its old log was lost.
         if !has_segments(&RealDisk, &log_directory)? {
             return Err(Failure::error(format!(
                 "{} has no log files: check --wal-dir",
@@ -80,7 +83,10 @@ impl OpenDirectory {
         let log = RaftLog::open_inline(
             Arc::new(RealDisk),
             &log_directory,
-            LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id },
+            LogIdentity {
+                cluster_id: identity.cluster_id,
+                member_id: identity.member_id,
+            },
             LogOptions::default(),
         )?;
         if let Some(problem) = Health::open(&member_directory, Vec::new())?.problem() {
@@ -92,12 +98,22 @@ impl OpenDirectory {
         let storage = EngineDirectory::new(engine, &member_directory)?.open()?;
         let (_, reader) = metastore_store::open(storage, StoreOptions::default())?;
         let applied = applied_position::read(&reader)?;
-        Ok(Self { identity, engine, reader, applied, log, _overlay: None })
+        Ok(Self {
+            identity,
+            engine,
+            reader,
+            applied,
+            log,
+            _overlay: None,
+        })
     }
 
     /// Returns the number of log entries that the store has not applied.
     pub fn unapplied_entries(&self) -> u64 {
-        let next = self.applied.position.map_or(0, |position| position.index.0 + 1);
+        let next = self
+            .applied
+            .position
+            .map_or(0, |position| position.index.0 + 1);
         let end = self.log.state().last.map_or(0, |last| last.index.0 + 1);
         end.saturating_sub(next)
     }
@@ -116,7 +132,11 @@ impl OpenDirectory {
 fn detect_engine(member_directory: &Path) -> EngineKind {
     let has_database_directory = fs::read_dir(member_directory.join("store"))
         .is_ok_and(|entries| entries.flatten().any(|entry| entry.path().is_dir()));
-    if has_database_directory { EngineKind::RocksDb } else { EngineKind::Memory }
+    if has_database_directory {
+        EngineKind::RocksDb
+    } else {
+        EngineKind::Memory
+    }
 }
 
 /// Prints the IDs, members and Raft log position of a data directory or snapshot.
@@ -125,7 +145,9 @@ pub(super) fn inspect(path: &Path, wal_directory: Option<&Path>) -> Result<(), F
     let summary = if !path.is_dir() {
         progress::spin("Reading the snapshot", || summarize_file(path))?
     } else if etcd.database().is_file() && !identity_file::exists(&etcd.member_directory) {
-        progress::spin("Reading the data directory", || summarize_etcd_directory(&etcd))?
+        progress::spin("Reading the data directory", || {
+            summarize_etcd_directory(&etcd)
+        })?
     } else {
         summarize_directory(&OpenDirectory::open_for_reading(path, wal_directory)?)?
     };
@@ -177,17 +199,32 @@ fn summarize_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure>
     let last = member.entries.last();
     for (name, value) in [
         ("kind", json!("etcd data directory")),
-        ("memberId", json!(format!("{:x}", member.identity.member_id))),
-        ("clusterId", json!(format!("{:x}", member.identity.cluster_id))),
+        (
+            "memberId",
+            json!(format!("{:x}", member.identity.member_id)),
+        ),
+        (
+            "clusterId",
+            json!(format!("{:x}", member.identity.cluster_id)),
+        ),
         ("term", json!(member.vote.0.0)),
-        ("index", json!(last.map_or(member.position.index.0, |last| last.index.0) + 1)),
-        ("indexTerm", json!(last.map_or(member.position.term.0, |last| last.term.0))),
+        (
+            "index",
+            json!(last.map_or(member.position.index.0, |last| last.index.0) + 1),
+        ),
+        (
+            "indexTerm",
+            json!(last.map_or(member.position.term.0, |last| last.term.0)),
+        ),
         ("appliedIndex", json!(member.position.index.0 + 1)),
         ("appliedTerm", json!(member.position.term.0)),
         ("committedIndex", json!(member.committed.index.0 + 1)),
         ("votedFor", json!(format!("{:x}", member.vote.1))),
         ("clusterVersion", json!(member.member_list.cluster_version)),
-        ("members", members_to_json(member.member_list.members.values())),
+        (
+            "members",
+            members_to_json(member.member_list.members.values()),
+        ),
         ("removedMembers", removed_to_json(&member.member_list)),
     ] {
         summary[name] = value;
@@ -223,15 +260,23 @@ fn summarize_file(path: &Path) -> Result<Value, Failure> {
 
 fn members_to_json<'a>(members: impl Iterator<Item = &'a MemberRecord>) -> Value {
     members
-        .map(|MemberRecord { id, name, peer_urls, client_urls, is_learner }| {
-            json!({
-                "id": format!("{id:x}"),
-                "name": name,
-                "peerURLs": peer_urls,
-                "clientURLs": client_urls,
-                "isLearner": is_learner,
-            })
-        })
+        .map(
+            |MemberRecord {
+                 id,
+                 name,
+                 peer_urls,
+                 client_urls,
+                 is_learner,
+             }| {
+                json!({
+                    "id": format!("{id:x}"),
+                    "name": name,
+                    "peerURLs": peer_urls,
+                    "clientURLs": client_urls,
+                    "isLearner": is_learner,
+                })
+            },
+        )
         .collect()
 }
 

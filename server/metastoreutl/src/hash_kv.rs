@@ -38,7 +38,12 @@ pub(super) fn run(
         format,
         &[
             Column::new("hash", "Hash", "hash", kv_hash.hash),
-            Column::new("hash revision", "Hash revision", "hashRevision", kv_hash.revision),
+            Column::new(
+                "hash revision",
+                "Hash revision",
+                "hashRevision",
+                kv_hash.revision,
+            ),
             Column::new(
                 "compact revision",
                 "Compact revision",
@@ -65,14 +70,16 @@ fn from_directory(
     })
 }
 
-/// A key's latest record (revision, tombstone flag) as of the compact revision and as of the hashed revision.
+/// A key's latest record (revision, tombstone flag) as of the compact revision and as of the hashed
+/// revision.
 #[derive(Clone, Copy, Default)]
 struct LatestRecords {
     at_compaction: Option<(Revision, bool)>,
     at_revision: Option<(Revision, bool)>,
 }
 
-/// Computes the same hash as a member (`server/crates/store/src/hash.rs`). Holds all keys in memory.
+/// Computes the same hash as a member (`server/crates/store/src/hash.rs`). Holds all keys in
+/// memory.
 pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHash, Failure> {
     let compact_revision = compact_revision(file)?;
     let mut latest: HashMap<Vec<u8>, LatestRecords> = HashMap::new();
@@ -91,7 +98,9 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         Ok(())
     })?;
     if requested_revision > current_revision {
-        return Err(Failure::error("mvcc: required revision is a future revision"));
+        return Err(Failure::error(
+            "mvcc: required revision is a future revision",
+        ));
     }
     if requested_revision > 0 && requested_revision < compact_revision {
         return Err(Failure::error("mvcc: required revision has been compacted"));
@@ -100,8 +109,9 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         0 => current_revision,
         requested_revision => requested_revision,
     };
-    let has_live_keys =
-        latest.values().any(|latest| latest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
+    let has_live_keys = latest
+        .values()
+        .any(|latest| latest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
     // As in etcd, the bucket name is hashed first.
     let mut hash = crc32c::crc32c(BUCKET.as_bytes());
     scan(file, &mut |rev, tombstone, value| {
@@ -111,7 +121,11 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         if rev.main <= compact_revision {
             let key = KeyValue::decode(value)?.key;
             let latest = latest.get(&key[..]).copied().unwrap_or_default();
-            let retained = if has_live_keys { latest.at_revision } else { latest.at_compaction };
+            let retained = if has_live_keys {
+                latest.at_revision
+            } else {
+                latest.at_compaction
+            };
             if retained != Some((rev, false)) {
                 return Ok(());
             }
@@ -120,5 +134,9 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         hash = crc32c::crc32c_append(hash, value);
         Ok(())
     })?;
-    Ok(KvHash { hash, revision, compact_revision })
+    Ok(KvHash {
+        hash,
+        revision,
+        compact_revision,
+    })
 }

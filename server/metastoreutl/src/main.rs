@@ -41,11 +41,17 @@ struct Failure {
 
 impl Failure {
     fn error(text: impl ToString) -> Self {
-        Self { text: text.to_string(), status: EXIT_ERROR }
+        Self {
+            text: text.to_string(),
+            status: EXIT_ERROR,
+        }
     }
 
     fn bad_arguments(text: impl Into<String>) -> Self {
-        Self { text: text.into(), status: EXIT_BAD_ARGUMENTS }
+        Self {
+            text: text.into(),
+            status: EXIT_BAD_ARGUMENTS,
+        }
     }
 }
 
@@ -119,7 +125,8 @@ enum Command {
         #[arg(long)]
         wal_dir: Option<PathBuf>,
     },
-    /// Reports what can be salvaged from the data directories of one cluster, and writes it as a snapshot
+    /// Reports what can be salvaged from the data directories of one cluster, and writes it as a
+    /// snapshot
     Recover {
         /// Data directories of stopped members; they are not modified
         #[arg(required = true)]
@@ -198,7 +205,8 @@ struct RestoreArguments {
     /// Disable authentication, for example if the passwords are lost; users and roles are kept
     #[arg(long)]
     disable_auth: bool,
-    /// Enable authentication, and set root's password from this file; other users and roles are kept
+    /// Enable authentication, and set root's password from this file; other users and roles are
+    /// kept
     #[arg(long, conflicts_with = "disable_auth")]
     root_password_file: Option<PathBuf>,
     /// Accepted for compatibility with etcdutl; has no effect
@@ -209,7 +217,11 @@ struct RestoreArguments {
 #[derive(Args)]
 struct MigrateArguments {
     /// Data directory of a stopped etcd member
-    #[arg(long, conflicts_with = "from_snapshot", required_unless_present = "from_snapshot")]
+    #[arg(
+        long,
+        conflicts_with = "from_snapshot",
+        required_unless_present = "from_snapshot"
+    )]
     from_etcd: Option<PathBuf>,
     /// etcd's WAL directory, if it is outside --from-etcd
     #[arg(long, requires = "from_etcd")]
@@ -272,26 +284,34 @@ fn init_logging() {
 fn execute(cli: CommandLine) -> Result<(), Failure> {
     let format = || Format::parse(&cli.write_out);
     match cli.command {
-        Command::Snapshot { command: SnapshotCommand::Status { filename } } => {
-            status::run(&filename, format()?)
-        }
-        Command::Snapshot { command: SnapshotCommand::Restore(arguments) } => {
-            restore::run(&arguments)
-        }
+        Command::Snapshot {
+            command: SnapshotCommand::Status { filename },
+        } => status::run(&filename, format()?),
+        Command::Snapshot {
+            command: SnapshotCommand::Restore(arguments),
+        } => restore::run(&arguments),
         Command::Defrag { data_dir, wal_dir } => defragment(&data_dir, wal_dir.as_deref()),
         Command::Hashkv { path, rev, wal_dir } => {
             hash_kv::run(&path, wal_dir.as_deref(), rev, format()?)
         }
         Command::Inspect { path, wal_dir } => data_directory::inspect(&path, wal_dir.as_deref()),
         Command::Verify { path, wal_dir } => verify::run(&path, wal_dir.as_deref()),
-        Command::Recover { data_dir, wal_dir, output } => {
-            recover::run(&data_dir, &wal_dir, output.as_deref())
-        }
+        Command::Recover {
+            data_dir,
+            wal_dir,
+            output,
+        } => recover::run(&data_dir, &wal_dir, output.as_deref()),
         Command::Migrate(arguments) => migrate::run(&arguments),
         Command::Version => {
-            print_line(format!("metastoreutl version: {}", version::METASTORE_VERSION));
+            print_line(format!(
+                "metastoreutl version: {}",
+                version::METASTORE_VERSION
+            ));
             print_line(format!("etcdutl version: {}", version::ETCD_VERSION));
-            print_line(format!("API version: {}", version::Version::local().major_minor()));
+            print_line(format!(
+                "API version: {}",
+                version::Version::local().major_minor()
+            ));
             Ok(())
         }
         Command::Completion { shell } => {
@@ -307,7 +327,9 @@ fn execute(cli: CommandLine) -> Result<(), Failure> {
 fn defragment(data_directory: &Path, wal_directory: Option<&Path>) -> Result<(), Failure> {
     let directory = data_directory::OpenDirectory::open(data_directory, wal_directory)?;
     let before = directory.reader.size()?.physical_bytes;
-    progress::spin("Defragmenting", || directory.reader.engine().compact_files())?;
+    progress::spin("Defragmenting", || {
+        directory.reader.engine().compact_files()
+    })?;
     let after = directory.reader.size()?.physical_bytes;
     tracing::info!(
         "data-dir" = %data_directory.display(),

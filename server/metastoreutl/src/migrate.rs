@@ -1,4 +1,5 @@
-//! `migrate`: converts an etcd data directory to MetaStore's format, or a snapshot to an etcd data directory.
+//! `migrate`: converts an etcd data directory to MetaStore's format, or a snapshot to an etcd data
+//! directory.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,9 +22,9 @@ pub(super) fn run(arguments: &MigrateArguments) -> Result<(), Failure> {
     match (&arguments.from_etcd, &arguments.from_snapshot) {
         (Some(etcd), _) => from_etcd(arguments, etcd),
         (None, Some(snapshot)) => to_etcd(arguments, snapshot),
-        (None, None) => {
-            Err(Failure::bad_arguments("one of --from-etcd and --from-snapshot is required"))
-        }
+        (None, None) => Err(Failure::bad_arguments(
+            "one of --from-etcd and --from-snapshot is required",
+        )),
     }
 }
 
@@ -40,7 +41,9 @@ fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
         engine: arguments.engine,
     };
     let progress = progress::bytes(database.database_bytes());
-    let imported = import(&database, &member, &target, &mut |bytes| progress.inc(bytes))?;
+    let imported = import(&database, &member, &target, &mut |bytes| {
+        progress.inc(bytes)
+    })?;
     drop(progress);
     tracing::info!(
         "data-dir" = %arguments.data_dir.display(),
@@ -70,7 +73,9 @@ fn to_etcd(arguments: &MigrateArguments, snapshot: &Path) -> Result<(), Failure>
         members: cluster.members.iter().map(StoredMember::from).collect(),
         revision_bump: cluster.revision_bump,
     };
-    progress::spin("Writing etcd's database", || output.write(&database, &snap_dir, &wal_dir))?;
+    progress::spin("Writing etcd's database", || {
+        output.write(&database, &snap_dir, &wal_dir)
+    })?;
     tracing::info!(
         "data-dir" = %arguments.data_dir.display(),
         "member-id" = format!("{:x}", cluster.member_id),

@@ -73,13 +73,19 @@ impl Overlay {
     }
 
     pub fn wal_directory(&self) -> Option<PathBuf> {
-        self.original_wal_directory.as_ref().map(|_| self.copy.path().join(WAL_DIRECTORY))
+        self.original_wal_directory
+            .as_ref()
+            .map(|_| self.copy.path().join(WAL_DIRECTORY))
     }
 
     /// Replaces the copy's paths in an error message.
     pub fn with_original_paths(&self, text: &str) -> String {
-        let wal = self.wal_directory().zip(self.original_wal_directory.as_ref());
-        let paths = wal.into_iter().chain([(self.copy.path().to_owned(), &self.original)]);
+        let wal = self
+            .wal_directory()
+            .zip(self.original_wal_directory.as_ref());
+        let paths = wal
+            .into_iter()
+            .chain([(self.copy.path().to_owned(), &self.original)]);
         paths.fold(text.to_owned(), |text, (copy, original)| {
             text.replace(&*copy.to_string_lossy(), &original.to_string_lossy())
         })
@@ -97,7 +103,8 @@ pub(super) fn lock_shared(log_directory: &Path) -> io::Result<Option<File>> {
             "{} is locked: another process uses this data directory; stop it first",
             log_directory.display()
         ))),
-        // No member can run on a file system without locks either, but a backup may be stored there.
+        // No member can run on a file system without locks either, but a backup may be stored
+        // there.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(Some(file)),
     }
 }
@@ -113,12 +120,17 @@ pub(super) fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
     for entry in entries {
         let entry = entry?;
         let (from, to) = (entry.path(), target.join(entry.file_name()));
-        if SKIPPED.iter().any(|prefix| entry.file_name().to_string_lossy().starts_with(prefix)) {
+        if SKIPPED
+            .iter()
+            .any(|prefix| entry.file_name().to_string_lossy().starts_with(prefix))
+        {
             continue;
         }
         if from.is_dir() {
             copy_tree(&from, &to)?;
-        } else if from.extension().is_some_and(|found| IMMUTABLE.iter().any(|name| found == *name))
+        } else if from
+            .extension()
+            .is_some_and(|found| IMMUTABLE.iter().any(|name| found == *name))
         {
             std::os::unix::fs::symlink(fs::canonicalize(from)?, to)?;
         } else if from.is_file() {

@@ -26,7 +26,12 @@ pub(super) enum Format {
 impl Format {
     /// Parses `--write-out`.
     pub fn parse(text: &str) -> Result<Self, Failure> {
-        let failure = |text: &str| Err(Failure { text: text.to_owned(), status: EXIT_BAD_FEATURE });
+        let failure = |text: &str| {
+            Err(Failure {
+                text: text.to_owned(),
+                status: EXIT_BAD_FEATURE,
+            })
+        };
         match text {
             "simple" => Ok(Self::Simple),
             "json" => Ok(Self::Json),
@@ -59,7 +64,13 @@ impl Column {
         json_key: &'static str,
         value: impl ToString + Into<serde_json::Value>,
     ) -> Self {
-        Self { heading, field, json_key, text: value.to_string(), value: value.into() }
+        Self {
+            heading,
+            field,
+            json_key,
+            text: value.to_string(),
+            value: value.into(),
+        }
     }
 
     pub fn with_text(self, text: String) -> Self {

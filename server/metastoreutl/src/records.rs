@@ -25,14 +25,19 @@ type RecordVisitor<'a> = dyn FnMut(Revision, bool, &[u8]) -> Result<(), prost::D
 
 pub(super) fn scan(file: &BoltFile, visit: &mut RecordVisitor<'_>) -> Result<(), Failure> {
     let Some(bucket) = file.bucket(BUCKET) else {
-        return Err(Failure::error(format!("{} has no bucket `{BUCKET}`", file.path().display())));
+        return Err(Failure::error(format!(
+            "{} has no bucket `{BUCKET}`",
+            file.path().display()
+        )));
     };
     file.try_for_each(bucket, |key, value| {
         let Some((revision, tombstone)) = Revision::from_key(key) else {
             return Err(Failure::error(format!("{key:02x?} is not a revision")));
         };
         visit(revision, tombstone, value).map_err(|error| {
-            Failure::error(format!("the record of revision {revision} is damaged ({error})"))
+            Failure::error(format!(
+                "the record of revision {revision} is damaged ({error})"
+            ))
         })
     })
 }

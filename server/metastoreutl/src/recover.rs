@@ -41,8 +41,14 @@ pub(super) fn run(
     let mut ends = Vec::new();
     for directory in &directories {
         let own_history = History::new(std::slice::from_ref(directory))?;
-        let starts = directory.usable_copies().map(|copy| copy.position).chain([None]);
-        let end = starts.map(|start| own_history.end_from(start)).max().flatten();
+        let starts = directory
+            .usable_copies()
+            .map(|copy| copy.position)
+            .chain([None]);
+        let end = starts
+            .map(|start| own_history.end_from(start))
+            .max()
+            .flatten();
         directory.report.iter().for_each(print_line);
         print_line(format!("  its own files reach {}\n", describe(end)));
         ends.push((directory, end));
@@ -70,20 +76,29 @@ pub(super) fn run(
 /// Recovers from the copy that reaches furthest. Also describes the attempts that failed.
 fn recover(directories: &[Directory], history: &History<'_>) -> (Option<Recovered>, Vec<String>) {
     // `None` is an empty store, which needs the log from its first entry.
-    let copies = directories.iter().flat_map(Directory::usable_copies).map(Some).chain([None]);
+    let copies = directories
+        .iter()
+        .flat_map(Directory::usable_copies)
+        .map(Some)
+        .chain([None]);
     let position = |copy: Option<&StoreCopy>| copy.and_then(|copy| copy.position);
-    let mut candidates: Vec<_> =
-        copies.map(|copy| (history.end_from(position(copy)), copy)).collect();
+    let mut candidates: Vec<_> = copies
+        .map(|copy| (history.end_from(position(copy)), copy))
+        .collect();
     candidates.retain(|(end, _)| end.is_some());
     candidates.sort_by_key(|(end, copy)| {
-        let doubts =
-            copy.map_or((false, false), |copy| (copy.suspicion.is_some(), copy.is_damaged));
+        let doubts = copy.map_or((false, false), |copy| {
+            (copy.suspicion.is_some(), copy.is_damaged)
+        });
         (Reverse(*end), doubts, Reverse(position(*copy)))
     });
 
     let (mut best, mut failures) = (None::<Recovered>, Vec::new());
     for (end, copy) in candidates {
-        if best.as_ref().is_some_and(|best| best.damage.is_empty() || end < best.end) {
+        if best
+            .as_ref()
+            .is_some_and(|best| best.damage.is_empty() || end < best.end)
+        {
             break;
         }
         match replay::run(copy, history) {
@@ -107,8 +122,9 @@ fn recover(directories: &[Directory], history: &History<'_>) -> (Option<Recovere
 /// `docs/reference/maintenance.md`. Each directory comes with the position that its own files
 /// reach.
 fn print_choice(ends: &[(&Directory, Option<LogPosition>)], recovered: &Recovered) {
-    let newest =
-        ends.iter().min_by_key(|(directory, end)| (Reverse(*end), Reverse(directory.intact_end)));
+    let newest = ends
+        .iter()
+        .min_by_key(|(directory, end)| (Reverse(*end), Reverse(directory.intact_end)));
     if let Some((newest, _)) = newest {
         print_line(format!("Newest data: {}", newest.path.display()));
     }
@@ -119,7 +135,9 @@ fn print_choice(ends: &[(&Directory, Option<LogPosition>)], recovered: &Recovere
         .filter(|directory| directory.intact_end.is_some())
         .min_by_key(|directory| Reverse(directory.intact_end));
     let name = survivor.map_or("none".into(), |directory| directory.path.to_string_lossy());
-    print_line(format!("Survivor (the intact voter with the highest Raft index): {name}"));
+    print_line(format!(
+        "Survivor (the intact voter with the highest Raft index): {name}"
+    ));
 
     if let Some(survivor) = survivor.filter(|survivor| survivor.intact_end < recovered.end) {
         // If its log ends with a deposed leader's entries, it lacks more than the indexes show.
@@ -133,7 +151,14 @@ fn print_choice(ends: &[(&Directory, Option<LogPosition>)], recovered: &Recovere
 }
 
 fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Recovered) {
-    let Recovered { end, source, replayed, uncommitted, revision, .. } = recovered;
+    let Recovered {
+        end,
+        source,
+        replayed,
+        uncommitted,
+        revision,
+        ..
+    } = recovered;
     print_line(format!(
         "Recovered: revision {revision} at {}, from {source} and {replayed} log entries",
         describe(*end)
@@ -157,10 +182,17 @@ fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Re
     }
 
     let mut uncertain = Vec::from_iter(unexamined_quorum(directories, recovered));
-    uncertain.extend(recovered.suspicion.map(|suspicion| format!("{source} {suspicion}")));
+    uncertain.extend(
+        recovered
+            .suspicion
+            .map(|suspicion| format!("{source} {suspicion}")),
+    );
 
-    lost.iter().for_each(|text| print_line(format!("Lost: {text}")));
-    uncertain.iter().for_each(|text| print_line(format!("Uncertain: {text}")));
+    lost.iter()
+        .for_each(|text| print_line(format!("Lost: {text}")));
+    uncertain
+        .iter()
+        .for_each(|text| print_line(format!("Uncertain: {text}")));
     print_line(match (lost.is_empty(), uncertain.is_empty()) {
         (true, true) => "Result: complete",
         (true, false) => "Result: POSSIBLY INCOMPLETE",
@@ -171,11 +203,16 @@ fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Re
 /// A quorum stores every acknowledged write. So none is missing if the voters whose newest entries
 /// are unknown cannot form a quorum. Otherwise, this returns a warning that names them.
 fn unexamined_quorum(directories: &[Directory], recovered: &Recovered) -> Option<String> {
-    let known = directories.iter().filter(|directory| directory.has_intact_end);
+    let known = directories
+        .iter()
+        .filter(|directory| directory.has_intact_end);
     let known: BTreeSet<u64> = known.map(|directory| directory.member_id.0).collect();
 
     recovered.voter_sets.iter().find_map(|voters| {
-        let unknown: Vec<_> = voters.difference(&known).map(|id| format!("{id:x}")).collect();
+        let unknown: Vec<_> = voters
+            .difference(&known)
+            .map(|id| format!("{id:x}"))
+            .collect();
         (2 * unknown.len() > voters.len()).then(|| {
             format!(
                 "newer writes may have been acknowledged: the end of the Raft log is missing or \
@@ -204,13 +241,19 @@ impl Output {
             return Err(failure("the file exists; choose another name".to_owned()));
         }
 
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let parent = path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty());
         let directory = fs::canonicalize(parent.unwrap_or(Path::new(".")));
         let directory = directory.map_err(|error| failure(error.to_string()))?;
-        if let Some(input) =
-            inputs.flat_map(fs::canonicalize).find(|input| directory.starts_with(input))
+        if let Some(input) = inputs
+            .flat_map(fs::canonicalize)
+            .find(|input| directory.starts_with(input))
         {
-            return Err(failure(format!("it must be outside the input {}", input.display())));
+            return Err(failure(format!(
+                "it must be outside the input {}",
+                input.display()
+            )));
         }
 
         let file = NamedTempFile::new_in(&directory).map_err(|error| failure(error.to_string()))?;
@@ -233,7 +276,10 @@ impl Output {
 
     fn finish(mut self) -> io::Result<()> {
         self.file.write_all(&self.digest.finalize())?;
-        let file = self.file.into_inner().map_err(io::IntoInnerError::into_error)?;
+        let file = self
+            .file
+            .into_inner()
+            .map_err(io::IntoInnerError::into_error)?;
         file.as_file().sync_all()?;
 
         file.persist_noclobber(&self.path)?;

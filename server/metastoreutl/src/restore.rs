@@ -25,7 +25,13 @@ const FIRST_TERM: Term = Term(1);
 
 /// Restores a snapshot to a new data directory.
 pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
-    let RestoreArguments { filename, member, data_dir, wal_dir, .. } = arguments;
+    let RestoreArguments {
+        filename,
+        member,
+        data_dir,
+        wal_dir,
+        ..
+    } = arguments;
     let cluster = RestoredCluster::new(member)?;
     let data_directory = data_dir.clone().unwrap_or_else(|| {
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
@@ -52,7 +58,9 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         None => RestoredAuth::Unchanged,
     };
     create_directory(&member_directory)?;
-    let imported = import(&database, &new_member, &target, &mut |bytes| progress.inc(bytes))?;
+    let imported = import(&database, &new_member, &target, &mut |bytes| {
+        progress.inc(bytes)
+    })?;
     drop(progress);
     tracing::info!(
         "data-dir" = %data_directory.display(),
@@ -71,7 +79,9 @@ fn with_root_password(file: &Path) -> Result<RestoredAuth, Failure> {
         metastore_options::read_password(file).map_err(|error| failure(error.to_string()))?;
     let hash = password::hash(&password, BcryptCost::default(), rand::random())
         .map_err(|error| failure(error.to_string()))?;
-    Ok(RestoredAuth::Enabled { root_password_hash: hash })
+    Ok(RestoredAuth::Enabled {
+        root_password_hash: hash,
+    })
 }
 
 /// Verifies the checksum of a snapshot, and opens it.
@@ -80,7 +90,9 @@ pub(super) fn open_snapshot(path: &Path, skip_hash_check: bool) -> Result<BoltFi
         match progress::spin("Verifying the checksum", || digest::check(path))? {
             DigestCheck::Match => {}
             DigestCheck::Absent => {
-                return Err(Failure::error("snapshot missing hash but --skip-hash-check=false"));
+                return Err(Failure::error(
+                    "snapshot missing hash but --skip-hash-check=false",
+                ));
             }
             DigestCheck::Mismatch { stored, computed } => {
                 let format_bytes = |bytes: &[u8]| {
@@ -115,9 +127,10 @@ pub(super) fn reject_existing_directories(
         ));
     }
     match wal_directory {
-        Some(directory) if directory.exists() => {
-            failure(format!("wal-dir {:?} exists", directory.display().to_string()))
-        }
+        Some(directory) if directory.exists() => failure(format!(
+            "wal-dir {:?} exists",
+            directory.display().to_string()
+        )),
         _ => Ok(()),
     }
 }
@@ -135,7 +148,9 @@ impl RestoredCluster {
     /// Checks the arguments as etcdutl does.
     pub fn new(arguments: &MemberArguments) -> Result<Self, Failure> {
         if (arguments.bump_revision > 0) != arguments.mark_compacted {
-            return Err(Failure::bad_arguments("--mark-compacted required if --revision-bump > 0"));
+            return Err(Failure::bad_arguments(
+                "--mark-compacted required if --revision-bump > 0",
+            ));
         }
         let revision_bump = i64::try_from(arguments.bump_revision)
             .map_err(|_| Failure::bad_arguments("--bump-revision is too large"))?;
@@ -158,7 +173,9 @@ impl RestoredCluster {
             )));
         }
         if cluster.has_duplicate_url() {
-            return Err(Failure::error(format!("initial cluster {cluster} has duplicate url")));
+            return Err(Failure::error(format!(
+                "initial cluster {cluster} has duplicate url"
+            )));
         }
         let mut members: Vec<MemberRecord> = cluster
             .members
@@ -187,10 +204,12 @@ impl RestoredCluster {
             cluster_version: read_members(database)?.cluster_version,
             ..MemberList::default()
         };
-        // The Raft log starts as if one ConfChange entry per member had already been applied. etcd counts entries from
-        // 1, openraft from 0.
-        let position =
-            LogPosition { term: FIRST_TERM, index: LogIndex(self.members.len() as u64 - 1) };
+        // The Raft log starts as if one ConfChange entry per member had already been applied. etcd
+        // counts entries from 1, openraft from 0.
+        let position = LogPosition {
+            term: FIRST_TERM,
+            index: LogIndex(self.members.len() as u64 - 1),
+        };
         let voted_for = self.members.first().map_or(0, |member| member.id);
         Ok(NewMember {
             identity: Identity {
@@ -228,7 +247,12 @@ mod tests {
             mark_compacted: false,
             skip_hash_check: false,
         };
-        let error = RestoredCluster::new(&arguments).err().map(|failure| failure.text);
-        assert_eq!(error, Some(format!("initial cluster {cluster} has duplicate url")));
+        let error = RestoredCluster::new(&arguments)
+            .err()
+            .map(|failure| failure.text);
+        assert_eq!(
+            error,
+            Some(format!("initial cluster {cluster} has duplicate url"))
+        );
     }
 }

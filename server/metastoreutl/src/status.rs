@@ -84,10 +84,14 @@ fn update_live_keys(
     value: &[u8],
 ) -> Result<i64, Failure> {
     let Some((revision, tombstone)) = Revision::from_key(key) else {
-        return Err(Failure::error(format!("cannot parse revision key: {key:02x?}")));
+        return Err(Failure::error(format!(
+            "cannot parse revision key: {key:02x?}"
+        )));
     };
     let pair = KeyValue::decode(value).map_err(|error| {
-        Failure::error(format!("cannot unmarshal value, key: {key:02x?} err: {error}"))
+        Failure::error(format!(
+            "cannot unmarshal value, key: {key:02x?} err: {error}"
+        ))
     })?;
     if tombstone {
         live_keys.remove(&pair.key[..])

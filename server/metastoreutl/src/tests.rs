@@ -62,7 +62,10 @@ fn key(number: u8) -> String {
 }
 
 fn execute(applier: &mut Applier, request: Request) {
-    let command = Command { request: Some(request), ..Command::default() };
+    let command = Command {
+        request: Some(request),
+        ..Command::default()
+    };
     // Random commands may be rejected.
     let _ = applier.execute(&command, Term(1)).expect("no engine error");
     applier.commit().expect("no engine error");
@@ -70,7 +73,11 @@ fn execute(applier: &mut Applier, request: Request) {
 
 fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
     let request = match *step {
-        Step::Put { key: number, lease, bytes } => Request::Put(PutRequest {
+        Step::Put {
+            key: number,
+            lease,
+            bytes,
+        } => Request::Put(PutRequest {
             key: key(number).into(),
             value: vec![number; bytes].into(),
             lease,
@@ -82,13 +89,18 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
             prev_kv: false,
         }),
         Step::Grant(id) => Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 * id }),
-        Step::Revoke(id) => Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: 0 }),
+        Step::Revoke(id) => Request::LeaseRevoke(LeaseRevokeCommand {
+            id,
+            expired_in_term: 0,
+        }),
         Step::Compact(numerator) => Request::Compaction(CompactionRequest {
             revision: reader.revision() * i64::from(numerator) / 255,
             physical: false,
         }),
         Step::CollectGarbage(records) => {
-            let _ = reader.collect_garbage_step(records).expect("no engine error");
+            let _ = reader
+                .collect_garbage_step(records)
+                .expect("no engine error");
             return;
         }
     };
@@ -121,7 +133,10 @@ fn new_member() -> NewMember {
             ..MemberRecord::default()
         },
     );
-    let position = LogPosition { term: Term(1), index: LogIndex(0) };
+    let position = LogPosition {
+        term: Term(1),
+        index: LogIndex(0),
+    };
     NewMember {
         identity: Identity {
             cluster_id: 9,
@@ -141,7 +156,8 @@ fn new_member() -> NewMember {
     }
 }
 
-/// The state that must match between two stores: the hash at every revision that can be read, leases and keys.
+/// The state that must match between two stores: the hash at every revision that can be read,
+/// leases and keys.
 fn fingerprint(reader: &Reader) -> Vec<String> {
     let first = reader.compact_revision().max(1);
     let mut fingerprint: Vec<String> = (first..=reader.revision())
@@ -150,7 +166,9 @@ fn fingerprint(reader: &Reader) -> Vec<String> {
     let mut leases = reader.leases().expect("no engine error");
     leases.sort_by_key(|lease| lease.id);
     for lease in leases {
-        let keys = reader.lease_keys(LeaseId(lease.id)).expect("no engine error");
+        let keys = reader
+            .lease_keys(LeaseId(lease.id))
+            .expect("no engine error");
         fingerprint.push(format!("{lease:?} {keys:?}"));
     }
     fingerprint
@@ -166,7 +184,11 @@ fn import_member(
     let member_directory = directory.join("member");
     std::fs::create_dir_all(&member_directory).expect("the directory is writable");
     let database = BoltFile::open(file).expect("an intact file");
-    let target = ImportTarget { member_directory: &member_directory, wal_directory: None, engine };
+    let target = ImportTarget {
+        member_directory: &member_directory,
+        wal_directory: None,
+        engine,
+    };
     import(&database, member, &target, &mut |_| {}).expect("an intact file");
     verify::find_problems(directory).expect("an intact directory")
 }
@@ -199,8 +221,8 @@ fn an_undecodable_user_is_not_imported() {
     }
 }
 
-/// A cluster that mirrors another one must ignore the remaining TTL in a lease checkpoint, because the source cluster
-/// may have renewed the lease since that checkpoint.
+/// A cluster that mirrors another one must ignore the remaining TTL in a lease checkpoint, because
+/// the source cluster may have renewed the lease since that checkpoint.
 #[test]
 fn a_mirror_imports_leases_with_their_full_ttl() {
     let engine = Arc::new(MemoryEngine::new());
@@ -208,15 +230,23 @@ fn a_mirror_imports_leases_with_their_full_ttl() {
         metastore_store::open(engine.clone(), StoreOptions::default()).expect("an empty engine");
     let lease = LeaseGrantRequest { id: 1, ttl: 400 };
     execute(&mut applier, Request::LeaseGrant(lease));
-    let checkpoint = LeaseCheckpoint { id: 1, remaining_ttl: 100 };
-    let checkpoint = LeaseCheckpointRequest { checkpoints: vec![checkpoint] };
+    let checkpoint = LeaseCheckpoint {
+        id: 1,
+        remaining_ttl: 100,
+    };
+    let checkpoint = LeaseCheckpointRequest {
+        checkpoints: vec![checkpoint],
+    };
     execute(&mut applier, Request::LeaseCheckpoint(checkpoint));
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = export_to_file(engine, directory.path());
     let mirror_state = Some((Bytes::from_static(b"following"), Bytes::new()));
     for (mirror_state, remaining_ttl) in [(None, 100), (mirror_state, 0)] {
         let data_dir = directory.path().join(remaining_ttl.to_string());
-        let member = NewMember { mirror_state, ..new_member() };
+        let member = NewMember {
+            mirror_state,
+            ..new_member()
+        };
         import_member(EngineKind::Memory, &file, &data_dir, &member);
         let imported = OpenDirectory::open(&data_dir, None).expect("an intact directory");
         let lease = imported.reader.lease(LeaseId(1)).expect("no engine error");

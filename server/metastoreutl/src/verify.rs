@@ -20,7 +20,8 @@ use super::{Failure, progress, records, status};
 
 /// The maximum number of problems to print. Further problems are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 50;
-/// How many predecessors are looked up at once. A record's predecessor is the previous version of the same key.
+/// How many predecessors are looked up at once. A record's predecessor is the previous version of
+/// the same key.
 const LOOKUP_BATCH_SIZE: usize = 1024;
 const LOG_BATCH_BYTES: usize = 4 << 20;
 
@@ -59,8 +60,12 @@ pub(super) fn run(path: &Path, wal_directory: Option<&Path>) -> Result<(), Failu
     let mut findings = Findings::default();
     if path.is_dir() {
         let directory = OpenDirectory::open_for_reading(path, wal_directory)?;
-        progress::spin("Verifying the Raft log", || check_log(&directory, &mut findings))?;
-        progress::spin("Verifying the store", || check_store(&directory, &mut findings))?;
+        progress::spin("Verifying the Raft log", || {
+            check_log(&directory, &mut findings)
+        })?;
+        progress::spin("Verifying the store", || {
+            check_store(&directory, &mut findings)
+        })?;
     } else {
         progress::spin("Verifying the snapshot", || check_file(path, &mut findings))?;
     }
@@ -79,17 +84,18 @@ pub(super) fn find_problems(path: &Path) -> Result<Vec<String>, Failure> {
 fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
     match digest::check(path)? {
         DigestCheck::Match => findings.summary.push("digest: ok".to_owned()),
-        DigestCheck::Absent => {
-            findings.summary.push("digest: none (a database, not a snapshot)".to_owned())
-        }
+        DigestCheck::Absent => findings
+            .summary
+            .push("digest: none (a database, not a snapshot)".to_owned()),
         DigestCheck::Mismatch { .. } => {
             findings.problem("the SHA-256 digest does not match".to_owned())
         }
     }
     let status = status::read(path)?;
-    findings
-        .summary
-        .push(format!("pages: {} bytes, consistent; hash {:x}", status.total_bytes, status.hash));
+    findings.summary.push(format!(
+        "pages: {} bytes, consistent; hash {:x}",
+        status.total_bytes, status.hash
+    ));
     let file = BoltFile::open(path)?;
     let mut records = 0u64;
     records::scan(&file, &mut |rev, tombstone, value| {
@@ -103,7 +109,10 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
         }
         Ok(())
     })?;
-    findings.summary.push(format!("history: {records} records up to revision {}", status.revision));
+    findings.summary.push(format!(
+        "history: {records} records up to revision {}",
+        status.revision
+    ));
     let members = read_members(&file)?;
     let leases = file.rows("lease")?;
     for (_, value) in &leases {
@@ -140,7 +149,9 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
     let first = next;
     let mut term = state.purged.map_or(Term(0), |purged| purged.term);
     while next < end {
-        let entries = directory.log.read(LogIndex(next), LogIndex(end), LOG_BATCH_BYTES)?;
+        let entries = directory
+            .log
+            .read(LogIndex(next), LogIndex(end), LOG_BATCH_BYTES)?;
         for entry in &entries {
             if entry.term < term {
                 findings.problem(format!(
@@ -158,7 +169,10 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
         }
         next = entries.last().map_or(end, |entry| entry.index.0 + 1);
     }
-    let applied = directory.applied.position.map_or(0, |position| position.index.0 + 1);
+    let applied = directory
+        .applied
+        .position
+        .map_or(0, |position| position.index.0 + 1);
     if applied > end || applied < first {
         findings.problem(format!(
             "the store has applied {applied} entries, but the log covers entries {first} to {end}"
@@ -183,10 +197,15 @@ fn decode_entry(payload: &Bytes) -> Result<(), prost::DecodeError> {
 fn check_store(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     check_history(directory, findings)?;
     match metastore_store::verify(&*directory.reader.engine(), &mut |_| {}) {
-        Ok(Verified { keys, attached_keys }) => {
+        Ok(Verified {
+            keys,
+            attached_keys,
+        }) => {
             let leases = directory.reader.leases()?.len();
             findings.summary.push(format!("keys: {keys} live"));
-            findings.summary.push(format!("leases: {leases} with {attached_keys} keys"));
+            findings
+                .summary
+                .push(format!("leases: {leases} with {attached_keys} keys"));
         }
         Err(error) if error.is_corruption() => findings.problem(error.to_string()),
         Err(error) => return Err(error.into()),
@@ -194,7 +213,8 @@ fn check_store(directory: &OpenDirectory, findings: &mut Findings) -> Result<(),
     Ok(())
 }
 
-/// Checks that each record's mod revision matches its revision key, and that its predecessor exists or is compacted.
+/// Checks that each record's mod revision matches its revision key, and that its predecessor exists
+/// or is compacted.
 fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     let engine = directory.reader.engine();
     let compact_revision = directory.reader.compact_revision();

@@ -1,4 +1,5 @@
-//! Locates the binaries under test and the external tools. Panics if a required tool cannot be installed.
+//! Locates the binaries under test and the external tools. Panics if a required tool cannot be
+//! installed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -34,8 +35,8 @@ impl Binary {
     }
 }
 
-/// Returns the server under test: MetaStore, or etcd with `METASTORE_TEST_SUBJECT=etcd`, which verifies that a test's
-/// expectations match etcd.
+/// Returns the server under test: MetaStore, or etcd with `METASTORE_TEST_SUBJECT=etcd`, which
+/// verifies that a test's expectations match etcd.
 pub fn server_under_test() -> Binary {
     match std::env::var("METASTORE_TEST_SUBJECT").as_deref() {
         Ok("etcd") => Binary::Etcd,
@@ -44,21 +45,27 @@ pub fn server_under_test() -> Binary {
     }
 }
 
-/// Returns the path of a tool built by `tests/tools/install.sh`: etcd, etcdctl, etcdutl, go-example, clientv3-check
-/// or x509-cases. Installs the tools on first use.
+/// Returns the path of a tool built by `tests/tools/install.sh`: etcd, etcdctl, etcdutl,
+/// go-example, clientv3-check or x509-cases. Installs the tools on first use.
 pub fn tool(name: &str) -> PathBuf {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
-    DIRECTORY.get_or_init(|| run_installer("tools/install.sh")).join(name)
+    DIRECTORY
+        .get_or_init(|| run_installer("tools/install.sh"))
+        .join(name)
 }
 
-/// Returns a wrapper that runs a script from `tests/integration/clients` with its libraries: `run-python`, `run-node` or
-/// `run-java`. `tests/tools/install-clients.sh` installs them on first use.
+/// Returns a wrapper that runs a script from `tests/integration/clients` with its libraries:
+/// `run-python`, `run-node` or `run-java`. `tests/tools/install-clients.sh` installs them on first
+/// use.
 pub fn client_runner(name: &str) -> PathBuf {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
-    DIRECTORY.get_or_init(|| run_installer("tools/install-clients.sh")).join(name)
+    DIRECTORY
+        .get_or_init(|| run_installer("tools/install-clients.sh"))
+        .join(name)
 }
 
-/// Returns the path of promtool, which `tests/tools/install-promtool.sh` finds or installs on first use.
+/// Returns the path of promtool, which `tests/tools/install-promtool.sh` finds or installs on first
+/// use.
 pub fn promtool() -> PathBuf {
     run_installer("tools/install-promtool.sh").join("promtool")
 }
@@ -68,31 +75,35 @@ pub fn nginx() -> PathBuf {
     run_installer("tools/install-nginx.sh").join("nginx")
 }
 
-/// The source of axe-core, an accessibility checker. `tests/tools/install-axe.sh` installs it on first use.
+/// The source of axe-core, an accessibility checker. `tests/tools/install-axe.sh` installs it on
+/// first use.
 pub fn accessibility_checker() -> String {
     let file = run_installer("tools/install-axe.sh").join("axe.min.js");
     std::fs::read_to_string(file).expect("the script has installed the file")
 }
 
-/// Returns the path of strace, which `tests/tools/install-strace.sh` finds or installs on first use.
+/// Returns the path of strace, which `tests/tools/install-strace.sh` finds or installs on first
+/// use.
 ///
 /// # Panics
 ///
 /// If the installation fails, or tracing is not permitted.
 pub fn strace() -> PathBuf {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
-    PATH.get_or_init(|| run_installer("tools/install-strace.sh").join("strace")).clone()
+    PATH.get_or_init(|| run_installer("tools/install-strace.sh").join("strace"))
+        .clone()
 }
 
-/// Returns the path of chromedriver, which `tests/tools/install-browser.sh` finds or installs on first use. Returns
-/// `None` if that fails; the script prints the reason.
+/// Returns the path of chromedriver, which `tests/tools/install-browser.sh` finds or installs on
+/// first use. Returns `None` if that fails; the script prints the reason.
 pub fn browser_driver() -> Option<PathBuf> {
     static DRIVER: OnceLock<Option<PathBuf>> = OnceLock::new();
     let install = || Some(try_installer("tools/install-browser.sh")?.join("chromedriver"));
     DRIVER.get_or_init(install).clone()
 }
 
-/// Returns whether zsh and fish are in `PATH`. `tests/tools/install-shells.sh` installs them if it can.
+/// Returns whether zsh and fish are in `PATH`. `tests/tools/install-shells.sh` installs them if it
+/// can.
 pub fn has_shells() -> bool {
     try_installer("tools/install-shells.sh").is_some()
 }
@@ -101,7 +112,8 @@ fn run_installer(script: &str) -> PathBuf {
     try_installer(script).unwrap_or_else(|| panic!("tests/{script} failed: run it to see why"))
 }
 
-/// Runs an install script. Returns the directory that it prints on its last line, or `None` if it fails.
+/// Runs an install script. Returns the directory that it prints on its last line, or `None` if it
+/// fails.
 fn try_installer(script: &str) -> Option<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
     let output = Command::new("bash")
@@ -110,10 +122,14 @@ fn try_installer(script: &str) -> Option<PathBuf> {
         .output()
         .expect("bash is needed to install the test tools");
     let text = String::from_utf8_lossy(&output.stdout);
-    text.lines().last().filter(|_| output.status.success()).map(PathBuf::from)
+    text.lines()
+        .last()
+        .filter(|_| output.status.success())
+        .map(PathBuf::from)
 }
 
-/// `target/<profile>/metastore`, or `METASTORE_BIN` if set. Our other binaries are in the same directory.
+/// `target/<profile>/metastore`, or `METASTORE_BIN` if set. Our other binaries are in the same
+/// directory.
 fn metastore() -> &'static Path {
     static PATH: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let find = || {
@@ -121,11 +137,16 @@ fn metastore() -> &'static Path {
             return Ok(path.into());
         }
         let test = std::env::current_exe().expect("the running test has a path");
-        let directory = test.ancestors().nth(2).expect("tests are in target/<profile>/deps");
+        let directory = test
+            .ancestors()
+            .nth(2)
+            .expect("tests are in target/<profile>/deps");
         build_binaries(directory)?;
         Ok(directory.join("metastore"))
     };
-    PATH.get_or_init(find).as_ref().unwrap_or_else(|error| panic!("{error}"))
+    PATH.get_or_init(find)
+        .as_ref()
+        .unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Returns the path of `metastorectl`.
@@ -135,8 +156,8 @@ pub fn metastorectl() -> PathBuf {
 
 /// Rebuilds the binaries in `target/<profile>` if this test is running under cargo.
 ///
-/// This is a no-op after `cargo test --workspace`. With a selection such as `--test integration`, cargo does not build the
-/// binaries of other packages, so the test would run stale ones.
+/// This is a no-op after `cargo test --workspace`. With a selection such as `--test integration`,
+/// cargo does not build the binaries of other packages, so the test would run stale ones.
 fn build_binaries(directory: &Path) -> Result<(), String> {
     let Some(cargo) = std::env::var_os("CARGO") else {
         return Ok(());
@@ -145,25 +166,40 @@ fn build_binaries(directory: &Path) -> Result<(), String> {
     let mut command = Command::new(cargo);
     command
         .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .args(["build", "--workspace", "--bin=metastore", "--bin=metastorectl"])
+        .args([
+            "build",
+            "--workspace",
+            "--bin=metastore",
+            "--bin=metastorectl",
+        ])
         .args(["--bin=metastoreutl", "--bin=metastore-history"])
         // Including a test target makes cargo resolve the same features as for this test.
         .arg("--test=version")
         .arg("--profile")
         .arg(profile.unwrap_or("dev".as_ref()))
         .arg("--target-dir")
-        .arg(directory.parent().expect("a profile is in the target directory"));
-    // Remove the variables that cargo sets for tests, because some build scripts track them and would rerun.
+        .arg(
+            directory
+                .parent()
+                .expect("a profile is in the target directory"),
+        );
+    // Remove the variables that cargo sets for tests, because some build scripts track them and
+    // would rerun.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
             command.env_remove(&name);
         }
     }
-    let output = command.output().map_err(|error| format!("cannot run cargo: {error}"))?;
+    let output = command
+        .output()
+        .map_err(|error| format!("cannot run cargo: {error}"))?;
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!("cannot build the binaries: {}", String::from_utf8_lossy(&output.stderr)))
+        Err(format!(
+            "cannot build the binaries: {}",
+            String::from_utf8_lossy(&output.stderr)
+        ))
     }
 }

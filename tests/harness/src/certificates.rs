@@ -40,14 +40,18 @@ pub struct CertPair {
     pub key: PathBuf,
 }
 
-/// Returns the parameters of a certificate for both server and client authentication, valid for 127.0.0.1 and localhost.
+/// Returns the parameters of a certificate for both server and client authentication, valid for
+/// 127.0.0.1 and localhost.
 pub fn request(common_name: &str) -> Request {
     Request {
         common_name: common_name.to_owned(),
         hosts: vec!["127.0.0.1".into(), "localhost".into()],
         serial: rand::random::<u32>().into(),
         expired: false,
-        usages: vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+        usages: vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ],
     }
 }
 
@@ -80,7 +84,9 @@ impl Request {
 fn params_for(common_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
     params
 }
 
@@ -92,7 +98,10 @@ impl TestCa {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().expect("a key");
         let pem = params.self_signed(&key).expect("a certificate").pem();
-        Self { issuer: Issuer::new(params, key), pem }
+        Self {
+            issuer: Issuer::new(params, key),
+            pem,
+        }
     }
 
     /// Returns the CA certificate.
@@ -106,8 +115,8 @@ impl TestCa {
         path.to_owned()
     }
 
-    /// Issues a certificate into `<dir>/<name>.pem` and `<name>-key.pem`. Existing files are replaced the way
-    /// deployment tools do it: each atomically, one after the other.
+    /// Issues a certificate into `<dir>/<name>.pem` and `<name>-key.pem`. Existing files are
+    /// replaced the way deployment tools do it: each atomically, one after the other.
     pub fn issue(&self, dir: &Path, name: &str, request: Request) -> CertPair {
         let mut params = params_for(&request.common_name);
         params.serial_number = Some(SerialNumber::from(request.serial));
@@ -122,8 +131,11 @@ impl TestCa {
             .collect();
         let now = SystemTime::now();
         params.not_before = (now - 10 * DAY).into();
-        params.not_after =
-            if request.expired { (now - DAY).into() } else { (now + 10 * DAY).into() };
+        params.not_after = if request.expired {
+            (now - DAY).into()
+        } else {
+            (now + 10 * DAY).into()
+        };
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let pair = CertPair {
@@ -154,7 +166,11 @@ impl TestCa {
                 .collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        params.signed_by(&self.issuer).expect("a CRL").der().to_vec()
+        params
+            .signed_by(&self.issuer)
+            .expect("a CRL")
+            .der()
+            .to_vec()
     }
 }
 

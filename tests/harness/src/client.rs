@@ -43,10 +43,14 @@ impl Client {
         Self::with_channel(parse_endpoint(endpoint.to_owned()).connect_lazy())
     }
 
-    /// Like [`new`](Self::new), with a timeout per call. A call that times out fails with `DeadlineExceeded` or
-    /// `Cancelled`, and its outcome is unknown.
+    /// Like [`new`](Self::new), with a timeout per call. A call that times out fails with
+    /// `DeadlineExceeded` or `Cancelled`, and its outcome is unknown.
     pub fn with_timeout(endpoint: &str, timeout: Duration) -> Self {
-        Self::with_channel(parse_endpoint(endpoint.to_owned()).timeout(timeout).connect_lazy())
+        Self::with_channel(
+            parse_endpoint(endpoint.to_owned())
+                .timeout(timeout)
+                .connect_lazy(),
+        )
     }
 
     /// Creates a TLS client for `host:port` that connects lazily.
@@ -81,13 +85,22 @@ impl Client {
 
     /// Puts a key; returns the revision.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Status> {
-        let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
-        Ok(revision(self.kv.clone().put(request).await?.into_inner().header))
+        let request = pb::PutRequest {
+            key: key.into(),
+            value: value.into(),
+            ..Default::default()
+        };
+        Ok(revision(
+            self.kv.clone().put(request).await?.into_inner().header,
+        ))
     }
 
     /// Reads a key linearizably. Returns the key-value pair and the store's revision.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<(Option<KeyValue>, i64), Status> {
-        let request = pb::RangeRequest { key: key.into(), ..Default::default() };
+        let request = pb::RangeRequest {
+            key: key.into(),
+            ..Default::default()
+        };
         let response = self.kv.clone().range(request).await?.into_inner();
         Ok((response.kvs.first().map(decode), revision(response.header)))
     }
@@ -97,8 +110,11 @@ impl Client {
         &self,
         key: impl Into<Bytes>,
     ) -> Result<(Option<KeyValue>, i64), Status> {
-        let request =
-            pb::RangeRequest { key: key.into(), serializable: true, ..Default::default() };
+        let request = pb::RangeRequest {
+            key: key.into(),
+            serializable: true,
+            ..Default::default()
+        };
         let response = self.kv.clone().range(request).await?.into_inner();
         Ok((response.kvs.first().map(decode), revision(response.header)))
     }
@@ -110,7 +126,10 @@ impl Client {
     /// If the key does not appear within `timeout`.
     pub async fn wait_for_key(&self, key: &'static str, timeout: Duration) {
         eventually("the member has the key", timeout, || async {
-            let (pair, _) = self.get_serializable(key).await.map_err(|error| error.to_string())?;
+            let (pair, _) = self
+                .get_serializable(key)
+                .await
+                .map_err(|error| error.to_string())?;
             pair.map(drop).ok_or_else(|| "key not found".to_owned())
         })
         .await;
@@ -118,24 +137,42 @@ impl Client {
 
     /// This member's status.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
-        Ok(self.maintenance.clone().status(pb::StatusRequest::default()).await?.into_inner())
+        Ok(self
+            .maintenance
+            .clone()
+            .status(pb::StatusRequest::default())
+            .await?
+            .into_inner())
     }
 
     /// Lists the members linearizably.
     pub async fn members(&self) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberListRequest { linearizable: true };
-        Ok(self.cluster.clone().member_list(request).await?.into_inner().members)
+        Ok(self
+            .cluster
+            .clone()
+            .member_list(request)
+            .await?
+            .into_inner()
+            .members)
     }
 
     /// HashKV at `revision` (0 for the current one).
     pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Status> {
         let request = pb::HashKvRequest { revision };
-        Ok(self.maintenance.clone().hash_kv(request).await?.into_inner())
+        Ok(self
+            .maintenance
+            .clone()
+            .hash_kv(request)
+            .await?
+            .into_inner())
     }
 }
 
 fn parse_endpoint(url: String) -> Endpoint {
-    Endpoint::from_shared(url).expect("a valid address").connect_timeout(CONNECT_TIMEOUT)
+    Endpoint::from_shared(url)
+        .expect("a valid address")
+        .connect_timeout(CONNECT_TIMEOUT)
 }
 
 /// Returns the header's revision, or 0 if the header is missing.
@@ -148,8 +185,8 @@ pub fn decode(pair: &metastore_proto::EncodedKeyValue) -> KeyValue {
     pair.decode().expect("the server sends valid protobuf")
 }
 
-/// Returns whether the request was rejected and so definitely had no effect. If this returns false, the request may
-/// have been applied, or may be applied later.
+/// Returns whether the request was rejected and so definitely had no effect. If this returns false,
+/// the request may have been applied, or may be applied later.
 pub fn is_definite_failure(status: &Status) -> bool {
     matches!(
         status.code(),

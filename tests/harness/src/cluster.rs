@@ -16,8 +16,8 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a call to a member that may be paused or have no leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Flags for tests that cannot tolerate an election. A busy machine can stall a member for longer than the default
-/// election timeout.
+/// Flags for tests that cannot tolerate an election. A busy machine can stall a member for longer
+/// than the default election timeout.
 pub const STABLE_LEADER_FLAGS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
 
 /// A cluster of real processes on this machine.
@@ -32,7 +32,8 @@ pub const STABLE_LEADER_FLAGS: [&str; 2] = ["--heartbeat-interval=500", "--elect
 pub struct Cluster {
     /// The members in start order, including killed ones.
     pub members: Vec<Member>,
-    /// The fault-injecting TCP proxy in front of each member's peer port. Empty if the members connect directly.
+    /// The fault-injecting TCP proxy in front of each member's peer port. Empty if the members
+    /// connect directly.
     pub relays: Vec<Relay>,
     options: ClusterOptions,
 }
@@ -55,7 +56,13 @@ pub struct ClusterOptions {
 impl ClusterOptions {
     /// Creates options with no extra flags and no injected network or disk latency.
     pub fn new(binary: Binary) -> Self {
-        Self { binary, executable: None, flags: Vec::new(), link: None, sync_delay: None }
+        Self {
+            binary,
+            executable: None,
+            flags: Vec::new(),
+            link: None,
+            sync_delay: None,
+        }
     }
 
     /// Returns the builder for a member, and its relay.
@@ -67,7 +74,9 @@ impl ClusterOptions {
         if let Some(delay) = self.sync_delay {
             builder = builder.sync_delay(delay);
         }
-        let relay = self.link.map(|link| Relay::start(&builder.peer_address(), link));
+        let relay = self
+            .link
+            .map(|link| Relay::start(&builder.peer_address(), link));
         if let Some(relay) = &relay {
             builder = builder.advertise_peer(relay.address());
         }
@@ -84,7 +93,10 @@ impl Cluster {
     /// Like [`start`](Self::start), with extra flags for each member.
     pub async fn start_with(binary: Binary, size: usize, flags: &[&str]) -> Self {
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let options = ClusterOptions { flags, ..ClusterOptions::new(binary) };
+        let options = ClusterOptions {
+            flags,
+            ..ClusterOptions::new(binary)
+        };
         Self::start_with_options(options, size).await
     }
 
@@ -92,7 +104,10 @@ impl Cluster {
     pub async fn start_with_options(options: ClusterOptions, size: usize) -> Self {
         let (builders, relays): (Vec<_>, Vec<_>) =
             (0..size).map(|index| options.member_builder(index)).unzip();
-        let peers: Vec<_> = builders.iter().map(MemberBuilder::initial_cluster_entry).collect();
+        let peers: Vec<_> = builders
+            .iter()
+            .map(MemberBuilder::initial_cluster_entry)
+            .collect();
         let members = builders.into_iter();
         let members = members.map(|builder| builder.initial_cluster(peers.clone()).spawn());
         let mut cluster = Self {
@@ -121,17 +136,25 @@ impl Cluster {
         self.members.iter().map(Member::client).collect()
     }
 
-    /// Waits until the running members other than `except` agree on a leader. Returns its index and term.
+    /// Waits until the running members other than `except` agree on a leader. Returns its index and
+    /// term.
     pub async fn leader_except(&self, except: Option<usize>) -> (usize, u64) {
         let clients: Vec<_> = self
             .members
             .iter()
             .enumerate()
             .filter(|(index, member)| member.process_id().is_some() && Some(*index) != except)
-            .map(|(index, member)| (index, Client::with_timeout(&member.endpoint(), CALL_TIMEOUT)))
+            .map(|(index, member)| {
+                (
+                    index,
+                    Client::with_timeout(&member.endpoint(), CALL_TIMEOUT),
+                )
+            })
             .collect();
-        eventually("the members agree on a leader", CLUSTER_TIMEOUT, || agreed_leader(&clients))
-            .await
+        eventually("the members agree on a leader", CLUSTER_TIMEOUT, || {
+            agreed_leader(&clients)
+        })
+        .await
     }
 
     /// Waits until all running members agree on a leader, and returns its index in `members`.
@@ -149,7 +172,8 @@ impl Cluster {
         self.ready().await;
     }
 
-    /// Adds a member with MemberAdd and starts it. Returns its index and ID. Does not promote a learner.
+    /// Adds a member with MemberAdd and starts it. Returns its index and ID. Does not promote a
+    /// learner.
     pub async fn add_member(&mut self, learner: bool) -> (usize, u64) {
         let (index, id) = self.spawn_member(learner).await;
         self.members[index].ready().await;
@@ -163,21 +187,32 @@ impl Cluster {
         let name = builder.member_name().to_owned();
         self.relays.extend(relay);
         let client = self.members[self.leader().await].client();
-        let request =
-            pb::MemberAddRequest { peer_ur_ls: vec![builder.peer_url()], is_learner: learner };
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: vec![builder.peer_url()],
+            is_learner: learner,
+        };
         let response = eventually("the member is added", CLUSTER_TIMEOUT, || async {
             let result = client.cluster.clone().member_add(request.clone()).await;
             result.map_err(|error| error.to_string())
         })
         .await
         .into_inner();
-        let added = response.member.expect("the response includes the new member");
+        let added = response
+            .member
+            .expect("the response includes the new member");
         let peers = response
             .members
             .iter()
             .flat_map(|member| {
-                let name = if member.id == added.id { name.clone() } else { member.name.clone() };
-                member.peer_ur_ls.iter().map(move |url| (name.clone(), url.clone()))
+                let name = if member.id == added.id {
+                    name.clone()
+                } else {
+                    member.name.clone()
+                };
+                member
+                    .peer_ur_ls
+                    .iter()
+                    .map(move |url| (name.clone(), url.clone()))
             })
             .collect();
         self.members.push(builder.joining(peers).spawn());
@@ -192,18 +227,26 @@ impl Cluster {
             .filter(|member| member.process_id().is_some())
             .map(Member::client)
             .collect();
-        eventually("all members have the same HashKV", CLUSTER_TIMEOUT, || async {
-            let mut hashes = Vec::new();
-            for client in &clients {
-                let response = client.hash_kv(0).await.map_err(|error| error.to_string())?;
-                hashes.push((response.hash_revision, response.compact_revision, response.hash));
-            }
-            if hashes.windows(2).all(|pair| pair[0] == pair[1]) {
-                Ok(())
-            } else {
-                Err(format!("(revision, compact revision, hash) = {hashes:?}"))
-            }
-        })
+        eventually(
+            "all members have the same HashKV",
+            CLUSTER_TIMEOUT,
+            || async {
+                let mut hashes = Vec::new();
+                for client in &clients {
+                    let response = client.hash_kv(0).await.map_err(|error| error.to_string())?;
+                    hashes.push((
+                        response.hash_revision,
+                        response.compact_revision,
+                        response.hash,
+                    ));
+                }
+                if hashes.windows(2).all(|pair| pair[0] == pair[1]) {
+                    Ok(())
+                } else {
+                    Err(format!("(revision, compact revision, hash) = {hashes:?}"))
+                }
+            },
+        )
         .await;
     }
 }
@@ -212,14 +255,19 @@ async fn agreed_leader(clients: &[(usize, Client)]) -> Result<(usize, u64), Stri
     let mut leader = None;
     let mut result = None;
     for (index, client) in clients {
-        let status = client.status().await.map_err(|error| format!("member {index}: {error}"))?;
+        let status = client
+            .status()
+            .await
+            .map_err(|error| format!("member {index}: {error}"))?;
         let member_id = status.header.map_or(0, |header| header.member_id);
         if status.leader == 0 {
             return Err(format!("member {index} has no leader"));
         }
         let view = (status.leader, status.raft_term);
         if *leader.get_or_insert(view) != view {
-            return Err(format!("member {index} reports {view:?}, another member {leader:?}"));
+            return Err(format!(
+                "member {index} reports {view:?}, another member {leader:?}"
+            ));
         }
         if member_id == status.leader {
             result = Some((*index, status.raft_term));

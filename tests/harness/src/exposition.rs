@@ -12,7 +12,8 @@ pub struct Family {
     pub kind: String,
     /// The text of the `# HELP` line.
     pub help: String,
-    /// Sample values by name and labels. A histogram's names end in `_bucket`, `_sum` and `_count`.
+    /// Sample values by name and labels. A histogram's names end in `_bucket`, `_sum` and
+    /// `_count`.
     pub samples: BTreeMap<(String, Labels), f64>,
 }
 
@@ -21,7 +22,13 @@ impl Family {
     pub fn label_names(&self) -> BTreeSet<Vec<String>> {
         self.samples
             .keys()
-            .map(|(_, labels)| labels.keys().filter(|name| *name != "le").cloned().collect())
+            .map(|(_, labels)| {
+                labels
+                    .keys()
+                    .filter(|name| *name != "le")
+                    .cloned()
+                    .collect()
+            })
             .collect()
     }
 
@@ -61,7 +68,10 @@ pub fn parse(text: &str) -> BTreeMap<String, Family> {
             families.entry(current.clone()).or_default().kind = kind.to_owned();
         } else if !line.is_empty() {
             let (name, labels, value) = parse_sample(line);
-            assert!(name.starts_with(&current), "{name} appears in the family {current}");
+            assert!(
+                name.starts_with(&current),
+                "{name} appears in the family {current}"
+            );
             let family = families.get_mut(&current).expect("a family has a header");
             let before = family.samples.insert((name, labels), value);
             assert!(before.is_none(), "duplicate sample: {line}");

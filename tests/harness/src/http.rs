@@ -22,7 +22,9 @@ pub fn get(address: &str, path: &str) -> HttpResponse {
 /// If there is no response.
 pub fn request(address: &str, method: &str, path: &str, body: &str) -> HttpResponse {
     let mut stream = TcpStream::connect(address).expect("a server listens");
-    stream.set_read_timeout(Some(crate::scaled_timeout(READ_TIMEOUT))).expect("a non-zero timeout");
+    stream
+        .set_read_timeout(Some(crate::scaled_timeout(READ_TIMEOUT)))
+        .expect("a non-zero timeout");
     write!(
         stream,
         "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -30,7 +32,9 @@ pub fn request(address: &str, method: &str, path: &str, body: &str) -> HttpRespo
     )
     .expect("the server reads");
     let mut response = Vec::new();
-    stream.read_to_end(&mut response).expect("the server responds");
+    stream
+        .read_to_end(&mut response)
+        .expect("the server responds");
     parse(&response)
 }
 
@@ -41,12 +45,17 @@ fn parse(response: &[u8]) -> HttpResponse {
         .expect("a response has headers");
     let (status, headers) = parse_head(&String::from_utf8_lossy(&response[..head_end]));
     let body = &response[head_end + 4..];
-    let chunked =
-        headers.iter().any(|(name, value)| name == "transfer-encoding" && value == "chunked");
+    let chunked = headers
+        .iter()
+        .any(|(name, value)| name == "transfer-encoding" && value == "chunked");
     HttpResponse {
         status,
         headers,
-        body: if chunked { decode_chunks(body) } else { body.to_vec() },
+        body: if chunked {
+            decode_chunks(body)
+        } else {
+            body.to_vec()
+        },
     }
 }
 

@@ -1,14 +1,15 @@
 //! The harness for black-box tests of MetaStore, and the history checkers.
 //!
-//! It starts real processes (MetaStore, and etcd 3.7.5 as the oracle), injects faults, and compares responses. It does
-//! not depend on server internals: everything goes over the network, as with any other client.
+//! It starts real processes (MetaStore, and etcd 3.7.5 as the oracle), injects faults, and compares
+//! responses. It does not depend on server internals: everything goes over the network, as with any
+//! other client.
 //!
 //! * [`binaries`]: locates the servers and external tools.
 //! * [`member`], [`cluster`]: processes under test.
 //! * [`relay`]: a TCP proxy that injects latency, bandwidth limits and partitions.
 //! * [`client`]: gRPC clients; [`certificates`]: test CAs.
-//! * [`script`]: the language of the differential tests; [`script_runner`] runs a script against a server;
-//!   [`script_generator`] generates random scripts.
+//! * [`script`]: the language of the differential tests; [`script_runner`] runs a script against a
+//!   server; [`script_generator`] generates random scripts.
 //! * [`linearizability`]: linearizability and watch checks.
 //! * [`load`]: a workload that records a history while faults are injected.
 //! * [`list_append`]: Jepsen's list-append workload and its checker.

@@ -1,11 +1,14 @@
-//! A history of client operations, with checks for whether a correct store could have produced that history.
+//! A history of client operations, with checks for whether a correct store could have produced that
+//! history.
 //!
-//! A complete history has the operations of all clients, plus all watch events, fetched after the run. Values are
-//! unique, so the events reveal whether a write with a lost response was applied. There are two checks:
+//! A complete history has the operations of all clients, plus all watch events, fetched after the
+//! run. Values are unique, so the events reveal whether a write with a lost response was applied.
+//! There are two checks:
 //!
-//! * [`History::check_operations`]: no lost, phantom or duplicated write; revisions respect real time; each key is
-//!   linearizable (porcupine).
-//! * [`History::check_watches`]: etcd's watch guarantees (ordered, unique, reliable, atomic and so on).
+//! * [`History::check_operations`]: no lost, phantom or duplicated write; revisions respect real
+//!   time; each key is linearizable (porcupine).
+//! * [`History::check_watches`]: etcd's watch guarantees (ordered, unique, reliable, atomic and so
+//!   on).
 //!
 //! The checks need neither network nor clock, so the simulations use them too.
 
@@ -123,7 +126,8 @@ impl History {
     ///
     /// # Errors
     ///
-    /// Describes the first violation: a real-time inversion, a lost, phantom or duplicated write, or a wrong read.
+    /// Describes the first violation: a real-time inversion, a lost, phantom or duplicated write,
+    /// or a wrong read.
     pub fn check_operations(&self) -> Result<(), String> {
         self.check_real_time()?;
         let applied = self.applied_writes()?;
@@ -158,7 +162,9 @@ impl History {
                 return Err(format!("no client wrote {change:?}"));
             }
             if let Some(other) = applied.insert(value, change) {
-                return Err(format!("a write was applied twice: {other:?} and {change:?}"));
+                return Err(format!(
+                    "a write was applied twice: {other:?} and {change:?}"
+                ));
             }
         }
         Ok(applied)
@@ -173,16 +179,25 @@ impl History {
             .collect();
         for operation in &self.operations {
             let contradicts_events = match operation.action {
-                Action::Put { value, revision: Some(revision) }
-                | Action::CompareAndSwap { value, response: Some((true, revision)), .. } => {
-                    applied.get(&value).is_none_or(|change| change.revision != revision)
+                Action::Put {
+                    value,
+                    revision: Some(revision),
                 }
-                Action::CompareAndSwap { value, response: Some((false, _)), .. } => {
-                    applied.contains_key(&value)
-                }
-                Action::Delete { response: Some((true, revision)) } => {
-                    !deletes.contains(&(revision, operation.key.as_str()))
-                }
+                | Action::CompareAndSwap {
+                    value,
+                    response: Some((true, revision)),
+                    ..
+                } => applied
+                    .get(&value)
+                    .is_none_or(|change| change.revision != revision),
+                Action::CompareAndSwap {
+                    value,
+                    response: Some((false, _)),
+                    ..
+                } => applied.contains_key(&value),
+                Action::Delete {
+                    response: Some((true, revision)),
+                } => !deletes.contains(&(revision, operation.key.as_str())),
                 _ => false,
             };
             if contradicts_events {
@@ -192,24 +207,29 @@ impl History {
         Ok(())
     }
 
-    /// A key must not be deleted more often than there were successful or indeterminate delete requests for it.
+    /// A key must not be deleted more often than there were successful or indeterminate delete
+    /// requests for it.
     fn check_deletions(&self) -> Result<(), String> {
         let mut requests: HashMap<&str, usize> = HashMap::new();
         for operation in &self.operations {
-            if let Action::Delete { response: None | Some((true, _)) } = operation.action {
+            if let Action::Delete {
+                response: None | Some((true, _)),
+            } = operation.action
+            {
                 *requests.entry(&operation.key).or_default() += 1;
             }
         }
         for change in self.events.iter().filter(|change| change.value.is_none()) {
             let remaining = requests.entry(&change.key).or_default();
-            *remaining =
-                remaining.checked_sub(1).ok_or_else(|| format!("no client deleted {change:?}"))?;
+            *remaining = remaining
+                .checked_sub(1)
+                .ok_or_else(|| format!("no client deleted {change:?}"))?;
         }
         Ok(())
     }
 
-    /// If an operation starts after another has completed, its revision must be greater (writes) or at least equal
-    /// (reads).
+    /// If an operation starts after another has completed, its revision must be greater (writes) or
+    /// at least equal (reads).
     fn check_real_time(&self) -> Result<(), String> {
         let mut by_call: Vec<_> = self.operations.iter().filter_map(with_revision).collect();
         let mut by_end = by_call.clone();
@@ -249,7 +269,9 @@ impl History {
             let Action::Get { observed, revision } = operation.action else {
                 continue;
             };
-            let changes = keys.get(operation.key.as_str()).map_or(&[][..], Vec::as_slice);
+            let changes = keys
+                .get(operation.key.as_str())
+                .map_or(&[][..], Vec::as_slice);
             let index = changes.partition_point(|change| change.revision <= revision);
             let last_change = index.checked_sub(1).map(|index| changes[index]);
             let expected_state =
@@ -265,17 +287,21 @@ impl History {
         let mut keys: BTreeMap<&str, Vec<Operation<KeyModel>>> = BTreeMap::new();
         let changes = self.changes_by_key();
         let acknowledged_deletes =
-            self.operations.iter().filter_map(|operation| match operation.action {
-                Action::Delete { response: Some((true, revision)) } => {
-                    Some((&operation.key, revision))
-                }
-                _ => None,
-            });
+            self.operations
+                .iter()
+                .filter_map(|operation| match operation.action {
+                    Action::Delete {
+                        response: Some((true, revision)),
+                    } => Some((&operation.key, revision)),
+                    _ => None,
+                });
         let mut matched_deletes: HashSet<_> = acknowledged_deletes.collect();
         let mut by_call: Vec<_> = self.operations.iter().collect();
         by_call.sort_by_key(|operation| operation.call);
         for operation in by_call {
-            let changes = changes.get(operation.key.as_str()).map_or(&[][..], Vec::as_slice);
+            let changes = changes
+                .get(operation.key.as_str())
+                .map_or(&[][..], Vec::as_slice);
             let mut action = operation.action.clone();
             let mut end = operation.end;
             // An indeterminate write took effect at some point after its call, if at all.
@@ -287,15 +313,18 @@ impl History {
                     *revision = Some(change.revision);
                     end = i64::MAX;
                 }
-                Action::CompareAndSwap { value, response, .. } if response.is_none() => {
+                Action::CompareAndSwap {
+                    value, response, ..
+                } if response.is_none() => {
                     let Some(change) = applied.get(value) else {
                         continue;
                     };
                     *response = Some((true, change.revision));
                     end = i64::MAX;
                 }
-                // Indeterminate deletes differ only in their call time, so the earliest one is the best match for
-                // the earliest unmatched event. Leaving this choice to the search takes exponential time.
+                // Indeterminate deletes differ only in their call time, so the earliest one is the
+                // best match for the earliest unmatched event. Leaving this choice
+                // to the search takes exponential time.
                 Action::Delete { response } if response.is_none() => {
                     let Some(change) = changes.iter().find(|change| {
                         change.value.is_none()
@@ -308,10 +337,15 @@ impl History {
                 }
                 _ => {}
             }
-            let resolved = RecordedOp { action, ..operation.clone() };
-            let position = with_revision(&resolved).filter(|(.., is_write)| *is_write).map(
-                |(_, revision, _)| changes.partition_point(|change| change.revision < revision),
-            );
+            let resolved = RecordedOp {
+                action,
+                ..operation.clone()
+            };
+            let position = with_revision(&resolved)
+                .filter(|(.., is_write)| *is_write)
+                .map(|(_, revision, _)| {
+                    changes.partition_point(|change| change.revision < revision)
+                });
             keys.entry(&operation.key).or_default().push(Operation {
                 client_id: Some(operation.client),
                 call_time: operation.call,
@@ -368,7 +402,8 @@ impl History {
         let mut last_revision = 0;
         for response in &watch.responses {
             if response.changes.is_empty() {
-                // Bookmarkable: a progress notification means that all events up to its revision were sent.
+                // Bookmarkable: a progress notification means that all events up to its revision
+                // were sent.
                 if let Some((missing, _)) = expected_events.peek()
                     && missing.revision <= response.revision
                 {
@@ -382,7 +417,9 @@ impl History {
             }
             for received in &response.changes {
                 if !received.key.starts_with(&watch.prefix) {
-                    return Err(format!("not filtered: {received:?} is outside the watched range"));
+                    return Err(format!(
+                        "not filtered: {received:?} is outside the watched range"
+                    ));
                 }
                 if received.revision < last_revision {
                     return Err(format!("not ordered: {received:?} after {last_revision}"));
@@ -418,7 +455,9 @@ impl History {
             if let Some((missing, _)) = expected_events.peek()
                 && missing.revision == last_revision
             {
-                return Err(format!("not atomic: {missing:?} is missing from its response"));
+                return Err(format!(
+                    "not atomic: {missing:?} is missing from its response"
+                ));
             }
             if response.revision < last_revision {
                 return Err(format!(
@@ -431,7 +470,8 @@ impl History {
     }
 }
 
-/// Returns the revision of an operation's response, and whether the operation created that revision.
+/// Returns the revision of an operation's response, and whether the operation created that
+/// revision.
 fn with_revision(operation: &RecordedOp) -> Option<(&RecordedOp, i64, bool)> {
     match operation.action {
         Action::Put { revision, .. } => revision.map(|revision| (operation, revision, true)),
@@ -463,21 +503,34 @@ impl Model for KeyModel {
     ) -> (bool, Self::State) {
         let mod_revision = state.map_or(0, |(_, revision)| revision);
         let (is_legal, next) = match *action {
-            Action::Put { value, revision: Some(revision) } => {
-                (revision > mod_revision, Some((value, revision)))
-            }
-            Action::CompareAndSwap { expected, value, response: Some((true, revision)) } => {
-                (expected == mod_revision && revision > mod_revision, Some((value, revision)))
-            }
-            Action::CompareAndSwap { expected, response: Some((false, _)), .. } => {
-                (expected != mod_revision, state)
-            }
-            Action::Delete { response: Some((deleted, _)) } => (deleted == state.is_some(), None),
+            Action::Put {
+                value,
+                revision: Some(revision),
+            } => (revision > mod_revision, Some((value, revision))),
+            Action::CompareAndSwap {
+                expected,
+                value,
+                response: Some((true, revision)),
+            } => (
+                expected == mod_revision && revision > mod_revision,
+                Some((value, revision)),
+            ),
+            Action::CompareAndSwap {
+                expected,
+                response: Some((false, _)),
+                ..
+            } => (expected != mod_revision, state),
+            Action::Delete {
+                response: Some((deleted, _)),
+            } => (deleted == state.is_some(), None),
             Action::Get { observed, .. } => (observed == state, state),
             _ => unreachable!("indeterminate writes are dropped, or matched with their event"),
         };
         let is_in_order = position.is_none_or(|position| position == change_count);
-        (is_legal && is_in_order, (next, change_count + usize::from(position.is_some())))
+        (
+            is_legal && is_in_order,
+            (next, change_count + usize::from(position.is_some())),
+        )
     }
 }
 
@@ -488,12 +541,24 @@ mod tests {
 
     fn put(call: i64, end: i64, value: Value, revision: Option<i64>) -> RecordedOp {
         let action = Action::Put { value, revision };
-        RecordedOp { client: 0, call, end, key: "k".into(), action }
+        RecordedOp {
+            client: 0,
+            call,
+            end,
+            key: "k".into(),
+            action,
+        }
     }
 
     fn get(call: i64, end: i64, observed: Option<(Value, i64)>, revision: i64) -> RecordedOp {
         let action = Action::Get { observed, revision };
-        RecordedOp { client: 1, call, end, key: "k".into(), action }
+        RecordedOp {
+            client: 1,
+            call,
+            end,
+            key: "k".into(),
+            action,
+        }
     }
 
     fn change(revision: i64, value: Value) -> Change {
@@ -508,7 +573,11 @@ mod tests {
     }
 
     fn history(operations: Vec<RecordedOp>, events: Vec<Change>) -> History {
-        History { operations, events, watches: Vec::new() }
+        History {
+            operations,
+            events,
+            watches: Vec::new(),
+        }
     }
 
     #[test]
@@ -520,52 +589,108 @@ mod tests {
             get(40, 41, Some((2, 3)), 3),
             put(50, 60, 3, None),
         ];
-        history(operations, vec![change(2, 1), change(3, 2)]).check_operations().expect("valid");
+        history(operations, vec![change(2, 1), change(3, 2)])
+            .check_operations()
+            .expect("valid");
     }
 
     #[test]
     fn a_lost_write_is_detected() {
-        let invalid =
-            history(vec![put(0, 1, 1, Some(2)), put(2, 3, 2, Some(3))], vec![change(2, 1)]);
-        assert!(invalid.check_operations().unwrap_err().contains("contradicts the events"));
+        let invalid = history(
+            vec![put(0, 1, 1, Some(2)), put(2, 3, 2, Some(3))],
+            vec![change(2, 1)],
+        );
+        assert!(
+            invalid
+                .check_operations()
+                .unwrap_err()
+                .contains("contradicts the events")
+        );
     }
 
     #[test]
     fn a_phantom_deletion_is_detected() {
-        let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }];
+        let events = vec![
+            change(2, 1),
+            Change {
+                value: None,
+                ..change(3, 0)
+            },
+        ];
         let invalid = history(vec![put(0, 1, 1, Some(2))], events);
-        assert!(invalid.check_operations().unwrap_err().contains("no client deleted"));
+        assert!(
+            invalid
+                .check_operations()
+                .unwrap_err()
+                .contains("no client deleted")
+        );
     }
 
     fn indeterminate_delete(call: i64) -> RecordedOp {
-        RecordedOp { action: Action::Delete { response: None }, ..put(call, call, 0, None) }
+        RecordedOp {
+            action: Action::Delete { response: None },
+            ..put(call, call, 0, None)
+        }
     }
 
     #[test]
     fn many_indeterminate_deletes_do_not_stall_the_search() {
         let mut operations = vec![put(0, 1, 1, Some(2)), get(100, 101, Some((1, 2)), 2)];
         operations.extend((2..66).map(indeterminate_delete));
-        let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }];
-        history(operations, events).check_operations().expect("valid");
+        let events = vec![
+            change(2, 1),
+            Change {
+                value: None,
+                ..change(3, 0)
+            },
+        ];
+        history(operations, events)
+            .check_operations()
+            .expect("valid");
     }
 
     #[test]
     fn a_deletion_before_its_request_is_detected() {
-        let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }, change(4, 2)];
-        let mut operations =
-            vec![put(0, 1, 1, Some(2)), put(3, 4, 2, Some(4)), indeterminate_delete(5)];
+        let events = vec![
+            change(2, 1),
+            Change {
+                value: None,
+                ..change(3, 0)
+            },
+            change(4, 2),
+        ];
+        let mut operations = vec![
+            put(0, 1, 1, Some(2)),
+            put(3, 4, 2, Some(4)),
+            indeterminate_delete(5),
+        ];
         let invalid = history(operations.clone(), events.clone());
-        assert!(invalid.check_operations().unwrap_err().contains("not linearizable"));
+        assert!(
+            invalid
+                .check_operations()
+                .unwrap_err()
+                .contains("not linearizable")
+        );
         operations.push(indeterminate_delete(2));
-        history(operations, events).check_operations().expect("valid");
+        history(operations, events)
+            .check_operations()
+            .expect("valid");
     }
 
     #[test]
     fn a_stale_read_is_detected() {
-        let operations =
-            vec![put(0, 1, 1, Some(2)), put(2, 3, 2, Some(3)), get(4, 5, Some((1, 2)), 2)];
+        let operations = vec![
+            put(0, 1, 1, Some(2)),
+            put(2, 3, 2, Some(3)),
+            get(4, 5, Some((1, 2)), 2),
+        ];
         let invalid = history(operations, vec![change(2, 1), change(3, 2)]);
-        assert!(invalid.check_operations().unwrap_err().contains("had completed"));
+        assert!(
+            invalid
+                .check_operations()
+                .unwrap_err()
+                .contains("had completed")
+        );
     }
 
     #[test]
@@ -577,14 +702,29 @@ mod tests {
     #[test]
     fn an_impossible_order_is_detected_by_the_search() {
         // The swap cannot have seen revision 2 after the write of revision 3 had completed.
-        let swap = Action::CompareAndSwap { expected: 2, value: 3, response: Some((true, 4)) };
+        let swap = Action::CompareAndSwap {
+            expected: 2,
+            value: 3,
+            response: Some((true, 4)),
+        };
         let operations = vec![
             put(0, 1, 1, Some(2)),
             put(2, 3, 2, Some(3)),
-            RecordedOp { client: 2, call: 4, end: 5, key: "k".into(), action: swap },
+            RecordedOp {
+                client: 2,
+                call: 4,
+                end: 5,
+                key: "k".into(),
+                action: swap,
+            },
         ];
         let invalid = history(operations, vec![change(2, 1), change(3, 2), change(4, 3)]);
-        assert!(invalid.check_operations().unwrap_err().contains("not linearizable"));
+        assert!(
+            invalid
+                .check_operations()
+                .unwrap_err()
+                .contains("not linearizable")
+        );
     }
 
     fn check_responses(responses: Vec<(i64, Vec<Change>)>) -> Result<(), String> {
@@ -600,7 +740,12 @@ mod tests {
             responses,
             ..WatchRecord::default()
         };
-        History { events, watches: vec![watch], ..History::default() }.check_watches()
+        History {
+            events,
+            watches: vec![watch],
+            ..History::default()
+        }
+        .check_watches()
     }
 
     #[test]
@@ -613,12 +758,25 @@ mod tests {
         .expect("valid");
         for (name, responses) in [
             ("not resumable", vec![(3, vec![change(3, 2)])]),
-            ("not reliable", vec![(2, vec![change(2, 1)]), (4, vec![change(4, 3)])]),
-            ("not unique", vec![(2, vec![change(2, 1)]), (2, vec![change(2, 1)])]),
-            ("not bookmarkable", vec![(2, vec![change(2, 1)]), (3, vec![])]),
+            (
+                "not reliable",
+                vec![(2, vec![change(2, 1)]), (4, vec![change(4, 3)])],
+            ),
+            (
+                "not unique",
+                vec![(2, vec![change(2, 1)]), (2, vec![change(2, 1)])],
+            ),
+            (
+                "not bookmarkable",
+                vec![(2, vec![change(2, 1)]), (3, vec![])],
+            ),
             (
                 "not ordered",
-                vec![(4, vec![change(2, 1), change(3, 2)]), (3, vec![]), (4, vec![change(2, 1)])],
+                vec![
+                    (4, vec![change(2, 1), change(3, 2)]),
+                    (3, vec![]),
+                    (4, vec![change(2, 1)]),
+                ],
             ),
         ] {
             let violation = check_responses(responses).expect_err(name);

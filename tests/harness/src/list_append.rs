@@ -1,9 +1,11 @@
-//! Jepsen's list-append workload: transactions that read several lists and append unique elements to them.
+//! Jepsen's list-append workload: transactions that read several lists and append unique elements
+//! to them.
 //!
-//! Each element is a key, `list/LIST/ELEMENT`, and lists are ordered by `mod_revision`. An append therefore needs no
-//! compare, and a duplicated append shows up as version 2. Some transactions are guarded by a compare, as in
-//! Kubernetes. If a server wrongly resends a guarded transaction, the second compare fails. The checker then finds a
-//! write that was applied although its client saw a failure.
+//! Each element is a key, `list/LIST/ELEMENT`, and lists are ordered by `mod_revision`. An append
+//! therefore needs no compare, and a duplicated append shows up as version 2. Some transactions are
+//! guarded by a compare, as in Kubernetes. If a server wrongly resends a guarded transaction, the
+//! second compare fails. The checker then finds a write that was applied although its client saw a
+//! failure.
 
 mod checker;
 
@@ -27,8 +29,8 @@ use crate::client::{Client, decode, is_definite_failure, revision};
 use crate::{Cluster, eventually, scaled_timeout};
 
 const CLIENTS_PER_ENDPOINT: usize = 3;
-/// Longer than the server's request timeout. With a shorter timeout, clients would cancel before a member
-/// re-proposes a write, and re-proposals would go untested.
+/// Longer than the server's request timeout. With a shorter timeout, clients would cancel before a
+/// member re-proposes a write, and re-proposals would go untested.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between a client's transactions, except under [full load](Workload::at_full_load).
@@ -78,7 +80,8 @@ pub struct Summary {
     pub acknowledged: usize,
     /// The client got a failed compare, or an error that rules out any effect.
     pub failed: usize,
-    /// The client got an error, such as a timeout, after which the write may or may not have been applied.
+    /// The client got an error, such as a timeout, after which the write may or may not have been
+    /// applied.
     pub indeterminate: usize,
 }
 
@@ -102,10 +105,16 @@ impl Workload {
                 clients.spawn(run_client(shared.clone(), client, index, random));
             }
         }
-        Self { shared, clients, endpoints, seed }
+        Self {
+            shared,
+            clients,
+            endpoints,
+            seed,
+        }
     }
 
-    /// Awaits `work` while the clients send transactions without pausing. On return, most clients are mid-request.
+    /// Awaits `work` while the clients send transactions without pausing. On return, most clients
+    /// are mid-request.
     pub async fn at_full_load<T>(&self, work: impl Future<Output = T>) -> T {
         self.shared.full_load.send_replace(true);
         let result = work.await;
@@ -123,8 +132,11 @@ impl Workload {
         let endpoints: Vec<_> = endpoints.into_iter().collect();
         let mut counts = self.shared.acknowledged.subscribe();
         let before = counts.borrow().clone();
-        let progress =
-            counts.wait_for(|now| endpoints.iter().all(|&i| now[i] >= before[i] + PROGRESS_WRITES));
+        let progress = counts.wait_for(|now| {
+            endpoints
+                .iter()
+                .all(|&i| now[i] >= before[i] + PROGRESS_WRITES)
+        });
         let progress = tokio::time::timeout(scaled_timeout(PROGRESS_TIMEOUT), progress);
         let has_progressed = self.at_full_load(progress).await.is_ok();
         assert!(
@@ -134,8 +146,9 @@ impl Workload {
         );
     }
 
-    /// Injects a fault into the leader while writes are in flight. Brings it back once the other members have
-    /// elected a leader and are serving writes. Endpoint `i` of the workload must belong to `cluster.members[i]`.
+    /// Injects a fault into the leader while writes are in flight. Brings it back once the other
+    /// members have elected a leader and are serving writes. Endpoint `i` of the workload must
+    /// belong to `cluster.members[i]`.
     pub async fn fail_leader(&self, cluster: &mut Cluster, fault: Fault) {
         let leader = cluster.leader().await;
         self.wait_for_progress().await;
@@ -157,7 +170,8 @@ impl Workload {
     ///
     /// # Panics
     ///
-    /// If the history is not strictly serializable, or a write was lost, duplicated, or applied despite an error.
+    /// If the history is not strictly serializable, or a write was lost, duplicated, or applied
+    /// despite an error.
     pub async fn stop_and_check(self) -> Summary {
         self.wait_for_progress().await;
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -170,10 +184,18 @@ impl Workload {
                 range_end: "list0".into(),
                 ..Default::default()
             };
-            client.kv.clone().range(request).await.map_err(|status| status.to_string())
+            client
+                .kv
+                .clone()
+                .range(request)
+                .await
+                .map_err(|status| status.to_string())
         })
         .await;
-        let history = History { transactions, lists: parse_lists(response.get_ref()) };
+        let history = History {
+            transactions,
+            lists: parse_lists(response.get_ref()),
+        };
         if let Err((anomaly, details)) = history.check() {
             panic!("SEED={}: {anomaly:?}: {details}", self.seed);
         }
@@ -185,7 +207,10 @@ impl Workload {
                 Outcome::Indeterminate => summary.indeterminate += 1,
             }
         }
-        println!("list-append: {} transactions, writes: {summary:?}", history.transactions.len());
+        println!(
+            "list-append: {} transactions, writes: {summary:?}",
+            history.transactions.len()
+        );
         summary
     }
 }
@@ -224,7 +249,9 @@ async fn run_client(
                     transaction.outcome = Outcome::Acknowledged(last_revision);
                     record_reads(&mut transaction, response.get_ref());
                     if transaction.has_writes() {
-                        shared.acknowledged.send_modify(|counts| counts[endpoint] += 1);
+                        shared
+                            .acknowledged
+                            .send_modify(|counts| counts[endpoint] += 1);
                     }
                 } else {
                     transaction.outcome = Outcome::Failed("the compare failed".to_owned());
@@ -243,12 +270,19 @@ async fn run_client(
     history
 }
 
-/// Returns whether an error guarantees that the write was not applied. Clients, the gRPC proxy and members that mirror
-/// etcd during a live migration all rely on this guarantee when they resend a write.
+/// Returns whether an error guarantees that the write was not applied. Clients, the gRPC proxy and
+/// members that mirror etcd during a live migration all rely on this guarantee when they resend a
+/// write.
 fn is_rejected(status: &Status) -> bool {
-    let rejections = [EtcdError::NoLeader, EtcdError::RequestTooManyRequests, EtcdError::Corrupt];
+    let rejections = [
+        EtcdError::NoLeader,
+        EtcdError::RequestTooManyRequests,
+        EtcdError::Corrupt,
+    ];
     is_definite_failure(status)
-        || rejections.iter().any(|rejection| status.message() == rejection.text())
+        || rejections
+            .iter()
+            .any(|rejection| status.message() == rejection.text())
         || status.message().contains("Error while dialing")
 }
 
@@ -257,13 +291,15 @@ fn txn_request(transaction: &Transaction) -> pb::TxnRequest {
     for operation in &transaction.operations {
         let list = operation.list();
         let (key, range_end) = (format!("list/{list}/"), format!("list/{list}0"));
-        request.compare.extend(transaction.guard.map(|revision| pb::Compare {
-            result: pb::compare::CompareResult::Less.into(),
-            target: pb::compare::CompareTarget::Mod.into(),
-            key: key.clone().into(),
-            range_end: range_end.clone().into(),
-            target_union: Some(pb::compare::TargetUnion::ModRevision(revision + 1)),
-        }));
+        request
+            .compare
+            .extend(transaction.guard.map(|revision| pb::Compare {
+                result: pb::compare::CompareResult::Less.into(),
+                target: pb::compare::CompareTarget::Mod.into(),
+                key: key.clone().into(),
+                range_end: range_end.clone().into(),
+                target_union: Some(pb::compare::TargetUnion::ModRevision(revision + 1)),
+            }));
         let operation = match operation {
             Operation::Append(_, element) => Request::RequestPut(pb::PutRequest {
                 key: format!("{key}{element}").into(),
@@ -275,13 +311,19 @@ fn txn_request(transaction: &Transaction) -> pb::TxnRequest {
                 ..Default::default()
             }),
         };
-        request.success.push(pb::RequestOp { request: Some(operation) });
+        request.success.push(pb::RequestOp {
+            request: Some(operation),
+        });
     }
     request
 }
 
 fn record_reads(transaction: &mut Transaction, response: &pb::TxnResponse) {
-    assert_eq!(transaction.operations.len(), response.responses.len(), "{response:?}");
+    assert_eq!(
+        transaction.operations.len(),
+        response.responses.len(),
+        "{response:?}"
+    );
     for (operation, response) in transaction.operations.iter_mut().zip(&response.responses) {
         if let (Operation::Read(list, elements), Some(Response::ResponseRange(range))) =
             (operation, &response.response)
@@ -297,8 +339,13 @@ fn parse_lists(response: &pb::RangeResponse) -> Lists {
     let mut lists: Lists = BTreeMap::new();
     for pair in response.kvs.iter().map(decode) {
         let key = String::from_utf8_lossy(&pair.key).into_owned();
-        let numbers: Vec<u64> = key.split('/').filter_map(|part| part.parse().ok()).collect();
-        let [list, element] = numbers[..] else { panic!("no client has written the key {key}") };
+        let numbers: Vec<u64> = key
+            .split('/')
+            .filter_map(|part| part.parse().ok())
+            .collect();
+        let [list, element] = numbers[..] else {
+            panic!("no client has written the key {key}")
+        };
         let copies = (0..pair.version).map(|_| (pair.mod_revision, element));
         lists.entry(list).or_default().extend(copies);
     }

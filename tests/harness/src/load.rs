@@ -46,7 +46,12 @@ pub struct LoadOptions {
 
 impl Default for LoadOptions {
     fn default() -> Self {
-        Self { clients: 8, keys: 6, pause: Duration::from_millis(4), seed: crate::seed() }
+        Self {
+            clients: 8,
+            keys: 6,
+            pause: Duration::from_millis(4),
+            seed: crate::seed(),
+        }
     }
 }
 
@@ -65,7 +70,8 @@ struct Shared {
     watch_endpoints: Vec<String>,
     start: Instant,
     stop: AtomicBool,
-    /// The revision at which the watchers stop. `u64::MAX` until the workload's final write is acknowledged.
+    /// The revision at which the watchers stop. `u64::MAX` until the workload's final write is
+    /// acknowledged.
     final_revision: AtomicU64,
     next_value: AtomicU64,
     acknowledged: AtomicU64,
@@ -87,8 +93,8 @@ impl Load {
         Self::start_with_watchers(endpoints.clone(), endpoints, options)
     }
 
-    /// Like [`start`](Self::start), with separate endpoints for the watchers. The watchers' endpoints must support
-    /// progress requests.
+    /// Like [`start`](Self::start), with separate endpoints for the watchers. The watchers'
+    /// endpoints must support progress requests.
     pub fn start_with_watchers(
         endpoints: Vec<String>,
         watch_endpoints: Vec<String>,
@@ -109,7 +115,12 @@ impl Load {
         let watchers = (0..shared.watch_endpoints.len())
             .map(|i| tokio::spawn(run_watcher(shared.clone(), i)))
             .collect();
-        Self { shared, clients, watchers, options }
+        Self {
+            shared,
+            clients,
+            watchers,
+            options,
+        }
     }
 
     /// Returns the number of writes acknowledged so far.
@@ -145,11 +156,25 @@ impl Load {
             let value = self.shared.next_value.fetch_add(1, Ordering::Relaxed);
             // Use a new key for each attempt, to distinguish a lost attempt from its retry.
             let key = format!("{PREFIX}~{value}");
-            let action = Action::Put { value, revision: None };
+            let action = Action::Put {
+                value,
+                revision: None,
+            };
             let call = self.shared.now();
-            attempts.push(RecordedOp { client: id, call, end: call, key: key.clone(), action });
+            attempts.push(RecordedOp {
+                client: id,
+                call,
+                end: call,
+                key: key.clone(),
+                action,
+            });
             let client = &client;
-            async move { client.put(key, value.to_string()).await.map_err(|e| e.to_string()) }
+            async move {
+                client
+                    .put(key, value.to_string())
+                    .await
+                    .map_err(|e| e.to_string())
+            }
         })
         .await;
         if let Some(last_attempt) = attempts.last_mut() {
@@ -159,7 +184,9 @@ impl Load {
             }
         }
         operations.extend(attempts);
-        self.shared.final_revision.store(final_revision.unsigned_abs(), Ordering::Relaxed);
+        self.shared
+            .final_revision
+            .store(final_revision.unsigned_abs(), Ordering::Relaxed);
         let mut watches = Vec::new();
         for watcher in self.watchers {
             let records = tokio::time::timeout(crate::scaled_timeout(RECOVERY_TIMEOUT), watcher)
@@ -171,8 +198,16 @@ impl Load {
         let record = record_watch(&self.shared, &self.shared.watch_endpoints[0], 1)
             .await
             .expect("a healthy member");
-        let events = record.responses.into_iter().flat_map(|response| response.changes).collect();
-        History { operations, events, watches }
+        let events = record
+            .responses
+            .into_iter()
+            .flat_map(|response| response.changes)
+            .collect();
+        History {
+            operations,
+            events,
+            watches,
+        }
     }
 
     /// Like [`stop`](Self::stop), and checks the history.
@@ -183,10 +218,15 @@ impl Load {
     pub async fn stop_and_check(self) -> History {
         let seed = self.options.seed;
         let history = self.stop().await;
-        let result = history.check_operations().and_then(|()| history.check_watches());
+        let result = history
+            .check_operations()
+            .and_then(|()| history.check_watches());
         if let Err(mut violation) = result {
             violation.truncate(20_000);
-            panic!("SEED={seed} ({} operations): {violation}", history.operations.len());
+            panic!(
+                "SEED={seed} ({} operations): {violation}",
+                history.operations.len()
+            );
         }
         history
     }
@@ -238,13 +278,23 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
             Action::Get { observed, .. } => {
                 mod_revisions[key_index] = observed.map_or(0, |(_, revision)| revision)
             }
-            Action::Put { revision: Some(revision), .. }
-            | Action::CompareAndSwap { response: Some((true, revision)), .. } => {
-                mod_revisions[key_index] = revision
+            Action::Put {
+                revision: Some(revision),
+                ..
             }
+            | Action::CompareAndSwap {
+                response: Some((true, revision)),
+                ..
+            } => mod_revisions[key_index] = revision,
             _ => {}
         }
-        recorded.push(RecordedOp { client: id, call, end, key, action });
+        recorded.push(RecordedOp {
+            client: id,
+            call,
+            end,
+            key,
+            action,
+        });
     }
     recorded
 }
@@ -254,8 +304,17 @@ type Outcome = Result<Action, (Status, Option<Action>)>;
 
 async fn put(client: &Client, key: &str, value: Value) -> Outcome {
     match client.put(key.to_owned(), value.to_string()).await {
-        Ok(revision) => Ok(Action::Put { value, revision: Some(revision) }),
-        Err(status) => Err((status, Some(Action::Put { value, revision: None }))),
+        Ok(revision) => Ok(Action::Put {
+            value,
+            revision: Some(revision),
+        }),
+        Err(status) => Err((
+            status,
+            Some(Action::Put {
+                value,
+                revision: None,
+            }),
+        )),
     }
 }
 
@@ -284,23 +343,37 @@ async fn compare_and_swap(client: &Client, key: &str, expected: i64, value: Valu
     };
     let request = pb::TxnRequest {
         compare: vec![compare],
-        success: vec![pb::RequestOp { request: Some(Request::RequestPut(put)) }],
+        success: vec![pb::RequestOp {
+            request: Some(Request::RequestPut(put)),
+        }],
         failure: Vec::new(),
     };
     match client.kv.clone().txn(request).await {
         Ok(response) => {
             let response = response.into_inner();
             let response = Some((response.succeeded, revision(response.header)));
-            Ok(Action::CompareAndSwap { expected, value, response })
+            Ok(Action::CompareAndSwap {
+                expected,
+                value,
+                response,
+            })
         }
-        Err(status) => {
-            Err((status, Some(Action::CompareAndSwap { expected, value, response: None })))
-        }
+        Err(status) => Err((
+            status,
+            Some(Action::CompareAndSwap {
+                expected,
+                value,
+                response: None,
+            }),
+        )),
     }
 }
 
 async fn delete(client: &Client, key: &str) -> Outcome {
-    let request = pb::DeleteRangeRequest { key: Bytes::from(key.to_owned()), ..Default::default() };
+    let request = pb::DeleteRangeRequest {
+        key: Bytes::from(key.to_owned()),
+        ..Default::default()
+    };
     match client.kv.clone().delete_range(request).await {
         Ok(response) => {
             let response = response.into_inner();
@@ -313,7 +386,10 @@ async fn delete(client: &Client, key: &str) -> Outcome {
 }
 
 fn parse_value(value: &[u8]) -> Value {
-    std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).expect("a numeric value")
+    std::str::from_utf8(value)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .expect("a numeric value")
 }
 
 /// Watches one member up to the final revision, resuming whenever the stream breaks.
@@ -324,7 +400,12 @@ async fn run_watcher(shared: Arc<Shared>, index: usize) -> Vec<WatchRecord> {
         let record = record_watch(&shared, &shared.watch_endpoints[index], next_revision).await;
         let is_complete = record.is_ok();
         let record = record.unwrap_or_else(|record| record);
-        if let Some(last) = record.responses.iter().flat_map(|batch| &batch.changes).next_back() {
+        if let Some(last) = record
+            .responses
+            .iter()
+            .flat_map(|batch| &batch.changes)
+            .next_back()
+        {
             next_revision = last.revision + 1;
         }
         records.push(record);
@@ -359,10 +440,16 @@ async fn record_watch(
         ..Default::default()
     };
     let send = |request| {
-        let _ = requests.send(pb::WatchRequest { request_union: Some(request) });
+        let _ = requests.send(pb::WatchRequest {
+            request_union: Some(request),
+        });
     };
     send(RequestUnion::CreateRequest(create));
-    let mut responses = match client.watch.watch(UnboundedReceiverStream::new(receiver)).await {
+    let mut responses = match client
+        .watch
+        .watch(UnboundedReceiverStream::new(receiver))
+        .await
+    {
         Ok(responses) => responses.into_inner(),
         Err(_) => return Err(record),
     };
@@ -389,8 +476,13 @@ async fn record_watch(
         let changes: Vec<_> = response.events.iter().map(to_change).collect();
         // A progress notification means that all events up to its revision have been delivered.
         let header_revision = revision(response.header);
-        let delivered_revision = changes.last().map_or(header_revision, |change| change.revision);
-        record.responses.push(WatchBatch { revision: header_revision, changes });
+        let delivered_revision = changes
+            .last()
+            .map_or(header_revision, |change| change.revision);
+        record.responses.push(WatchBatch {
+            revision: header_revision,
+            changes,
+        });
         if delivered_revision.unsigned_abs() >= shared.final_revision.load(Ordering::Relaxed) {
             return Ok(record);
         }
@@ -404,6 +496,9 @@ fn to_change(event: &mvccpb::Event) -> Change {
         key: String::from_utf8_lossy(&pair.key).into_owned(),
         value: (event.r#type == 0).then(|| parse_value(&pair.value)),
         created: pair.version == 1,
-        previous: event.prev_kv.as_ref().map(|previous| parse_value(&decode(previous).value)),
+        previous: event
+            .prev_kv
+            .as_ref()
+            .map(|previous| parse_value(&decode(previous).value)),
     }
 }

@@ -26,29 +26,30 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const READY_TEXT: &str = "ready to serve client requests";
 /// Number of log lines printed when a test fails.
 const LOG_TAIL_LINES: usize = 80;
-/// The ports for test servers. They are below the kernel's ephemeral port range, so that no client can take a port
-/// before the server binds it.
+/// The ports for test servers. They are below the kernel's ephemeral port range, so that no client
+/// can take a port before the server binds it.
 const PORTS: Range<u16> = 10_000..32_000;
 /// Ports that a test process reserves at once.
 const PORT_BLOCK: u16 = 100;
 
-/// Returns an unused port on 127.0.0.1. No other test gets the same port, even while its member is restarting.
+/// Returns an unused port on 127.0.0.1. No other test gets the same port, even while its member is
+/// restarting.
 pub fn free_port() -> u16 {
     static RESERVED: Mutex<Range<u16>> = Mutex::new(0..0);
     let mut reserved = RESERVED.lock();
     loop {
         match reserved.next() {
             None => *reserved = reserve_ports(),
-            // Probe by connecting, not binding: a process that another test is spawning could inherit a bound socket,
-            // and briefly keep the port in use.
+            // Probe by connecting, not binding: a process that another test is spawning could
+            // inherit a bound socket, and briefly keep the port in use.
             Some(port) if TcpStream::connect(("127.0.0.1", port)).is_err() => return port,
             Some(_) => {}
         }
     }
 }
 
-/// Reserves a block of ports for the lifetime of this test process. Binding an abstract Unix socket that is named after
-/// the block keeps other test processes from reserving it.
+/// Reserves a block of ports for the lifetime of this test process. Binding an abstract Unix socket
+/// that is named after the block keeps other test processes from reserving it.
 fn reserve_ports() -> Range<u16> {
     for first in PORTS.step_by(PORT_BLOCK.into()) {
         let name = SocketAddr::from_abstract_name(format!("metastore-test-ports-{first}"));
@@ -128,7 +129,11 @@ impl MemberBuilder {
 
     /// Adds several arguments.
     pub fn flags(mut self, arguments: &[impl AsRef<str>]) -> Self {
-        self.arguments.extend(arguments.iter().map(|argument| argument.as_ref().to_owned()));
+        self.arguments.extend(
+            arguments
+                .iter()
+                .map(|argument| argument.as_ref().to_owned()),
+        );
         self
     }
 
@@ -154,7 +159,8 @@ impl MemberBuilder {
         format!("127.0.0.1:{}", self.peer_port)
     }
 
-    /// Advertises this `host:port` to peers instead of [`peer_address`](Self::peer_address), e.g. that of a relay.
+    /// Advertises this `host:port` to peers instead of [`peer_address`](Self::peer_address), e.g.
+    /// that of a relay.
     pub fn advertise_peer(mut self, address: String) -> Self {
         self.advertised_peer = Some(address);
         self
@@ -178,7 +184,8 @@ impl MemberBuilder {
         self
     }
 
-    /// Uses fixed ports, for an existing data directory that already records the members' addresses.
+    /// Uses fixed ports, for an existing data directory that already records the members'
+    /// addresses.
     pub fn ports(mut self, client: u16, peer: u16) -> Self {
         (self.client_port, self.peer_port) = (client, peer);
         self
@@ -207,15 +214,20 @@ impl MemberBuilder {
         self
     }
 
-    /// Whether the member forms an empty single-member cluster. A member that mirrors another cluster is not empty: it
-    /// starts from a snapshot of that cluster.
+    /// Whether the member forms an empty single-member cluster. A member that mirrors another
+    /// cluster is not empty: it starts from a snapshot of that cluster.
     fn bootstraps_standalone(&self) -> bool {
-        let is_mirror = self.arguments.iter().any(|flag| flag.starts_with("--mirror-endpoints"));
+        let is_mirror = self
+            .arguments
+            .iter()
+            .any(|flag| flag.starts_with("--mirror-endpoints"));
         self.initial_cluster.len() <= 1 && !self.is_joining && !self.uses_discovery && !is_mirror
     }
 
     fn executable_path(&self) -> PathBuf {
-        self.executable.clone().unwrap_or_else(|| self.binary.path())
+        self.executable
+            .clone()
+            .unwrap_or_else(|| self.binary.path())
     }
 
     /// Sets all initial members (name, peer URL), this one included.
@@ -239,7 +251,10 @@ impl MemberBuilder {
 
     /// The URL that other members use.
     pub fn peer_url(&self) -> String {
-        let address = self.advertised_peer.clone().unwrap_or_else(|| self.peer_address());
+        let address = self
+            .advertised_peer
+            .clone()
+            .unwrap_or_else(|| self.peer_address());
         format!("{}://{address}", self.peer_scheme)
     }
 
@@ -260,8 +275,11 @@ impl MemberBuilder {
         let initial_cluster = if self.initial_cluster.is_empty() {
             format!("{}={peer}", self.name)
         } else {
-            let members: Vec<_> =
-                self.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
+            let members: Vec<_> = self
+                .initial_cluster
+                .iter()
+                .map(|(name, url)| format!("{name}={url}"))
+                .collect();
             members.join(",")
         };
         let mut arguments = vec![
@@ -269,11 +287,18 @@ impl MemberBuilder {
             format!("--data-dir={}", self.data_dir.display()),
             format!("--listen-client-urls={client}"),
             format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={}://{}", self.peer_scheme, self.peer_address()),
+            format!(
+                "--listen-peer-urls={}://{}",
+                self.peer_scheme,
+                self.peer_address()
+            ),
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={initial_cluster}"),
             "--initial-cluster-token=metastore-tests".into(),
-            format!("--initial-cluster-state={}", if self.is_joining { "existing" } else { "new" }),
+            format!(
+                "--initial-cluster-state={}",
+                if self.is_joining { "existing" } else { "new" }
+            ),
         ];
         if self.uses_discovery {
             arguments.retain(|argument| !argument.starts_with("--initial-cluster"));
@@ -291,9 +316,17 @@ impl MemberBuilder {
         let mut command = Command::new(binaries::strace());
         command
             // Run the tracer as a grandchild, so that our child process is the member itself.
-            .args(["--daemonize", "--follow-forks", "--seccomp-bpf", "--quiet=all"])
+            .args([
+                "--daemonize",
+                "--follow-forks",
+                "--seccomp-bpf",
+                "--quiet=all",
+            ])
             .args(["--output=/dev/null", "--trace=fsync,fdatasync"])
-            .arg(format!("--inject=fsync,fdatasync:delay_exit={}", delay.as_micros()))
+            .arg(format!(
+                "--inject=fsync,fdatasync:delay_exit={}",
+                delay.as_micros()
+            ))
             .arg(binary);
         command
     }
@@ -322,13 +355,15 @@ impl MemberBuilder {
     pub async fn run_until_exit(self) -> (ExitStatus, String) {
         let mut member = self.spawn();
         member.expected_to_fail = true;
-        let status = member.wait_for_exit("it refuses to start", STOP_TIMEOUT).await;
+        let status = member
+            .wait_for_exit("it refuses to start", STOP_TIMEOUT)
+            .await;
         (status, member.log())
     }
 }
 
-/// A server process, which may be running, paused or killed. Dropping it kills the process, and prints its log if the
-/// test is failing.
+/// A server process, which may be running, paused or killed. Dropping it kills the process, and
+/// prints its log if the test is failing.
 #[derive(Debug)]
 pub struct Member {
     builder: MemberBuilder,
@@ -380,7 +415,10 @@ impl Member {
     pub fn metric(&self, sample: &str) -> f64 {
         let families = exposition::parse(&http::get(&self.address(), "/metrics").text());
         let samples = families.values().flat_map(|family| &family.samples);
-        samples.filter(|((name, _), _)| name == sample).map(|(_, value)| value).sum()
+        samples
+            .filter(|((name, _), _)| name == sample)
+            .map(|(_, value)| value)
+            .sum()
     }
 
     /// Returns the output of the most recent process.
@@ -389,12 +427,20 @@ impl Member {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.builder.dir.path().join(format!("log-{}.txt", self.start_count))
+        self.builder
+            .dir
+            .path()
+            .join(format!("log-{}.txt", self.start_count))
     }
 
-    /// Like [`restart`](Self::restart), without waiting for readiness, which may require other members to start.
+    /// Like [`restart`](Self::restart), without waiting for readiness, which may require other
+    /// members to start.
     pub fn respawn(&mut self) {
-        assert!(self.child.is_none(), "{} is already running", self.builder.name);
+        assert!(
+            self.child.is_none(),
+            "{} is already running",
+            self.builder.name
+        );
         self.start_count += 1;
         self.has_new_data_dir = !self.builder.data_dir.exists();
         let log = std::fs::File::create(self.log_path()).expect("the test directory is writable");
@@ -409,13 +455,16 @@ impl Member {
             .stderr(log)
             .spawn()
             .unwrap_or_else(|error| {
-                panic!("cannot start {}: {error}", self.builder.executable_path().display())
+                panic!(
+                    "cannot start {}: {error}",
+                    self.builder.executable_path().display()
+                )
             });
         self.child = Some(child);
     }
 
-    /// Waits until the member serves clients. For a new single-member cluster, also waits until the cluster and
-    /// storage versions are set.
+    /// Waits until the member serves clients. For a new single-member cluster, also waits until the
+    /// cluster and storage versions are set.
     pub async fn ready(&mut self) {
         self.wait_for_ready_log().await;
         if self.has_new_data_dir && self.builder.bootstraps_standalone() {
@@ -428,12 +477,14 @@ impl Member {
         self.wait_for_log_line(&[READY_TEXT]).await;
     }
 
-    /// Waits until a new member has set the cluster and storage versions. That happens up to four seconds after it
-    /// starts serving, and changes its status, metrics and downgrade responses.
+    /// Waits until a new member has set the cluster and storage versions. That happens up to four
+    /// seconds after it starts serving, and changes its status, metrics and downgrade
+    /// responses.
     pub async fn wait_for_versions(&mut self) {
         // METASTORE_TEST_ETCD may name an older etcd, which never logs storage version 3.7.0.
         if std::env::var_os("METASTORE_TEST_ETCD").is_none() {
-            self.wait_for_log_line(&["updated storage version", "3.7.0"]).await;
+            self.wait_for_log_line(&["updated storage version", "3.7.0"])
+                .await;
         }
     }
 
@@ -441,7 +492,11 @@ impl Member {
         let name = self.builder.name.clone();
         let start = Instant::now();
         loop {
-            if self.log().lines().any(|line| texts.iter().all(|text| line.contains(text))) {
+            if self
+                .log()
+                .lines()
+                .any(|line| texts.iter().all(|text| line.contains(text)))
+            {
                 return;
             }
             if let Some(status) = self.try_wait() {
@@ -457,7 +512,11 @@ impl Member {
 
     /// Reaps the process and returns its status, if it has exited.
     pub fn try_wait(&mut self) -> Option<ExitStatus> {
-        let status = self.child.as_mut()?.try_wait().expect("the child can be waited for")?;
+        let status = self
+            .child
+            .as_mut()?
+            .try_wait()
+            .expect("the child can be waited for")?;
         self.child = None;
         Some(status)
     }
@@ -480,9 +539,14 @@ impl Member {
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        let child =
-            self.child.as_ref().unwrap_or_else(|| panic!("{} is not running", self.builder.name));
-        let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a process id");
+        let child = self
+            .child
+            .as_ref()
+            .unwrap_or_else(|| panic!("{} is not running", self.builder.name));
+        let id = i32::try_from(child.id())
+            .ok()
+            .and_then(Pid::from_raw)
+            .expect("a process id");
         kill_process(id, signal).expect("the child can be signalled");
     }
 
@@ -530,7 +594,11 @@ impl Member {
     pub async fn wait_until_serving(&self) {
         let client = self.client();
         eventually("a linearizable read succeeds", START_TIMEOUT, || async {
-            client.get("health").await.map(drop).map_err(|status| status.to_string())
+            client
+                .get("health")
+                .await
+                .map(drop)
+                .map_err(|status| status.to_string())
         })
         .await;
     }
@@ -539,9 +607,13 @@ impl Member {
     pub fn assert_log_is_clean(&self) {
         for line in self.log().lines() {
             let is_error = line.contains("panicked at")
-                || ["\"level\":\"error\"", "\"level\":\"fatal\"", "\"level\":\"panic\""]
-                    .iter()
-                    .any(|level| line.contains(level));
+                || [
+                    "\"level\":\"error\"",
+                    "\"level\":\"fatal\"",
+                    "\"level\":\"panic\"",
+                ]
+                .iter()
+                .any(|level| line.contains(level));
             assert!(!is_error, "{} logged: {line}", self.builder.name);
         }
     }

@@ -17,11 +17,16 @@ const IN_NAMESPACES: &str = "METASTORE_TEST_IN_NAMESPACES";
 #[track_caller]
 pub fn skip(reason: &str) {
     let is_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
-    assert!(!is_ci, "this test cannot run, and CI must not skip it: {reason}");
+    assert!(
+        !is_ci,
+        "this test cannot run, and CI must not skip it: {reason}"
+    );
 
     // Unlike `eprintln!`, a direct write is not captured by the test runner.
     let line = format!("SKIPPED {}: {}\n", test_name(), reason.trim());
-    std::io::stderr().write_all(line.as_bytes()).expect("stderr is writable");
+    std::io::stderr()
+        .write_all(line.as_bytes())
+        .expect("stderr is writable");
 }
 
 /// What a test needs to change without affecting the machine.
@@ -54,7 +59,13 @@ pub fn enter_namespaces(namespaces: Namespaces) -> bool {
         }
         command.arg("--mount");
         if namespaces == Namespaces::MountAndNetwork {
-            command.args(["--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]);
+            command.args([
+                "--net",
+                "sh",
+                "-c",
+                "ip link set lo up && exec \"$@\"",
+                "sh",
+            ]);
         }
         command
     };
@@ -90,17 +101,31 @@ pub fn enter_namespaces(namespaces: Namespaces) -> bool {
 ///
 /// Outside the namespaces, or if the mount fails.
 pub fn replace_system_file(path: &str, content: &str) {
-    assert!(std::env::var_os(IN_NAMESPACES).is_some(), "this would change {path} for the machine");
+    assert!(
+        std::env::var_os(IN_NAMESPACES).is_some(),
+        "this would change {path} for the machine"
+    );
     let mut file = tempfile::NamedTempFile::new().expect("the temporary directory is writable");
-    file.write_all(content.as_bytes()).expect("the temporary file is writable");
+    file.write_all(content.as_bytes())
+        .expect("the temporary file is writable");
 
-    let output = Command::new("mount").arg("--bind").arg(file.path()).arg(path).output();
-    assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{path}: {output:?}");
+    let output = Command::new("mount")
+        .arg("--bind")
+        .arg(file.path())
+        .arg(path)
+        .output();
+    assert!(
+        output.as_ref().is_ok_and(|output| output.status.success()),
+        "{path}: {output:?}"
+    );
 }
 
 /// The test runner names each test's thread after the test.
 fn test_name() -> String {
-    std::thread::current().name().expect("this is the test's own thread").to_owned()
+    std::thread::current()
+        .name()
+        .expect("this is the test's own thread")
+        .to_owned()
 }
 
 #[cfg(test)]
@@ -115,7 +140,10 @@ mod tests {
         }
         let run = |ci| {
             let mut command = Command::new(std::env::current_exe().unwrap());
-            command.args(["--exact", &test_name()]).env(IS_CHILD, "1").env("CI", ci);
+            command
+                .args(["--exact", &test_name()])
+                .env(IS_CHILD, "1")
+                .env("CI", ci);
             command.output().unwrap()
         };
 

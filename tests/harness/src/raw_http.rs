@@ -1,4 +1,5 @@
-//! A hand-written HTTP/1.1 client. The tests compare what is on the wire, so nothing may be normalized.
+//! A hand-written HTTP/1.1 client. The tests compare what is on the wire, so nothing may be
+//! normalized.
 
 use std::time::Duration;
 
@@ -24,7 +25,11 @@ pub struct HttpRequest {
 impl HttpRequest {
     /// A request without a body.
     pub fn new(method: &str, target: &str) -> Self {
-        Self { method: method.to_owned(), target: target.to_owned(), ..Self::default() }
+        Self {
+            method: method.to_owned(),
+            target: target.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// Sets the body.
@@ -40,7 +45,9 @@ impl HttpRequest {
     }
 
     fn has_header(&self, name: &str) -> bool {
-        self.headers.iter().any(|(other, _)| other.eq_ignore_ascii_case(name))
+        self.headers
+            .iter()
+            .any(|(other, _)| other.eq_ignore_ascii_case(name))
     }
 
     /// The request line and the headers, as sent to `address`.
@@ -63,7 +70,9 @@ impl HttpRequest {
 
     /// Sends the request to `host:port` and reads the response headers.
     pub async fn open(&self, address: &str) -> HttpStream {
-        let mut stream = TcpStream::connect(address).await.expect("the server is listening");
+        let mut stream = TcpStream::connect(address)
+            .await
+            .expect("the server is listening");
         stream
             .write_all(self.head(address).as_bytes())
             .await
@@ -80,25 +89,39 @@ impl HttpRequest {
             head.push_str(&line);
         }
         let (status, headers) = parse_head(&head);
-        HttpStream { status, headers, reader, line_buffer: Vec::new() }
+        HttpStream {
+            status,
+            headers,
+            reader,
+            line_buffer: Vec::new(),
+        }
     }
 
     /// Sends the request and reads the whole response.
     pub async fn send(&self, address: &str) -> HttpResponse {
         let mut stream = self.open(address).await;
         let body = stream.read_body(self.method == "HEAD").await;
-        HttpResponse { status: stream.status, headers: stream.headers, body }
+        HttpResponse {
+            status: stream.status,
+            headers: stream.headers,
+            body,
+        }
     }
 }
 
 /// Parses the status code and the headers of a response. Converts header names to lower case.
 pub(crate) fn parse_head(head: &str) -> (u16, Vec<(String, String)>) {
     let mut lines = head.lines();
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok());
+    let status = lines
+        .next()
+        .and_then(|line| line.split(' ').nth(1)?.parse().ok());
     let headers = lines
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()));
-    (status.unwrap_or_else(|| panic!("no status line: {head:?}")), headers.collect())
+    (
+        status.unwrap_or_else(|| panic!("no status line: {head:?}")),
+        headers.collect(),
+    )
 }
 
 async fn read_line(reader: &mut BufReader<TcpStream>) -> String {
@@ -146,7 +169,10 @@ impl HttpResponse {
 }
 
 fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    headers
+        .iter()
+        .find(|(other, _)| other == name)
+        .map(|(_, value)| value.as_str())
 }
 
 /// A response whose body is still streaming.
@@ -209,7 +235,9 @@ impl HttpStream {
 
     async fn read_body(&mut self, no_body: bool) -> Vec<u8> {
         let mut body = Vec::new();
-        let length = self.header("content-length").and_then(|length| length.parse::<usize>().ok());
+        let length = self
+            .header("content-length")
+            .and_then(|length| length.parse::<usize>().ok());
         if no_body || length == Some(0) {
             return body;
         }

@@ -14,12 +14,13 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::member::free_port;
 
-/// The number of bytes that the relay reads at once. A slow link delivers a chunk once its last byte would have
-/// arrived.
+/// The number of bytes that the relay reads at once. A slow link delivers a chunk once its last
+/// byte would have arrived.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// Maximum number of chunks in flight.
 const CHUNKS_MAX: usize = 4096;
-/// Socket receive buffer. By default the kernel buffers megabytes, which would delay everything sent later.
+/// Socket receive buffer. By default the kernel buffers megabytes, which would delay everything
+/// sent later.
 const RECEIVE_BUFFER_BYTES: u32 = 64 * 1024;
 /// How late a timer may fire. The bandwidth calculation compensates for this delay.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
@@ -31,7 +32,8 @@ pub struct Direction {
     pub latency: Duration,
     /// Bandwidth per connection. `None` is unlimited.
     pub bytes_per_second: Option<u32>,
-    /// Holds back all data without closing the connection. The data is delivered once this flag is cleared.
+    /// Holds back all data without closing the connection. The data is delivered once this flag is
+    /// cleared.
     pub is_blackholed: bool,
 }
 
@@ -46,19 +48,27 @@ pub struct Link {
     pub refuses_connections: bool,
     /// New connections hang, as behind a firewall that only passes established ones.
     pub established_only: bool,
-    /// Stalls a connection permanently once one side sends this many bytes at once, like an MTU black hole.
+    /// Stalls a connection permanently once one side sends this many bytes at once, like an MTU
+    /// black hole.
     pub stalls_at_bytes: Option<usize>,
 }
 
 impl Link {
     /// A symmetric link.
     pub fn symmetric(direction: Direction) -> Self {
-        Self { requests: direction, responses: direction, ..Self::default() }
+        Self {
+            requests: direction,
+            responses: direction,
+            ..Self::default()
+        }
     }
 
     /// A link with this round-trip time.
     pub fn with_round_trip(time: Duration) -> Self {
-        Self::symmetric(Direction { latency: time / 2, ..Direction::default() })
+        Self::symmetric(Direction {
+            latency: time / 2,
+            ..Direction::default()
+        })
     }
 
     /// A link with limited bandwidth.
@@ -71,7 +81,10 @@ impl Link {
 
     /// A link that delivers nothing, like an unplugged cable.
     pub fn blackholed() -> Self {
-        Self::symmetric(Direction { is_blackholed: true, ..Direction::default() })
+        Self::symmetric(Direction {
+            is_blackholed: true,
+            ..Direction::default()
+        })
     }
 }
 
@@ -91,7 +104,11 @@ impl Relay {
         let listener = listen(address).expect("the port is free");
         let link = watch::Sender::new(link);
         let accept_task = tokio::spawn(accept(listener, address, target, link.subscribe()));
-        Self { address, link, accept_task }
+        Self {
+            address,
+            link,
+            accept_task,
+        }
     }
 
     /// `host:port` of the relay.
@@ -127,7 +144,11 @@ async fn accept(
             }
         }
         drop(listener);
-        if link.wait_for(|link| !link.refuses_connections).await.is_err() {
+        if link
+            .wait_for(|link| !link.refuses_connections)
+            .await
+            .is_err()
+        {
             return;
         }
         listener = listen(address).expect("the port is still free");
@@ -193,11 +214,19 @@ async fn forward(
             if !matches!(from.read_buf(&mut chunk).await, Ok(1..)) {
                 return;
             }
-            if link.borrow().stalls_at_bytes.is_some_and(|bytes| chunk.len() >= bytes) {
+            if link
+                .borrow()
+                .stalls_at_bytes
+                .is_some_and(|bytes| chunk.len() >= bytes)
+            {
                 let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
                 return;
             }
-            let Direction { latency, bytes_per_second, .. } = direction(&link.borrow());
+            let Direction {
+                latency,
+                bytes_per_second,
+                ..
+            } = direction(&link.borrow());
             let now = Instant::now();
             busy_until = match bytes_per_second {
                 None => now,
@@ -277,21 +306,32 @@ mod tests {
         stream.read_exact(&mut delayed).await.unwrap();
         assert_eq!(delayed, [7]);
 
-        relay.set(Link { refuses_connections: true, ..Link::default() });
+        relay.set(Link {
+            refuses_connections: true,
+            ..Link::default()
+        });
         let reset = stream.read_exact(&mut delayed).await.unwrap_err();
         assert_eq!(reset.kind(), io::ErrorKind::ConnectionReset);
-        crate::eventually("new connections are refused", Duration::from_secs(10), || async {
-            match TcpStream::connect(relay.address()).await {
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
+        crate::eventually(
+            "new connections are refused",
+            Duration::from_secs(10),
+            || async {
+                match TcpStream::connect(relay.address()).await {
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
+            },
+        )
         .await;
         relay.set(Link::default());
-        crate::eventually("the relay listens again", Duration::from_secs(10), || async {
-            let connected = TcpStream::connect(relay.address()).await;
-            connected.map(drop).map_err(|error| error.to_string())
-        })
+        crate::eventually(
+            "the relay listens again",
+            Duration::from_secs(10),
+            || async {
+                let connected = TcpStream::connect(relay.address()).await;
+                connected.map(drop).map_err(|error| error.to_string())
+            },
+        )
         .await;
     }
 }

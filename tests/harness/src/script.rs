@@ -1,7 +1,7 @@
 //! The language of the differential tests.
 //!
-//! A script is one line of steps separated by `;`. That keeps each edge case in a table to one line, and a failing
-//! random script can be pasted in as a new case.
+//! A script is one line of steps separated by `;`. That keeps each edge case in a table to one
+//! line, and a failing random script can be pasted in as a new case.
 //!
 //! ```text
 //! put KEY VALUE [lease=ID] [prev] [ignore_value] [ignore_lease]
@@ -24,12 +24,13 @@
 //! ```
 //!
 //! * OPERATION: put, get, del, txn, or `nothing` (an operation without a request).
-//! * COMPARE: `ver|create|mod|val|lease RANGE =|!=|<|> OPERAND`; `tN` and `rN` give the target and result
-//!   as raw enum values; the operand `nothing` omits the operand.
-//! * RANGE: `a` one key, `a..b` the range `[a, b)`, `a..` all keys from a, `a*` a prefix, `*` everything.
+//! * COMPARE: `ver|create|mod|val|lease RANGE =|!=|<|> OPERAND`; `tN` and `rN` give the target and
+//!   result as raw enum values; the operand `nothing` omits the operand.
+//! * RANGE: `a` one key, `a..b` the range `[a, b)`, `a..` all keys from a, `a*` a prefix, `*`
+//!   everything.
 //! * KEY, VALUE: text; `''` is empty, `\xHH` one byte, `a~N` the letter a repeated N times.
-//! * R: a revision; `@+2` is the script's starting revision plus 2. ID: a number, or
-//!   `self` for the responding member.
+//! * R: a revision; `@+2` is the script's starting revision plus 2. ID: a number, or `self` for the
+//!   responding member.
 
 use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
@@ -61,10 +62,20 @@ pub enum Step {
     KeepAlive(pb::LeaseKeepAliveRequest),
     HashKv(pb::HashKvRequest),
     Status,
-    Watch { stream: String, request: pb::WatchCreateRequest },
-    Cancel { stream: String, id: i64 },
-    Progress { stream: String },
-    Close { stream: String },
+    Watch {
+        stream: String,
+        request: pb::WatchCreateRequest,
+    },
+    Cancel {
+        stream: String,
+        id: i64,
+    },
+    Progress {
+        stream: String,
+    },
+    Close {
+        stream: String,
+    },
     Settle,
     Members(pb::MemberListRequest),
     MemberAdd(pb::MemberAddRequest),
@@ -75,7 +86,10 @@ pub enum Step {
     Alarm(pb::AlarmRequest),
     Downgrade(pb::DowngradeRequest),
     Defragment,
-    Raw { path: String, message: Bytes },
+    Raw {
+        path: String,
+        message: Bytes,
+    },
 }
 
 /// Splits a script into its steps.
@@ -95,7 +109,11 @@ pub fn split(script: &str) -> Vec<&str> {
         }
     }
     steps.push(&script[start..]);
-    steps.into_iter().map(str::trim).filter(|step| !step.is_empty()).collect()
+    steps
+        .into_iter()
+        .map(str::trim)
+        .filter(|step| !step.is_empty())
+        .collect()
 }
 
 /// Parses one step.
@@ -104,9 +122,18 @@ pub fn split(script: &str) -> Vec<&str> {
 ///
 /// If the step is malformed, which is a bug in the test.
 pub fn parse(text: &str, symbols: Symbols) -> Step {
-    let mut parser = Parser { text, tokens: tokens(text), next: 0, symbols };
+    let mut parser = Parser {
+        text,
+        tokens: tokens(text),
+        next: 0,
+        symbols,
+    };
     let step = parser.step();
-    assert!(parser.peek().is_none(), "`{text}`: unexpected `{}`", parser.word());
+    assert!(
+        parser.peek().is_none(),
+        "`{text}`: unexpected `{}`",
+        parser.word()
+    );
     step
 }
 
@@ -141,7 +168,9 @@ impl<'a> Parser<'a> {
     }
 
     fn word(&mut self) -> &'a str {
-        let word = self.peek().unwrap_or_else(|| panic!("`{}` ends too early", self.text));
+        let word = self
+            .peek()
+            .unwrap_or_else(|| panic!("`{}` ends too early", self.text));
         self.next += 1;
         word
     }
@@ -180,9 +209,14 @@ impl<'a> Parser<'a> {
         if let Some(offset) = word.strip_prefix('@') {
             let offset = offset.strip_prefix('+').unwrap_or(offset);
             return self.symbols.start_revision
-                + if offset.is_empty() { 0 } else { self.number(offset) };
+                + if offset.is_empty() {
+                    0
+                } else {
+                    self.number(offset)
+                };
         }
-        word.parse().unwrap_or_else(|_| panic!("`{}`: `{word}` is not a number", self.text))
+        word.parse()
+            .unwrap_or_else(|_| panic!("`{}`: `{word}` is not a number", self.text))
     }
 
     fn next_number(&mut self) -> i64 {
@@ -195,7 +229,8 @@ impl<'a> Parser<'a> {
         if word == "self" {
             return self.symbols.member;
         }
-        word.parse().unwrap_or_else(|_| panic!("`{}`: `{word}` is not a member ID", self.text))
+        word.parse()
+            .unwrap_or_else(|_| panic!("`{}`: `{word}` is not a member ID", self.text))
     }
 
     fn step(&mut self) -> Step {
@@ -216,29 +251,52 @@ impl<'a> Parser<'a> {
                 id: self.next_number(),
                 ttl: self.next_number(),
             }),
-            "revoke" => Step::Revoke(pb::LeaseRevokeRequest { id: self.next_number() }),
+            "revoke" => Step::Revoke(pb::LeaseRevokeRequest {
+                id: self.next_number(),
+            }),
             "ttl" => {
                 let id = self.next_number();
-                Step::TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: self.consume_if("keys") })
+                Step::TimeToLive(pb::LeaseTimeToLiveRequest {
+                    id,
+                    keys: self.consume_if("keys"),
+                })
             }
             "leases" => Step::Leases,
-            "keepalive" => Step::KeepAlive(pb::LeaseKeepAliveRequest { id: self.next_number() }),
-            "hashkv" => Step::HashKv(pb::HashKvRequest { revision: self.next_number() }),
+            "keepalive" => Step::KeepAlive(pb::LeaseKeepAliveRequest {
+                id: self.next_number(),
+            }),
+            "hashkv" => Step::HashKv(pb::HashKvRequest {
+                revision: self.next_number(),
+            }),
             "status" => Step::Status,
             "watch" => self.watch(),
-            "cancel" => Step::Cancel { stream: self.word().to_owned(), id: self.next_number() },
-            "progress" => Step::Progress { stream: self.word().to_owned() },
-            "close" => Step::Close { stream: self.word().to_owned() },
+            "cancel" => Step::Cancel {
+                stream: self.word().to_owned(),
+                id: self.next_number(),
+            },
+            "progress" => Step::Progress {
+                stream: self.word().to_owned(),
+            },
+            "close" => Step::Close {
+                stream: self.word().to_owned(),
+            },
             "settle" => Step::Settle,
             "members" => Step::Members(pb::MemberListRequest {
                 linearizable: !self.consume_if("serializable"),
             }),
             "add" => self.member_add(),
-            "remove" => Step::MemberRemove(pb::MemberRemoveRequest { id: self.next_member() }),
-            "promote" => Step::MemberPromote(pb::MemberPromoteRequest { id: self.next_member() }),
+            "remove" => Step::MemberRemove(pb::MemberRemoveRequest {
+                id: self.next_member(),
+            }),
+            "promote" => Step::MemberPromote(pb::MemberPromoteRequest {
+                id: self.next_member(),
+            }),
             "update" => {
                 let id = self.next_member();
-                Step::MemberUpdate(pb::MemberUpdateRequest { id, peer_ur_ls: self.urls() })
+                Step::MemberUpdate(pb::MemberUpdateRequest {
+                    id,
+                    peer_ur_ls: self.urls(),
+                })
             }
             "move_leader" => Step::MoveLeader(pb::MoveLeaderRequest {
                 target_id: self.next_member(),
@@ -268,7 +326,11 @@ impl<'a> Parser<'a> {
 
     fn range(&mut self) -> pb::RangeRequest {
         let (key, range_end) = range(self.word());
-        let mut request = pb::RangeRequest { key, range_end, ..Default::default() };
+        let mut request = pb::RangeRequest {
+            key,
+            range_end,
+            ..Default::default()
+        };
         while let Some((name, value)) = self.option() {
             match name {
                 "rev" => request.revision = self.number(value),
@@ -301,8 +363,11 @@ impl<'a> Parser<'a> {
 
     fn put(&mut self) -> pb::PutRequest {
         let (key, value) = (self.word(), self.word());
-        let mut request =
-            pb::PutRequest { key: literal(key), value: literal(value), ..Default::default() };
+        let mut request = pb::PutRequest {
+            key: literal(key),
+            value: literal(value),
+            ..Default::default()
+        };
         while let Some((name, value)) = self.option() {
             match name {
                 "lease" => request.lease = self.number(value),
@@ -317,7 +382,11 @@ impl<'a> Parser<'a> {
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
         let (key, range_end) = range(self.word());
-        pb::DeleteRangeRequest { key, range_end, prev_kv: self.consume_if("prev") }
+        pb::DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: self.consume_if("prev"),
+        }
     }
 
     fn txn(&mut self) -> pb::TxnRequest {
@@ -380,13 +449,23 @@ impl<'a> Parser<'a> {
         });
         let target = target.strip_prefix('t').unwrap_or(target);
         let target = self.enum_value(target, &["ver", "create", "mod", "val", "lease"]);
-        pb::Compare { result, target, key, range_end, target_union }
+        pb::Compare {
+            result,
+            target,
+            key,
+            range_end,
+            target_union,
+        }
     }
 
     fn watch(&mut self) -> Step {
         let stream = self.word().to_owned();
         let (key, range_end) = range(self.word());
-        let mut request = pb::WatchCreateRequest { key, range_end, ..Default::default() };
+        let mut request = pb::WatchCreateRequest {
+            key,
+            range_end,
+            ..Default::default()
+        };
         while let Some((name, value)) = self.option() {
             match name {
                 "start" => request.start_revision = self.number(value),
@@ -411,7 +490,11 @@ impl<'a> Parser<'a> {
             }
             self.next += 1;
             if word != "," {
-                urls.push(if word == "''" { String::new() } else { word.to_owned() });
+                urls.push(if word == "''" {
+                    String::new()
+                } else {
+                    word.to_owned()
+                });
             }
         }
         urls
@@ -424,7 +507,10 @@ impl<'a> Parser<'a> {
             "disarm" => 2,
             other => self.panic_on_unknown_word(other),
         };
-        let mut request = pb::AlarmRequest { action, ..Default::default() };
+        let mut request = pb::AlarmRequest {
+            action,
+            ..Default::default()
+        };
         if self.peek().is_some() {
             let word = self.word();
             request.alarm = self.enum_value(word, &["none", "nospace", "corrupt"]);
@@ -437,7 +523,10 @@ impl<'a> Parser<'a> {
 
     fn member_add(&mut self) -> Step {
         let peer_ur_ls = self.urls();
-        Step::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner: self.consume_if("learner") })
+        Step::MemberAdd(pb::MemberAddRequest {
+            peer_ur_ls,
+            is_learner: self.consume_if("learner"),
+        })
     }
 }
 
@@ -476,7 +565,9 @@ fn literal(text: &str) -> Bytes {
         return Bytes::new();
     }
     if let Some((letter, count)) = text.split_once('~') {
-        return letter.repeat(count.parse().expect("a~N: N is a number")).into();
+        return letter
+            .repeat(count.parse().expect("a~N: N is a number"))
+            .into();
     }
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -499,7 +590,10 @@ fn decode_hex(text: &str) -> Bytes {
 mod tests {
     use super::*;
 
-    const SYMBOLS: Symbols = Symbols { start_revision: 10, member: 7 };
+    const SYMBOLS: Symbols = Symbols {
+        start_revision: 10,
+        member: 7,
+    };
 
     #[test]
     fn a_nested_transaction_is_one_step() {
@@ -507,12 +601,16 @@ mod tests {
                       else(get * limit=2); compact @";
         let steps = split(script);
         assert_eq!(steps.len(), 2);
-        let Step::Txn(txn) = parse(steps[0], SYMBOLS) else { panic!("a transaction") };
+        let Step::Txn(txn) = parse(steps[0], SYMBOLS) else {
+            panic!("a transaction")
+        };
         assert_eq!(txn.compare.len(), 2);
         assert_eq!(&txn.compare[1].range_end[..], b"c");
         assert_eq!(txn.success.len(), 2);
         assert_eq!(txn.failure.len(), 1);
-        let Step::Compact(compact) = parse(steps[1], SYMBOLS) else { panic!("a compaction") };
+        let Step::Compact(compact) = parse(steps[1], SYMBOLS) else {
+            panic!("a compaction")
+        };
         assert_eq!(compact.revision, 10);
     }
 

@@ -1,4 +1,5 @@
-//! Runs a script on several stores in lockstep, and compares each response with that of the first store.
+//! Runs a script on several stores in lockstep, and compares each response with that of the first
+//! store.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -24,7 +25,8 @@ use crate::client::{Client, decode};
 use crate::script::{Step, Symbols, parse, split};
 use crate::wait::scaled_timeout;
 
-/// A watch stream is quiet after this long without a response. etcd syncs lagging watchers every 100 ms.
+/// A watch stream is quiet after this long without a response. etcd syncs lagging watchers every
+/// 100 ms.
 const QUIET_PERIOD: Duration = Duration::from_millis(150);
 /// How long the stores' watch streams may take to converge.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,13 +84,22 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
 
     let mut executed_steps = String::new();
     for text in split(script) {
-        let _ =
-            write!(executed_steps, "{}{text}", if executed_steps.is_empty() { "" } else { "; " });
+        let _ = write!(
+            executed_steps,
+            "{}{text}",
+            if executed_steps.is_empty() { "" } else { "; " }
+        );
         if depends_on_watch_progress(text) {
             compare_watches(stores, &executed_steps).await?;
         }
         let responses = join_all(stores.iter_mut().map(|store| async move {
-            let step = parse(text, Symbols { start_revision, member: store.member });
+            let step = parse(
+                text,
+                Symbols {
+                    start_revision,
+                    member: store.member,
+                },
+            );
             tokio::time::timeout(scaled_timeout(RESPONSE_TIMEOUT), store.execute(step))
                 .await
                 .unwrap_or_else(|_| "NO RESPONSE".into())
@@ -98,16 +109,20 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
     }
     compare_watches(stores, &executed_steps).await?;
     let hashes = join_all(
-        stores.iter_mut().map(|store| store.execute(Step::HashKv(pb::HashKvRequest::default()))),
+        stores
+            .iter_mut()
+            .map(|store| store.execute(Step::HashKv(pb::HashKvRequest::default()))),
     )
     .await;
     check(stores, &executed_steps, "(final hashkv 0)", &hashes)
 }
 
-/// Returns whether a step's response depends on the watchers' progress. etcd syncs lagging watchers every 100 ms, so a
-/// watcher that is cancelled sooner receives none of its history.
+/// Returns whether a step's response depends on the watchers' progress. etcd syncs lagging watchers
+/// every 100 ms, so a watcher that is cancelled sooner receives none of its history.
 fn depends_on_watch_progress(step: &str) -> bool {
-    ["settle", "compact", "cancel", "progress"].iter().any(|verb| step.starts_with(verb))
+    ["settle", "compact", "cancel", "progress"]
+        .iter()
+        .any(|verb| step.starts_with(verb))
 }
 
 fn check(
@@ -116,7 +131,10 @@ fn check(
     step: &str,
     responses: &[String],
 ) -> Result<(), Box<Difference>> {
-    match responses.iter().position(|response| *response != responses[0]) {
+    match responses
+        .iter()
+        .position(|response| *response != responses[0])
+    {
         None => Ok(()),
         Some(other) => Err(Box::new(Difference {
             script: script.to_owned(),
@@ -127,16 +145,23 @@ fn check(
     }
 }
 
-/// Waits until a downgrade has lowered the cluster version. The server lowers the version on a timer, which would
-/// otherwise race with the script's next step.
+/// Waits until a downgrade has lowered the cluster version. The server lowers the version on a
+/// timer, which would otherwise race with the script's next step.
 async fn wait_for_lower_version(client: &Client, version: String) {
-    let validate = pb::DowngradeRequest { action: DowngradeAction::Validate.into(), version };
-    crate::eventually("the cluster version is lowered", RESPONSE_TIMEOUT, || async {
-        match client.maintenance.clone().downgrade(validate.clone()).await {
-            Err(status) if status.message().contains("invalid downgrade target") => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
+    let validate = pb::DowngradeRequest {
+        action: DowngradeAction::Validate.into(),
+        version,
+    };
+    crate::eventually(
+        "the cluster version is lowered",
+        RESPONSE_TIMEOUT,
+        || async {
+            match client.maintenance.clone().downgrade(validate.clone()).await {
+                Err(status) if status.message().contains("invalid downgrade target") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        },
+    )
     .await;
 }
 
@@ -147,7 +172,9 @@ async fn compare_watches(stores: &[Store], script: &str) -> Result<(), Box<Diffe
     }
     let start = Instant::now();
     loop {
-        let quiet = stores.iter().all(|store| store.streams.values().all(WatchStream::is_quiet));
+        let quiet = stores
+            .iter()
+            .all(|store| store.streams.values().all(WatchStream::is_quiet));
         let received: Vec<_> = stores.iter().map(Store::describe_watches).collect();
         let result = check(stores, script, "(watch streams)", &received);
         let timed_out = start.elapsed() > scaled_timeout(SETTLE_TIMEOUT);
@@ -166,7 +193,12 @@ impl Store {
         })
         .await;
         let member = status.header.map_or(0, |header| header.member_id);
-        Self { name: name.to_owned(), client, member, streams: BTreeMap::new() }
+        Self {
+            name: name.to_owned(),
+            client,
+            member,
+            streams: BTreeMap::new(),
+        }
     }
 
     /// Removes all keys, leases, alarms and watchers, and returns the resulting revision.
@@ -189,19 +221,31 @@ impl Store {
             client.lease.lease_revoke(request).await?;
         }
         let all = Bytes::from_static(b"\0");
-        let request = pb::DeleteRangeRequest { key: all.clone(), range_end: all, prev_kv: false };
+        let request = pb::DeleteRangeRequest {
+            key: all.clone(),
+            range_end: all,
+            prev_kv: false,
+        };
         let response = client.kv.delete_range(request).await?;
         Ok(crate::client::revision(response.into_inner().header))
     }
 
     /// Sends one request and describes its response or error.
     async fn execute(&mut self, step: Step) -> String {
-        self.try_execute(step).await.unwrap_or_else(|status| describe_error(&status))
+        self.try_execute(step)
+            .await
+            .unwrap_or_else(|status| describe_error(&status))
     }
 
     async fn try_execute(&mut self, step: Step) -> Result<String, Status> {
-        let Client { mut kv, mut lease, mut cluster, mut maintenance, channel, .. } =
-            self.client.clone();
+        let Client {
+            mut kv,
+            mut lease,
+            mut cluster,
+            mut maintenance,
+            channel,
+            ..
+        } = self.client.clone();
         Ok(match step {
             Step::Range(request) => describe_range_response(kv.range(request).await?.into_inner()),
             Step::RangeStream(request) => range_stream(&self.client, request).await?,
@@ -217,8 +261,15 @@ impl Store {
             }
             Step::Grant(request) => {
                 let response = lease.lease_grant(request).await?.into_inner();
-                let id = if request.id == 0 { "generated".into() } else { response.id.to_string() };
-                assert!(request.id != 0 || response.id > 0, "a generated lease ID is positive");
+                let id = if request.id == 0 {
+                    "generated".into()
+                } else {
+                    response.id.to_string()
+                };
+                assert!(
+                    request.id != 0 || response.id > 0,
+                    "a generated lease ID is positive"
+                );
                 let header = describe_header(response.header);
                 format!("{header} id={id} ttl={} {}", response.ttl, response.error)
             }
@@ -229,7 +280,10 @@ impl Store {
                 describe_time_to_live(lease.lease_time_to_live(request).await?.into_inner())
             }
             Step::Leases => {
-                let response = lease.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
+                let response = lease
+                    .lease_leases(pb::LeaseLeasesRequest {})
+                    .await?
+                    .into_inner();
                 let ids: Vec<_> = response.leases.iter().map(|lease| lease.id).collect();
                 format!("{} {ids:?}", describe_header(response.header))
             }
@@ -264,9 +318,14 @@ impl Store {
                 describe_members(self.member, response.header, &response.members)
             }
             Step::MemberAdd(request) => {
-                let response =
-                    cluster.member_add(request).await.map_err(ignore_clock)?.into_inner();
-                let added = response.member.map(|member| (member.peer_ur_ls, member.is_learner));
+                let response = cluster
+                    .member_add(request)
+                    .await
+                    .map_err(ignore_clock)?
+                    .into_inner();
+                let added = response
+                    .member
+                    .map(|member| (member.peer_ur_ls, member.is_learner));
                 let members = describe_members(self.member, response.header, &response.members);
                 format!("added (peer URLs, learner)={added:?} {members}")
             }
@@ -300,7 +359,11 @@ impl Store {
                 if request.action() == DowngradeAction::Enable {
                     wait_for_lower_version(&self.client, request.version).await;
                 }
-                format!("{} version={}", describe_header(response.header), response.version)
+                format!(
+                    "{} version={}",
+                    describe_header(response.header),
+                    response.version
+                )
             }
             Step::Defragment => {
                 let request = pb::DefragmentRequest::default();
@@ -320,7 +383,10 @@ impl Store {
         let created_count = |log: &[pb::WatchResponse]| log.iter().filter(|r| r.created).count();
         let before = stream.count(created_count);
         stream.send(RequestUnion::CreateRequest(request));
-        if stream.wait_until(|log| created_count(log) > before, RESPONSE_TIMEOUT).await {
+        if stream
+            .wait_until(|log| created_count(log) > before, RESPONSE_TIMEOUT)
+            .await
+        {
             "responded".into()
         } else {
             "no response".into()
@@ -332,7 +398,9 @@ impl Store {
         let stream = &self.streams[stream];
         let before = stream.count(<[_]>::len);
         stream.send(request);
-        stream.wait_until(|log| log.len() > before, QUIET_PERIOD).await;
+        stream
+            .wait_until(|log| log.len() > before, QUIET_PERIOD)
+            .await;
         // The response is compared later, as part of the stream.
         String::new()
     }
@@ -384,12 +452,18 @@ impl WatchStream {
             let close_reason = read.await.unwrap_or_else(|status| describe_error(&status));
             log.lock().close_reason = Some(close_reason);
         });
-        Self { requests, received, reader }
+        Self {
+            requests,
+            received,
+            reader,
+        }
     }
 
     fn send(&self, request: RequestUnion) {
         // Sending only fails if the server has closed the stream, which the reader task records.
-        let _ = self.requests.send(pb::WatchRequest { request_union: Some(request) });
+        let _ = self.requests.send(pb::WatchRequest {
+            request_union: Some(request),
+        });
         self.received.lock().last_activity = Instant::now();
     }
 
@@ -421,8 +495,8 @@ impl WatchStream {
         }
     }
 
-    /// Describes each watcher's events, ignoring how they are batched, which depends on timing. Also checks that
-    /// revisions are ordered and not split across responses.
+    /// Describes each watcher's events, ignoring how they are batched, which depends on timing.
+    /// Also checks that revisions are ordered and not split across responses.
     fn describe(&self) -> String {
         let received = self.received.lock();
         let mut watchers: BTreeMap<i64, (Vec<String>, i64, bool)> = BTreeMap::new();
@@ -442,10 +516,15 @@ impl WatchStream {
                 if pair.mod_revision < *last_revision
                     || (starts_batch && pair.mod_revision == *last_revision)
                 {
-                    lines.push(format!("VIOLATION: {} after {last_revision}", pair.mod_revision));
+                    lines.push(format!(
+                        "VIOLATION: {} after {last_revision}",
+                        pair.mod_revision
+                    ));
                 }
                 if index == 0 && pair.mod_revision == *last_revision {
-                    lines.push(format!("revision {last_revision} continues in another fragment"));
+                    lines.push(format!(
+                        "revision {last_revision} continues in another fragment"
+                    ));
                 }
                 *last_revision = pair.mod_revision;
                 lines.push(describe_event(event, &pair));
@@ -453,7 +532,9 @@ impl WatchStream {
             *follows_fragment = response.fragment;
             let revision = response.header.map_or(0, |header| header.revision);
             if !response.events.is_empty() && revision < *last_revision {
-                lines.push(format!("VIOLATION: header {revision} below event {last_revision}"));
+                lines.push(format!(
+                    "VIOLATION: header {revision} below event {last_revision}"
+                ));
             }
         }
         let mut text = String::new();
@@ -475,9 +556,9 @@ impl Drop for WatchStream {
     }
 }
 
-/// Waits for a compaction's background work, which changes whether HashKV counts a tombstone at the compact revision.
-/// The work is done once HashKV at `revision` reports the previous compact revision, because that response comes from
-/// the hash that the compaction cached.
+/// Waits for a compaction's background work, which changes whether HashKV counts a tombstone at the
+/// compact revision. The work is done once HashKV at `revision` reports the previous compact
+/// revision, because that response comes from the hash that the compaction cached.
 async fn wait_for_compaction(client: &Client, revision: i64) {
     crate::eventually("a compaction is done", RESPONSE_TIMEOUT, || async {
         match client.hash_kv(revision).await {
@@ -493,7 +574,11 @@ fn describe_watch_control(response: &pb::WatchResponse) -> String {
         "{}{}{} {} compact={} {}",
         if response.created { "created" } else { "" },
         if response.canceled { "canceled" } else { "" },
-        if response.created || response.canceled { "" } else { "progress" },
+        if response.created || response.canceled {
+            ""
+        } else {
+            "progress"
+        },
         describe_header(response.header),
         response.compact_revision,
         response.cancel_reason
@@ -504,7 +589,11 @@ fn describe_event(event: &mvccpb::Event, pair: &KeyValue) -> String {
     let kind = if event.r#type == 0 { "PUT" } else { "DELETE" };
     match &event.prev_kv {
         Some(previous) => {
-            format!("{kind} {} prev_kv {}", describe_kv(pair), describe_encoded_kv(previous))
+            format!(
+                "{kind} {} prev_kv {}",
+                describe_kv(pair),
+                describe_encoded_kv(previous)
+            )
         }
         None => format!("{kind} {}", describe_kv(pair)),
     }
@@ -545,9 +634,9 @@ fn describe_header(header: Option<pb::ResponseHeader>) -> String {
 
 fn describe_bytes(bytes: &[u8]) -> String {
     if bytes.len() > SHOWN_VALUE_BYTES {
-        let checksum = bytes
-            .iter()
-            .fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
+        let checksum = bytes.iter().fold(0u32, |sum, byte| {
+            sum.wrapping_mul(31).wrapping_add(u32::from(*byte))
+        });
         return format!("<{} bytes, sum {checksum}>", bytes.len());
     }
     bytes.escape_ascii().to_string()
@@ -570,7 +659,14 @@ fn describe_encoded_kv(pair: &EncodedKeyValue) -> String {
 }
 
 fn describe_kvs(pairs: &[EncodedKeyValue]) -> String {
-    format!("[{}]", pairs.iter().map(describe_encoded_kv).collect::<Vec<_>>().join(", "))
+    format!(
+        "[{}]",
+        pairs
+            .iter()
+            .map(describe_encoded_kv)
+            .collect::<Vec<_>>()
+            .join(", ")
+    )
 }
 
 fn describe_range_response(response: pb::RangeResponse) -> String {
@@ -583,8 +679,8 @@ fn describe_range_response(response: pb::RangeResponse) -> String {
     )
 }
 
-/// Describes the merged RangeStream response. Message boundaries are unspecified, but only the last message may set
-/// `header`, `count` and `more`.
+/// Describes the merged RangeStream response. Message boundaries are unspecified, but only the last
+/// message may set `header`, `count` and `more`.
 async fn range_stream(client: &Client, request: pb::RangeRequest) -> Result<String, Status> {
     let mut messages = client.kv.clone().range_stream(request).await?.into_inner();
     let mut merged = pb::RangeResponse::default();
@@ -603,7 +699,10 @@ async fn range_stream(client: &Client, request: pb::RangeRequest) -> Result<Stri
 }
 
 fn describe_put_response(response: pb::PutResponse) -> String {
-    let previous = response.prev_kv.as_ref().map_or_else(|| "-".into(), describe_encoded_kv);
+    let previous = response
+        .prev_kv
+        .as_ref()
+        .map_or_else(|| "-".into(), describe_encoded_kv);
     format!("{} prev={previous}", describe_header(response.header))
 }
 
@@ -646,7 +745,11 @@ fn describe_time_to_live(response: pb::LeaseTimeToLiveResponse) -> String {
         response.ttl.to_string()
     };
     // etcd returns the keys in random map order.
-    let mut keys: Vec<_> = response.keys.iter().map(|key| describe_bytes(key)).collect();
+    let mut keys: Vec<_> = response
+        .keys
+        .iter()
+        .map(|key| describe_bytes(key))
+        .collect();
     keys.sort();
     format!(
         "{} id={} granted={} remaining={remaining} {keys:?}",
@@ -661,11 +764,21 @@ async fn keep_alive(client: &Client, request: pb::LeaseKeepAliveRequest) -> Resu
     let (sender, receiver) = mpsc::unbounded_channel();
     let _ = sender.send(request);
     let requests = UnboundedReceiverStream::new(receiver);
-    let mut responses = client.lease.clone().lease_keep_alive(requests).await?.into_inner();
+    let mut responses = client
+        .lease
+        .clone()
+        .lease_keep_alive(requests)
+        .await?
+        .into_inner();
     let Some(response) = responses.message().await? else {
         return Ok("ended".into());
     };
-    Ok(format!("{} id={} ttl={}", describe_header(response.header), response.id, response.ttl))
+    Ok(format!(
+        "{} id={} ttl={}",
+        describe_header(response.header),
+        response.id,
+        response.ttl
+    ))
 }
 
 fn alarm_member(alarm: &pb::AlarmMember, member_id: u64) -> String {
@@ -675,7 +788,8 @@ fn alarm_member(alarm: &pb::AlarmMember, member_id: u64) -> String {
     alarm.member_id.to_string()
 }
 
-/// Returns the sorted errors of a status. Collapses whitespace, which Go's protobuf randomizes on purpose.
+/// Returns the sorted errors of a status. Collapses whitespace, which Go's protobuf randomizes on
+/// purpose.
 fn normalize_errors(errors: &[String], member_id: u64) -> Vec<String> {
     let mut errors: Vec<_> = errors
         .iter()
@@ -704,7 +818,9 @@ fn describe_status_response(response: pb::StatusResponse) -> String {
         0 < response.db_size_in_use && response.db_size_in_use <= response.db_size,
         response.raft_index >= response.raft_applied_index,
         response.raft_applied_index > 0,
-        response.header.is_some_and(|header| header.raft_term == response.raft_term),
+        response
+            .header
+            .is_some_and(|header| header.raft_term == response.raft_term),
         response.downgrade_info,
     )
 }
@@ -732,17 +848,24 @@ fn describe_members(
         })
         .collect();
     lines.sort();
-    format!("{} sorted={sorted} {lines:?}", describe_header(response_header))
+    format!(
+        "{} sorted={sorted} {lines:?}",
+        describe_header(response_header)
+    )
 }
 
-/// Sends arbitrary bytes as a message. Returns only the status code, since error texts differ between gRPC libraries.
+/// Sends arbitrary bytes as a message. Returns only the status code, since error texts differ
+/// between gRPC libraries.
 async fn send_raw(channel: Channel, path: &str, message: Bytes) -> String {
     let mut grpc = tonic::client::Grpc::new(channel);
     if let Err(failure) = grpc.ready().await {
         return format!("no connection: {failure}");
     }
     let path = path.parse().expect("a path");
-    match grpc.unary(tonic::Request::new(message), path, BytesCodec).await {
+    match grpc
+        .unary(tonic::Request::new(message), path, BytesCodec)
+        .await
+    {
         Ok(_) => format!("{:?}", Code::Ok),
         Err(status) => format!("{:?}", status.code()),
     }

@@ -14,9 +14,10 @@ const DEFAULT_TIMEOUT_FACTOR: f64 = 3.0;
 ///
 /// If the variable is not a number.
 pub fn scaled_timeout(duration: Duration) -> Duration {
-    let factor = std::env::var("METASTORE_TEST_TIMEOUT_FACTOR")
-        .map_or(DEFAULT_TIMEOUT_FACTOR, |text| {
-            text.parse().expect("METASTORE_TEST_TIMEOUT_FACTOR is a number")
+    let factor =
+        std::env::var("METASTORE_TEST_TIMEOUT_FACTOR").map_or(DEFAULT_TIMEOUT_FACTOR, |text| {
+            text.parse()
+                .expect("METASTORE_TEST_TIMEOUT_FACTOR is a number")
         });
     duration.mul_f64(factor)
 }
@@ -25,7 +26,8 @@ pub fn scaled_timeout(duration: Duration) -> Duration {
 ///
 /// # Panics
 ///
-/// If `timeout` (scaled by [`scaled_timeout`]) expires. The message includes `condition` and the last failure.
+/// If `timeout` (scaled by [`scaled_timeout`]) expires. The message includes `condition` and the
+/// last failure.
 pub async fn eventually<T, F, Fut>(condition: &str, timeout: Duration, mut attempt: F) -> T
 where
     F: FnMut() -> Fut,
@@ -45,15 +47,18 @@ where
     panic!("timed out after {timeout:?} waiting until {condition}: {last_error}");
 }
 
-/// Runs a test with a timeout, scaled by [`scaled_timeout`]. On a timeout, this panics before dropping `test`,
-/// because a member prints its log only if it is dropped during a panic.
+/// Runs a test with a timeout, scaled by [`scaled_timeout`]. On a timeout, this panics before
+/// dropping `test`, because a member prints its log only if it is dropped during a panic.
 ///
 /// # Panics
 ///
 /// If the test times out.
 pub async fn with_test_timeout(timeout: Duration, test: impl Future<Output = ()>) {
     let mut test = std::pin::pin!(test);
-    if tokio::time::timeout(scaled_timeout(timeout), &mut test).await.is_err() {
+    if tokio::time::timeout(scaled_timeout(timeout), &mut test)
+        .await
+        .is_err()
+    {
         panic!("the test timed out after {timeout:?}");
     }
 }

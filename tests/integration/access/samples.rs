@@ -16,21 +16,36 @@ pub const JSON_RANGE: &str = r#"{"key":"c2VjcmV0Lw==","range_end":"c2VjcmV0MA=="
 pub fn grpc(rpc: &Rpc) -> Body {
     let (key, range_end) = (bytes::Bytes::from("secret/"), bytes::Bytes::from("secret0"));
     match rpc.names().1 {
-        "Range" | "RangeStream" | "DeleteRange" => {
-            one_message(&pb::DeleteRangeRequest { key, range_end, prev_kv: false })
-        }
-        "Txn" => one_message(&crate::support::put_txn(["secret/known".into()].into_iter(), 0)),
+        "Range" | "RangeStream" | "DeleteRange" => one_message(&pb::DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        }),
+        "Txn" => one_message(&crate::support::put_txn(
+            ["secret/known".into()].into_iter(),
+            0,
+        )),
         "Watch" if rpc.path() == rpc::WATCH.path() => {
-            let create =
-                pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
+            let create = pb::WatchCreateRequest {
+                key,
+                range_end,
+                start_revision: 1,
+                ..Default::default()
+            };
             one_message(&pb::WatchRequest::create(create))
         }
         "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive" => {
-            one_message(&pb::LeaseTimeToLiveRequest { id: LEASE, keys: true })
+            one_message(&pb::LeaseTimeToLiveRequest {
+                id: LEASE,
+                keys: true,
+            })
         }
         "MemberAdd" => {
             let peer_ur_ls = vec!["http://127.0.0.1:1".into()];
-            one_message(&pb::MemberAddRequest { peer_ur_ls, is_learner: true })
+            one_message(&pb::MemberAddRequest {
+                peer_ur_ls,
+                is_learner: true,
+            })
         }
         "Alarm" => one_message(&pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate.into(),
@@ -43,8 +58,15 @@ pub fn grpc(rpc: &Rpc) -> Body {
         }
         "Proclaim" | "Resign" => {
             let key = "secret/known".into();
-            let leader = LeaderKey { name: "secret".into(), key, rev: 2, lease: LEASE };
-            one_message(&ResignRequest { leader: Some(leader) })
+            let leader = LeaderKey {
+                name: "secret".into(),
+                key,
+                rev: 2,
+                lease: LEASE,
+            };
+            one_message(&ResignRequest {
+                leader: Some(leader),
+            })
         }
         // The first field of these is a name or a key.
         "Put" | "Unlock" => one_message(&"secret/known".to_owned()),
@@ -58,12 +80,21 @@ pub fn grpc(rpc: &Rpc) -> Body {
 
 pub fn http(route: &Route) -> Vec<HttpRequest> {
     let each_method = |methods: &[&str], target: &str| {
-        methods.iter().map(|method| HttpRequest::new(method, target)).collect()
+        methods
+            .iter()
+            .map(|method| HttpRequest::new(method, target))
+            .collect()
     };
     match route.path {
-        "/v3/*" => ["kv/range", "kv/put", "kv/deleterange", "auth/disable", "maintenance/snapshot"]
-            .map(|path| HttpRequest::new("POST", &format!("/v3/{path}")).body(JSON_RANGE))
-            .into(),
+        "/v3/*" => [
+            "kv/range",
+            "kv/put",
+            "kv/deleterange",
+            "auth/disable",
+            "maintenance/snapshot",
+        ]
+        .map(|path| HttpRequest::new("POST", &format!("/v3/{path}")).body(JSON_RANGE))
+        .into(),
         "/kv" => vec![
             HttpRequest::new("GET", "/kv?prefix=&values=true"),
             HttpRequest::new("DELETE", "/kv?prefix=secret/"),

@@ -12,8 +12,12 @@ use crate::support::{peers, wait_for_log};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a member that has reason to delay its response.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
-const DENIALS: [&str; 4] =
-    ["permission denied", "user name is empty", "invalid auth token", "CommonName of client"];
+const DENIALS: [&str; 4] = [
+    "permission denied",
+    "user name is empty",
+    "invalid auth token",
+    "CommonName of client",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Credentials {
@@ -25,8 +29,12 @@ enum Credentials {
     Root,
 }
 
-const CREDENTIALS: [Credentials; 4] =
-    [Credentials::None, Credentials::Certificate, Credentials::Password, Credentials::Root];
+const CREDENTIALS: [Credentials; 4] = [
+    Credentials::None,
+    Credentials::Certificate,
+    Credentials::Password,
+    Credentials::Root,
+];
 
 /// A member with every kind of listener.
 struct Target {
@@ -51,7 +59,10 @@ struct Attempt {
 impl Attempt {
     fn is_denied(&self) -> bool {
         // The texts of errors also occur in etcd's metrics.
-        let response = self.response.as_ref().filter(|_| self.route.path != "/metrics");
+        let response = self
+            .response
+            .as_ref()
+            .filter(|_| self.route.path != "/metrics");
         response.is_some_and(|text| DENIALS.iter().any(|it| text.contains(it)))
     }
 
@@ -61,7 +72,11 @@ impl Attempt {
 
     #[track_caller]
     fn check(&self, condition: bool, rule: &str) {
-        assert!(condition, "{rule}: {}: {:?}", self.description, self.response);
+        assert!(
+            condition,
+            "{rule}: {}: {:?}",
+            self.description, self.response
+        );
     }
 }
 
@@ -71,7 +86,11 @@ impl Target {
 
         let tls = MutualTls::new();
         let [http, metrics] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
-        let client: &[_] = if has_http_port { &[Grpc] } else { &[Grpc, Http] };
+        let client: &[_] = if has_http_port {
+            &[Grpc]
+        } else {
+            &[Grpc, Http]
+        };
         let mut ports = vec![
             (builder.client_address(), client),
             (tls.address.clone(), client),
@@ -79,18 +98,27 @@ impl Target {
             (metrics.clone(), &[Metrics]),
         ];
 
-        let mut builder =
-            tls.add_to(builder).flag(format!("--listen-metrics-urls=http://{metrics}"));
+        let mut builder = tls
+            .add_to(builder)
+            .flag(format!("--listen-metrics-urls=http://{metrics}"));
         if has_http_port {
             builder = builder.flag(format!("--listen-client-http-urls=http://{http}"));
             ports.push((http, &[Http]));
         }
-        Self { member: builder.spawn(), tls, ports, tokens: Default::default() }
+        Self {
+            member: builder.spawn(),
+            tls,
+            ports,
+            tokens: Default::default(),
+        }
     }
 
     async fn log_in(&mut self) {
         let client = self.member.client();
-        self.tokens = [log_in(&client, "nobody").await, log_in(&client, "root").await];
+        self.tokens = [
+            log_in(&client, "nobody").await,
+            log_in(&client, "root").await,
+        ];
     }
 
     async fn protect(&mut self) {
@@ -107,10 +135,24 @@ impl Target {
             let status = call(&client, &rpc::AUTH_STATUS, None, one_message(&())).await;
             let auth =
                 pb::AuthStatusResponse::decode(status.map_err(|it| it.to_string())?).unwrap();
-            let key = client.get("secret/known").await.map_err(|error| error.to_string())?;
-            let members = client.members().await.map_err(|error| error.to_string())?.len();
-            let errors = client.status().await.map_err(|error| error.to_string())?.errors;
-            Ok(format!("{} {} {key:?} {members} {errors:?}", auth.enabled, auth.auth_revision))
+            let key = client
+                .get("secret/known")
+                .await
+                .map_err(|error| error.to_string())?;
+            let members = client
+                .members()
+                .await
+                .map_err(|error| error.to_string())?
+                .len();
+            let errors = client
+                .status()
+                .await
+                .map_err(|error| error.to_string())?
+                .errors;
+            Ok(format!(
+                "{} {} {key:?} {members} {errors:?}",
+                auth.enabled, auth.auth_revision
+            ))
         })
         .await
     }
@@ -127,8 +169,9 @@ impl Target {
                 Some(config) => Client::tls(address, config.clone()),
                 None => Client::new(&format!("http://{address}")),
             };
-            let usable =
-                credentials.iter().filter(|it| is_tls == (**it == Credentials::Certificate));
+            let usable = credentials
+                .iter()
+                .filter(|it| is_tls == (**it == Credentials::Certificate));
             for (&credentials, route) in
                 usable.flat_map(|it| ROUTES.iter().map(move |row| (it, row)))
             {
@@ -154,8 +197,13 @@ impl Target {
                         format!("{} {}", request.method, request.target)
                     });
                     let description = format!("{what} on {listeners:?} with {credentials:?}");
-                    let attempt =
-                        Attempt { route, listeners, credentials, description, response: None };
+                    let attempt = Attempt {
+                        route,
+                        listeners,
+                        credentials,
+                        description,
+                        response: None,
+                    };
                     let client = client.clone();
                     attempts.push(async move {
                         let _permit = match listeners {
@@ -164,7 +212,10 @@ impl Target {
                         };
                         let response = self.try_once(&attempt, &client, (address, tls), sample);
                         let response = tokio::time::timeout(timeout, response).await;
-                        Attempt { response: response.ok().flatten(), ..attempt }
+                        Attempt {
+                            response: response.ok().flatten(),
+                            ..attempt
+                        }
                     });
                 }
             }
@@ -211,10 +262,18 @@ impl Target {
 /// Checks the columns for listeners and flags. `enabled` are the flags that must be in effect.
 fn check_served(attempts: &[Attempt], enabled: &[Flag]) {
     for attempt in attempts {
-        let Route { listeners, flag, .. } = attempt.route;
-        let is_listed = attempt.listeners.iter().any(|listener| listeners.contains(listener));
+        let Route {
+            listeners, flag, ..
+        } = attempt.route;
+        let is_listed = attempt
+            .listeners
+            .iter()
+            .any(|listener| listeners.contains(listener));
         let is_served = is_listed && (*flag == Flag::Always || enabled.contains(flag));
-        attempt.check(attempt.response.is_some() == is_served, "served exactly where its row says");
+        attempt.check(
+            attempt.response.is_some() == is_served,
+            "served exactly where its row says",
+        );
     }
 }
 
@@ -230,12 +289,18 @@ fn check_callers(attempts: &[Attempt]) {
             (_, Callers::Users | Callers::Delegated | Callers::Permitted("users")) => continue,
             (_, Callers::Admins | Callers::Permitted(_)) => true,
         };
-        attempt.check(attempt.is_denied() == is_denied, "denied exactly to those its row excludes");
+        attempt.check(
+            attempt.is_denied() == is_denied,
+            "denied exactly to those its row excludes",
+        );
     }
 }
 
 fn check_secrets(attempts: &[Attempt]) {
-    for attempt in attempts.iter().filter(|attempt| attempt.credentials != Credentials::Root) {
+    for attempt in attempts
+        .iter()
+        .filter(|attempt| attempt.credentials != Credentials::Root)
+    {
         attempt.check(!attempt.reveals_secret(), "only root may read the secrets");
     }
 }
@@ -247,7 +312,10 @@ async fn check_ready_member(target: &Target, enabled: &[Flag]) {
     check_callers(&attempts);
     check_secrets(&attempts);
 
-    assert!(attempts.iter().any(Attempt::reveals_secret), "root can read the secrets");
+    assert!(
+        attempts.iter().any(Attempt::reveals_secret),
+        "root can read the secrets"
+    );
     assert_eq!(target.state().await, before);
 }
 
@@ -282,7 +350,9 @@ async fn whatever_etcd_denies_or_hides_is_denied_and_hidden() {
                 let mut target = Target::spawn(MemberBuilder::new(binary).flag(flag), true);
                 target.protect().await;
                 // etcd's peer port serves gRPC too.
-                target.ports.retain(|(_, listeners)| **listeners != [Listener::Peer]);
+                target
+                    .ports
+                    .retain(|(_, listeners)| **listeners != [Listener::Peer]);
                 walks.push(target.walk(&CREDENTIALS, TIMEOUT).await);
             }
 
@@ -291,9 +361,14 @@ async fn whatever_etcd_denies_or_hides_is_denied_and_hidden() {
                     (etcd.listeners, etcd.credentials) == (ours.listeners, ours.credentials)
                 });
                 let is_hidden = !same_client.clone().any(Attempt::reveals_secret);
-                ours.check(!is_hidden || !ours.reveals_secret(), "etcd hides the secrets here");
+                ours.check(
+                    !is_hidden || !ours.reveals_secret(),
+                    "etcd hides the secrets here",
+                );
 
-                let etcd = same_client.find(|etcd| etcd.description == ours.description).unwrap();
+                let etcd = same_client
+                    .find(|etcd| etcd.description == ours.description)
+                    .unwrap();
                 ours.check(!etcd.is_denied() || ours.is_denied(), "etcd denies this");
             }
         }
@@ -311,7 +386,9 @@ async fn without_the_gateway_no_http_port_has_keys() {
         store_secrets(&target.member.client()).await;
         let before = target.state().await;
 
-        target.ports.retain(|(_, listeners)| !listeners.contains(&Listener::Grpc));
+        target
+            .ports
+            .retain(|(_, listeners)| !listeners.contains(&Listener::Grpc));
         let attempts = target.walk(&[Credentials::None], TIMEOUT).await;
         check_secrets(&attempts);
         assert_eq!(target.state().await, before);
@@ -334,8 +411,9 @@ async fn no_route_opens_up_without_a_quorum_at_startup_or_during_a_repair() {
         let check = async |target: &Target| {
             let attempts = target.walk(&CREDENTIALS, SHORT_TIMEOUT).await;
             check_secrets(&attempts);
-            let recent =
-                HttpRequest::new("GET", "/recent.json").send(&target.member.address()).await;
+            let recent = HttpRequest::new("GET", "/recent.json")
+                .send(&target.member.address())
+                .await;
             assert_eq!(recent.json()["is_anonymous"], true);
             assert_eq!(recent.json()["is_admin"], false);
         };

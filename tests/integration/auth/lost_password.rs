@@ -11,8 +11,10 @@ fn auth_client(member: &Member) -> AuthClient<tonic::transport::Channel> {
 }
 
 async fn can_log_in(member: &Member, password: &str) -> bool {
-    let request =
-        pb::AuthenticateRequest { name: "root".to_owned(), password: password.to_owned() };
+    let request = pb::AuthenticateRequest {
+        name: "root".to_owned(),
+        password: password.to_owned(),
+    };
     match auth_client(member).authenticate(request).await {
         Ok(_) => true,
         Err(status) if status.message().contains("authentication failed") => false,
@@ -21,7 +23,9 @@ async fn can_log_in(member: &Member, password: &str) -> bool {
 }
 
 async fn auth_revision(member: &Member) -> u64 {
-    let status = auth_client(member).auth_status(pb::AuthStatusRequest {}).await;
+    let status = auth_client(member)
+        .auth_status(pb::AuthStatusRequest {})
+        .await;
     status.unwrap().into_inner().auth_revision
 }
 
@@ -38,8 +42,10 @@ async fn the_root_password_can_be_reset_with_a_flag() {
             ..pb::AuthUserAddRequest::default()
         };
         auth_client(first).user_add(root).await.unwrap();
-        let role =
-            pb::AuthUserGrantRoleRequest { user: "root".to_owned(), role: "root".to_owned() };
+        let role = pb::AuthUserGrantRoleRequest {
+            user: "root".to_owned(),
+            role: "root".to_owned(),
+        };
         auth_client(first).user_grant_role(role).await.unwrap();
         let enable = pb::AuthEnableRequest {};
         auth_client(first).auth_enable(enable).await.unwrap();
@@ -62,14 +68,19 @@ async fn the_root_password_can_be_reset_with_a_flag() {
         let member = &mut cluster.members[1];
         member.terminate().await;
         member.restart().await;
-        assert_eq!(auth_revision(&cluster.members[1]).await, revision_after_reset);
+        assert_eq!(
+            auth_revision(&cluster.members[1]).await,
+            revision_after_reset
+        );
 
         // The member fails to start if the file is missing.
         let member = &mut cluster.members[1];
         member.terminate().await;
         std::fs::remove_file(&file).unwrap();
         member.respawn();
-        let status = member.wait_for_exit("the password file is missing", TIMEOUT).await;
+        let status = member
+            .wait_for_exit("the password file is missing", TIMEOUT)
+            .await;
         assert!(!status.success());
         assert!(member.log().contains("--root-password-file"));
     })

@@ -1,4 +1,5 @@
-//! Calls every RPC as every user, with each kind of identity: none, simple tokens, JWTs and client certificates.
+//! Calls every RPC as every user, with each kind of identity: none, simple tokens, JWTs and client
+//! certificates.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -151,7 +152,8 @@ const CLUSTER_COMMANDS: &[&str] = &[
     "downgrade-cancel",
 ];
 
-/// User and role requests that every user sends. If all succeed, the users and roles end up unchanged.
+/// User and role requests that every user sends. If all succeed, the users and roles end up
+/// unchanged.
 const AUTH_COMMANDS: &[&str] = &[
     "enable",
     "status",
@@ -225,7 +227,8 @@ fn lease_and_cluster_script(users: &[&str], root: &str) -> String {
     script
 }
 
-/// Locks and elections under prefixes where alice has full (`b…`), write (`w…`), read (`r…`) or no (`s…`) access.
+/// Locks and elections under prefixes where alice has full (`b…`), write (`w…`), read (`r…`) or no
+/// (`s…`) access.
 fn lock_script(users: &[&str], root: &str) -> String {
     let mut script = String::new();
     for (number, caller) in users.iter().enumerate() {
@@ -250,8 +253,8 @@ fn lock_script(users: &[&str], root: &str) -> String {
                 format!("resign {name}election"),
                 format!("leader {name}election"),
             ] {
-                // Only root calls Observe. If a user's campaign was denied, the election has no leader, and Observe
-                // would block forever.
+                // Only root calls Observe. If a user's campaign was denied, the election has no
+                // leader, and Observe would block forever.
                 if !command.starts_with("observe") || *caller == root {
                     let _ = writeln!(script, "{caller}: {command}");
                 }
@@ -271,8 +274,8 @@ fn lock_script(users: &[&str], root: &str) -> String {
     script
 }
 
-/// Builds the script of user and role commands. Inserts the script line `login` before each of `root`'s commands, because auth
-/// changes make JWTs stale.
+/// Builds the script of user and role commands. Inserts the script line `login` before each of
+/// `root`'s commands, because auth changes make JWTs stale.
 fn auth_script(users: &[&str], root: &str, login: &str) -> String {
     let mut script = String::new();
     for caller in users {
@@ -309,7 +312,10 @@ fn the_matrix_covers_every_rpc() {
         expected.extend(calls);
     }
     let covered: BTreeSet<String> = RPCS.iter().map(|(call, _)| (*call).to_owned()).collect();
-    assert_eq!(covered, expected, "RPCs in the matrix (left) and in the API (right)");
+    assert_eq!(
+        covered, expected,
+        "RPCs in the matrix (left) and in the API (right)"
+    );
     let script = [
         kv_script(&["root"]),
         lease_and_cluster_script(&["root"], "root"),
@@ -317,11 +323,15 @@ fn the_matrix_covers_every_rpc() {
         auth_script(&["root", "alice"], "root", "none: login root rootpw"),
     ]
     .concat();
-    let commands: BTreeSet<&str> =
-        script.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+    let commands: BTreeSet<&str> = script
+        .lines()
+        .filter_map(|line| line.split(' ').nth(1))
+        .collect();
     for (call, rpc_commands) in RPCS {
         assert!(
-            rpc_commands.iter().any(|command| commands.contains(command)),
+            rpc_commands
+                .iter()
+                .any(|command| commands.contains(command)),
             "no script calls {call}"
         );
     }
@@ -335,7 +345,8 @@ pub async fn call_all_rpcs(stores: &mut Stores, users: &[&str], root: &str, logi
     stores.run(&auth_script(users, root, login)).await;
 }
 
-/// Adds root, alice, bob and carol, and logs them in. Then deletes carol, to test the token of a deleted user.
+/// Adds root, alice, bob and carol, and logs them in. Then deletes carol, to test the token of a
+/// deleted user.
 async fn add_users(stores: &mut Stores) {
     stores
         .run(
@@ -362,14 +373,25 @@ async fn add_users(stores: &mut Stores) {
         .await;
 }
 
-const ALL_USERS: &[&str] =
-    &["root", "alice", "bob", "carol", "none", "bad", "old", "bearer-alice", "authorization-alice"];
+const ALL_USERS: &[&str] = &[
+    "root",
+    "alice",
+    "bob",
+    "carol",
+    "none",
+    "bad",
+    "old",
+    "bearer-alice",
+    "authorization-alice",
+];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn everything_is_allowed_while_auth_is_disabled() {
     let mut stores = Stores::start(&[]).await;
-    stores.run("none: put r1 v\nnone: put b1 v\nnone: put secret v\nnone: role-add role").await;
+    stores
+        .run("none: put r1 v\nnone: put b1 v\nnone: put secret v\nnone: role-add role")
+        .await;
     call_all_rpcs(&mut stores, &["none", "bad", "old"], "none", "none: status").await;
 }
 

@@ -7,7 +7,8 @@ use super::*;
 /// How long a new member may take to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts an etcd cluster and a cluster under test, each with `voters` voters and optionally one learner.
+/// Starts an etcd cluster and a cluster under test, each with `voters` voters and optionally one
+/// learner.
 async fn start_clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
     let startups = [Binary::Etcd, server_under_test()].map(|binary| async move {
         let mut cluster = Cluster::start_with(binary, voters, &[FAST_BCRYPT]).await;
@@ -32,7 +33,10 @@ fn connect_stores(clusters: Vec<Cluster>, indexes: &[usize]) -> Stores {
             .zip(indexes)
             .map(|(cluster, index)| Session::new(&cluster.members[*index].endpoint()))
             .collect(),
-        _members: clusters.into_iter().flat_map(|cluster| cluster.members).collect(),
+        _members: clusters
+            .into_iter()
+            .flat_map(|cluster| cluster.members)
+            .collect(),
         _dir: None,
     }
 }
@@ -57,7 +61,8 @@ async fn follower_responses_match_etcd() {
     matrix::run_with_simple_tokens(&mut stores).await;
 }
 
-/// Compares MoveLeader, MemberPromote and Status responses from the leader, a follower and a learner.
+/// Compares MoveLeader, MemberPromote and Status responses from the leader, a follower and a
+/// learner.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn leadership_transfer_matches_etcd() {
@@ -72,21 +77,44 @@ async fn leadership_transfer_matches_etcd() {
         }
         let mut responses = Vec::new();
         let move_leader = async |client: &metastore_tests::Client, target: u64| {
-            let request = pb::MoveLeaderRequest { target_id: target, ..Default::default() };
+            let request = pb::MoveLeaderRequest {
+                target_id: target,
+                ..Default::default()
+            };
             let response = client.maintenance.clone().move_leader(request).await;
             response.map(|response| assert_eq!(response.into_inner().header, None))
         };
-        responses.push(describe("to the learner", move_leader(&on_leader, ids[2]).await));
+        responses.push(describe(
+            "to the learner",
+            move_leader(&on_leader, ids[2]).await,
+        ));
         responses.push(describe("to member 0", move_leader(&on_leader, 0).await));
-        responses.push(describe("to an unknown member", move_leader(&on_leader, 404).await));
-        responses.push(describe("by the follower", move_leader(&on_follower, ids[1]).await));
-        responses.push(describe("by the learner", move_leader(&on_learner, ids[1]).await));
+        responses.push(describe(
+            "to an unknown member",
+            move_leader(&on_leader, 404).await,
+        ));
+        responses.push(describe(
+            "by the follower",
+            move_leader(&on_follower, ids[1]).await,
+        ));
+        responses.push(describe(
+            "by the learner",
+            move_leader(&on_learner, ids[1]).await,
+        ));
         responses.push(describe("to itself", move_leader(&on_leader, ids[0]).await));
         let promote = async |client: &metastore_tests::Client, id: u64| {
             let request = pb::MemberPromoteRequest { id };
-            client.cluster.clone().member_promote(request).await.map(drop)
+            client
+                .cluster
+                .clone()
+                .member_promote(request)
+                .await
+                .map(drop)
         };
-        responses.push(describe("promote a voter", promote(&on_leader, ids[1]).await));
+        responses.push(describe(
+            "promote a voter",
+            promote(&on_leader, ids[1]).await,
+        ));
         responses.push(describe(
             "promote a voter via the follower",
             promote(&on_follower, ids[0]).await,
@@ -95,10 +123,15 @@ async fn leadership_transfer_matches_etcd() {
             "promote an unknown member via the follower",
             promote(&on_follower, 404).await,
         ));
-        responses.push(describe("promote via the learner", promote(&on_learner, ids[2]).await));
-        for (label, client) in
-            [("leader", &on_leader), ("follower", &on_follower), ("learner", &on_learner)]
-        {
+        responses.push(describe(
+            "promote via the learner",
+            promote(&on_learner, ids[2]).await,
+        ));
+        for (label, client) in [
+            ("leader", &on_leader),
+            ("follower", &on_follower),
+            ("learner", &on_learner),
+        ] {
             // etcd sets the storage version shortly after the cluster forms.
             let status = eventually("the storage version is set", CATCH_UP_TIMEOUT, || async {
                 let status = client.status().await.map_err(|error| error.to_string())?;
@@ -120,17 +153,26 @@ async fn leadership_transfer_matches_etcd() {
             ));
         }
         let old_term = on_leader.status().await.unwrap().raft_term;
-        responses.push(describe("to the follower", move_leader(&on_leader, ids[1]).await));
+        responses.push(describe(
+            "to the follower",
+            move_leader(&on_leader, ids[1]).await,
+        ));
         let status = on_follower.status().await.unwrap();
         responses.push(format!(
             "transferred: {}, term increase: {}",
             status.leader == ids[1],
             status.raft_term - old_term
         ));
-        responses.push(describe("by the old leader", move_leader(&on_leader, ids[0]).await));
+        responses.push(describe(
+            "by the old leader",
+            move_leader(&on_leader, ids[0]).await,
+        ));
         transcripts.push(responses);
     }
-    assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
+    assert_eq!(
+        transcripts[1], transcripts[0],
+        "ours (left), etcd's (right)"
+    );
 }
 
 fn describe(label: &str, result: Result<(), tonic::Status>) -> String {
@@ -140,8 +182,8 @@ fn describe(label: &str, result: Result<(), tonic::Status>) -> String {
     }
 }
 
-/// A put attaches a key to a lease, and alice may not read that key. Her LeaseTimeToLive reaches a lagging member before that
-/// member has applied the put.
+/// A put attaches a key to a lease, and alice may not read that key. Her LeaseTimeToLive reaches a
+/// lagging member before that member has applied the put.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_ttl_does_not_leak_a_recently_attached_key() {
     let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &[FAST_BCRYPT]).await;

@@ -1,9 +1,9 @@
 //! A small language of one-line requests, and the clients that send them under various identities.
 //!
-//! A line is `caller: command arguments`. `caller` names a token saved by `login`, or is `none`, `bad`
-//! (malformed token), `old` (well-formed but unknown), `bearer-NAME` and `authorization-NAME` (other header formats),
-//! `cn-NAME` (a certificate with this common name) or `cn-NAME/caller` (a certificate and a token). `''` is the empty
-//! string, and `\0` the zero byte.
+//! A line is `caller: command arguments`. `caller` names a token saved by `login`, or is `none`,
+//! `bad` (malformed token), `old` (well-formed but unknown), `bearer-NAME` and `authorization-NAME`
+//! (other header formats), `cn-NAME` (a certificate with this common name) or `cn-NAME/caller` (a
+//! certificate and a token). `''` is the empty string, and `\0` the zero byte.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -52,7 +52,9 @@ pub struct Session {
 type Outcome = Result<String, Status>;
 
 async fn with_timeout<F: Future>(call: F) -> Option<F::Output> {
-    tokio::time::timeout(metastore_tests::scaled_timeout(STREAM_TIMEOUT), call).await.ok()
+    tokio::time::timeout(metastore_tests::scaled_timeout(STREAM_TIMEOUT), call)
+        .await
+        .ok()
 }
 
 fn split_words(text: &str) -> Vec<String> {
@@ -103,7 +105,10 @@ fn check_header(header: Option<ResponseHeader>) -> Result<ResponseHeader, Status
 }
 
 fn range_op(key: Bytes) -> RequestOp {
-    op(Op::RequestRange(RangeRequest { key, ..RangeRequest::default() }))
+    op(Op::RequestRange(RangeRequest {
+        key,
+        ..RangeRequest::default()
+    }))
 }
 
 fn put_op(key: Bytes) -> RequestOp {
@@ -115,7 +120,9 @@ fn put_op(key: Bytes) -> RequestOp {
 }
 
 fn op(request: Op) -> RequestOp {
-    RequestOp { request: Some(request) }
+    RequestOp {
+        request: Some(request),
+    }
 }
 
 fn exists(key: Bytes) -> Compare {
@@ -170,7 +177,10 @@ impl Session {
             "none" => return request,
             "bad" => "nonsense",
             "old" => "abcdefghijklmnop.1",
-            name => self.tokens.get(name).map_or("not-logged-in", String::as_str),
+            name => self
+                .tokens
+                .get(name)
+                .map_or("not-logged-in", String::as_str),
         };
         let value = format!("{prefix}{token}").parse().unwrap();
         request.metadata_mut().insert(header, value);
@@ -223,11 +233,15 @@ impl Session {
         response.unwrap_or_else(|status| format!("{:?}: {}", status.code(), status.message()))
     }
 
-    /// Runs `login [TAG@]NAME PASSWORD`. Saves the token under the whole first argument, including the tag.
+    /// Runs `login [TAG@]NAME PASSWORD`. Saves the token under the whole first argument, including
+    /// the tag.
     async fn login(&mut self, words: &[String]) -> Outcome {
         let save_as = text_at(words, 0);
         let name = save_as.rsplit('@').next().unwrap_or_default().to_owned();
-        let request = AuthenticateRequest { name, password: text_at(words, 1) };
+        let request = AuthenticateRequest {
+            name,
+            password: text_at(words, 1),
+        };
         let response = self.auth.authenticate(request).await?.into_inner();
         check_header(response.header)?;
         if response.token.is_empty() {
@@ -261,7 +275,11 @@ impl Session {
             }
             "user-add" => call_ok!(
                 user_add,
-                AuthUserAddRequest { name: first, password: second, ..Default::default() }
+                AuthUserAddRequest {
+                    name: first,
+                    password: second,
+                    ..Default::default()
+                }
             ),
             "user-add-without-password" => call_ok!(
                 user_add,
@@ -297,10 +315,22 @@ impl Session {
                 check_header(response.header).map(|_| format!("ok {:?}", response.users))
             }
             "user-grant" => {
-                call_ok!(user_grant_role, AuthUserGrantRoleRequest { user: first, role: second })
+                call_ok!(
+                    user_grant_role,
+                    AuthUserGrantRoleRequest {
+                        user: first,
+                        role: second
+                    }
+                )
             }
             "user-revoke" => {
-                call_ok!(user_revoke_role, AuthUserRevokeRoleRequest { name: first, role: second })
+                call_ok!(
+                    user_revoke_role,
+                    AuthUserRevokeRoleRequest {
+                        name: first,
+                        role: second
+                    }
+                )
             }
             "role-add" => call_ok!(role_add, AuthRoleAddRequest { name: first }),
             "role-delete" => call_ok!(role_delete, AuthRoleDeleteRequest { role: first }),
@@ -385,12 +415,22 @@ impl Session {
                 Ok(format!("ok {}", response.deleted))
             }
             "compact" => {
-                let request = CompactionRequest { revision: number_at(words, 0), physical: false };
+                let request = CompactionRequest {
+                    revision: number_at(words, 0),
+                    physical: false,
+                };
                 let request = self.request(caller, request);
-                self.client.kv.compact(request).await.map(|_| "ok".to_owned())
+                self.client
+                    .kv
+                    .compact(request)
+                    .await
+                    .map(|_| "ok".to_owned())
             }
             "watch" => self.watch(caller, key, second, 0).await,
-            "watch-from" => self.watch(caller, key, Bytes::new(), number_at(words, 1)).await,
+            "watch-from" => {
+                self.watch(caller, key, Bytes::new(), number_at(words, 1))
+                    .await
+            }
             name => {
                 let request = transaction(name, key, second);
                 let request = self.request(caller, request);
@@ -404,11 +444,19 @@ impl Session {
         let request = self.request(caller, request);
         let response = self.client.kv.range(request).await?.into_inner();
         check_header(response.header)?;
-        Ok(format!("ok {} {}", format_pairs(&response.kvs), response.count))
+        Ok(format!(
+            "ok {} {}",
+            format_pairs(&response.kvs),
+            response.count
+        ))
     }
 
     async fn stream(&mut self, caller: &str, key: Bytes, range_end: Bytes) -> Outcome {
-        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+        let request = RangeRequest {
+            key,
+            range_end,
+            ..RangeRequest::default()
+        };
         let request = self.request(caller, request);
         let mut responses = self.client.kv.range_stream(request).await?.into_inner();
         let mut output = String::from("ok");
@@ -460,19 +508,33 @@ impl Session {
             }
             "lease-revoke" => {
                 let request = self.request(caller, LeaseRevokeRequest { id });
-                self.client.lease.lease_revoke(request).await.map(|_| "ok".to_owned())
+                self.client
+                    .lease
+                    .lease_revoke(request)
+                    .await
+                    .map(|_| "ok".to_owned())
             }
             "lease-ttl" | "lease-ttl-keys" => {
                 let keys = name == "lease-ttl-keys";
                 let request = self.request(caller, LeaseTimeToLiveRequest { id, keys });
-                let response = self.client.lease.lease_time_to_live(request).await?.into_inner();
+                let response = self
+                    .client
+                    .lease
+                    .lease_time_to_live(request)
+                    .await?
+                    .into_inner();
                 Ok(format!("ok {} {:?}", response.granted_ttl, response.keys))
             }
             "lease-keep-alive" => {
                 let requests = futures::stream::iter([LeaseKeepAliveRequest { id }])
                     .chain(futures::stream::pending());
                 let request = self.request(caller, requests);
-                let mut responses = self.client.lease.lease_keep_alive(request).await?.into_inner();
+                let mut responses = self
+                    .client
+                    .lease
+                    .lease_keep_alive(request)
+                    .await?
+                    .into_inner();
                 match with_timeout(responses.next()).await.flatten() {
                     Some(response) => Ok(format!("ok {}", response?.ttl)),
                     None => Ok("no response".to_owned()),
@@ -493,7 +555,11 @@ impl Session {
         macro_rules! call {
             ($service:ident . $method:ident, $message:expr) => {{
                 let request = self.request(caller, $message);
-                self.client.$service.$method(request).await.map(|_| "ok".to_owned())
+                self.client
+                    .$service
+                    .$method(request)
+                    .await
+                    .map(|_| "ok".to_owned())
             }};
         }
         let id = || number_at(words, 0).cast_unsigned();
@@ -504,44 +570,66 @@ impl Session {
             }
             "member-add" => call!(
                 cluster.member_add,
-                MemberAddRequest { peer_ur_ls: vec![text_at(words, 0)], is_learner: false }
+                MemberAddRequest {
+                    peer_ur_ls: vec![text_at(words, 0)],
+                    is_learner: false
+                }
             ),
             "member-remove" => call!(cluster.member_remove, MemberRemoveRequest { id: id() }),
             "member-update" => call!(
                 cluster.member_update,
-                MemberUpdateRequest { id: id(), peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()] }
+                MemberUpdateRequest {
+                    id: id(),
+                    peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()]
+                }
             ),
             "member-promote" => call!(cluster.member_promote, MemberPromoteRequest { id: id() }),
             "endpoint-status" => call!(maintenance.status, StatusRequest::default()),
             "alarm-list" => call!(maintenance.alarm, AlarmRequest::default()),
             "alarm-disarm" => call!(
                 maintenance.alarm,
-                AlarmRequest { action: AlarmAction::Deactivate as i32, ..AlarmRequest::default() }
+                AlarmRequest {
+                    action: AlarmAction::Deactivate as i32,
+                    ..AlarmRequest::default()
+                }
             ),
             "hash" => call!(maintenance.hash, HashRequest {}),
             "hash-kv" => call!(maintenance.hash_kv, HashKvRequest { revision: 0 }),
             "move-leader" => {
                 call!(
                     maintenance.move_leader,
-                    MoveLeaderRequest { target_id: id(), ..Default::default() }
+                    MoveLeaderRequest {
+                        target_id: id(),
+                        ..Default::default()
+                    }
                 )
             }
             "defragment" => call!(maintenance.defragment, DefragmentRequest::default()),
             "snapshot" => {
                 let request = self.request(caller, SnapshotRequest {});
-                self.client.maintenance.snapshot(request).await?.into_inner().message().await?;
+                self.client
+                    .maintenance
+                    .snapshot(request)
+                    .await?
+                    .into_inner()
+                    .message()
+                    .await?;
                 Ok("ok".to_owned())
             }
             "downgrade-cancel" => call!(
                 maintenance.downgrade,
-                DowngradeRequest { action: DowngradeAction::Cancel as i32, version: String::new() }
+                DowngradeRequest {
+                    action: DowngradeAction::Cancel as i32,
+                    version: String::new()
+                }
             ),
             _ => panic!("no such command: {name}"),
         }
     }
 
     /// Runs `lock NAME LEASE`, `unlock KEY`, `campaign NAME LEASE`, `proclaim NAME`, `leader NAME`,
-    /// `observe NAME`, `resign NAME`. A session that has not won the election uses a made-up leader key.
+    /// `observe NAME`, `resign NAME`. A session that has not won the election uses a made-up leader
+    /// key.
     async fn run_lock(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
         macro_rules! call {
             ($client:ident . $method:ident, $message:expr) => {{
@@ -571,7 +659,13 @@ impl Session {
         };
         Ok(match name {
             "lock" => {
-                let response = call!(lock.lock, LockRequest { name: name_or_key, lease });
+                let response = call!(
+                    lock.lock,
+                    LockRequest {
+                        name: name_or_key,
+                        lease
+                    }
+                );
                 format_ok(&response.key, lease != 0)
             }
             "unlock" => {
@@ -614,10 +708,13 @@ impl Session {
         })
     }
 
-    /// Calls the gRPC health service. Decodes the response as a `LeaseStatus`, whose field 1 is also a varint.
+    /// Calls the gRPC health service. Decodes the response as a `LeaseStatus`, whose field 1 is
+    /// also a varint.
     async fn health(&self, caller: &str) -> Outcome {
         let mut grpc = tonic::client::Grpc::new(self.client.channel.clone());
-        grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
+        grpc.ready()
+            .await
+            .map_err(|error| Status::unknown(error.to_string()))?;
         let codec =
             metastore_proto::codec::SmallBufferCodec::<AuthStatusRequest, LeaseStatus>::default();
         let path = "/grpc.health.v1.Health/Check".parse().unwrap();
@@ -628,9 +725,16 @@ impl Session {
 }
 
 fn transaction(name: &str, key: Bytes, second: Bytes) -> TxnRequest {
-    let branches = |success, failure| TxnRequest { compare: Vec::new(), success, failure };
+    let branches = |success, failure| TxnRequest {
+        compare: Vec::new(),
+        success,
+        failure,
+    };
     match name {
-        "txn-compare" => TxnRequest { compare: vec![exists(key)], ..TxnRequest::default() },
+        "txn-compare" => TxnRequest {
+            compare: vec![exists(key)],
+            ..TxnRequest::default()
+        },
         "txn-get" => branches(vec![range_op(key)], vec![range_op(second)]),
         "txn-put" => branches(vec![put_op(key)], vec![put_op(second)]),
         "txn-delete" => branches(

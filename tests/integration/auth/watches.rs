@@ -22,17 +22,23 @@ fn create_request(key: &'static str) -> WatchRequest {
         key: Bytes::from_static(key.as_bytes()),
         ..WatchCreateRequest::default()
     };
-    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    }
 }
 
 impl Stream {
-    /// Opens the stream with its first create request, because etcd sends no response headers until it gets one.
+    /// Opens the stream with its first create request, because etcd sends no response headers until
+    /// it gets one.
     async fn open(session: &mut Session, caller: &str, key: &'static str) -> Self {
         let (requests, receiver) = mpsc::channel(8);
         requests.send(create_request(key)).await.unwrap();
         let receiver = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let responses = session.watch_stream(caller, receiver).await.unwrap();
-        Self { requests, responses }
+        Self {
+            requests,
+            responses,
+        }
     }
 
     async fn create(&self, key: &'static str) {
@@ -61,11 +67,16 @@ impl Stream {
     }
 }
 
-/// Runs the script while watching `r1`. Returns all responses. A line is `create r1|b1`, `next` or a session command.
+/// Runs the script while watching `r1`. Returns all responses. A line is `create r1|b1`, `next` or
+/// a session command.
 async fn transcript(session: &mut Session, caller: &str, script: &str) -> Vec<String> {
     let mut stream = Stream::open(session, caller, "r1").await;
     let mut transcript = vec![stream.next().await];
-    for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+    for line in script
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+    {
         let response = match line {
             "next" => stream.next().await,
             "create r1" => {
@@ -88,7 +99,10 @@ async fn compare_with_etcd(stores: &mut Stores, caller: &str, script: &str) -> V
     for session in &mut stores.sessions {
         transcripts.push(transcript(session, caller, script).await);
     }
-    assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
+    assert_eq!(
+        transcripts[1], transcripts[0],
+        "ours (left), etcd's (right)"
+    );
     transcripts.swap_remove(1)
 }
 
@@ -155,7 +169,10 @@ async fn a_watch_survives_enabling_auth() {
         create b1
     ";
     let transcript = compare_with_etcd(&mut stores, "none", &script).await;
-    assert!(transcript.last().unwrap().contains("user name is empty"), "{transcript:?}");
+    assert!(
+        transcript.last().unwrap().contains("user name is empty"),
+        "{transcript:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,6 +203,12 @@ async fn a_watch_survives_token_expiry() {
         transcript.push(stream.next().await);
         transcripts.push(transcript);
     }
-    assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
-    assert!(transcripts[1][3].contains("invalid auth token"), "{transcripts:?}");
+    assert_eq!(
+        transcripts[1], transcripts[0],
+        "ours (left), etcd's (right)"
+    );
+    assert!(
+        transcripts[1][3].contains("invalid auth token"),
+        "{transcripts:?}"
+    );
 }

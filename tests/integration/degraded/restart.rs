@@ -13,7 +13,8 @@ use tonic::{Code, Status};
 use super::{RETRY_DELAY, milliseconds, options, report, with_test_timeout};
 use crate::support::watch_requests;
 
-/// Returns whether the member definitely did not accept a request: it was not connected, or had sent GOAWAY.
+/// Returns whether the member definitely did not accept a request: it was not connected, or had
+/// sent GOAWAY.
 fn was_not_accepted(status: &Status) -> bool {
     let text = format!("{status:?}");
     let reasons = ["ConnectError", "GoAway(b\"\", NO_ERROR, Remote)"];
@@ -24,7 +25,10 @@ fn was_not_accepted(status: &Status) -> bool {
 async fn watch_loop(endpoint: String) {
     let client = Client::new(&endpoint);
     loop {
-        let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
+        let create = pb::WatchCreateRequest {
+            key: "key".into(),
+            ..Default::default()
+        };
         if let Ok(events) = client.watch.clone().watch(watch_requests(create)).await {
             let mut events = events.into_inner();
             while let Ok(Some(_)) = events.message().await {}
@@ -33,7 +37,8 @@ async fn watch_loop(endpoint: String) {
     }
 }
 
-/// Writes to one member until stopped. Returns the number of successes, and the errors with an unknown outcome.
+/// Writes to one member until stopped. Returns the number of successes, and the errors with an
+/// unknown outcome.
 async fn put_loop(endpoint: String, stop: Arc<AtomicBool>) -> (usize, Vec<Status>) {
     let client = Client::new(&endpoint);
     let (mut success_count, mut ambiguous_errors) = (0, Vec::new());
@@ -81,14 +86,24 @@ async fn a_rolling_restart_drops_no_requests() {
             success_count += count;
             ambiguous_errors.extend(statuses);
         }
-        let ratio =
-            format!("{} of {}", ambiguous_errors.len(), success_count + ambiguous_errors.len());
+        let ratio = format!(
+            "{} of {}",
+            ambiguous_errors.len(),
+            success_count + ambiguous_errors.len()
+        );
         report("rolling restart, puts with an unknown outcome", ratio);
-        report("rolling restart, longest stop", milliseconds(slowest_shutdown));
-        // With etcd, some puts time out on a leader change, and shutdown waits 7 s for open watches.
+        report(
+            "rolling restart, longest stop",
+            milliseconds(slowest_shutdown),
+        );
+        // With etcd, some puts time out on a leader change, and shutdown waits 7 s for open
+        // watches.
         if server_under_test() == Binary::MetaStore {
             assert!(ambiguous_errors.is_empty(), "{ambiguous_errors:?}");
-            assert!(slowest_shutdown < scaled_timeout(SHUTDOWN_TIME_MAX), "{slowest_shutdown:?}");
+            assert!(
+                slowest_shutdown < scaled_timeout(SHUTDOWN_TIME_MAX),
+                "{slowest_shutdown:?}"
+            );
         }
     })
     .await;

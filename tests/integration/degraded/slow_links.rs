@@ -15,15 +15,20 @@ async fn large_put_completes_over_slow_links() {
     const TIMEOUT: Duration = Duration::from_secs(20);
     with_test_timeout(async {
         let cluster = Cluster::start_with_options(
-            ClusterOptions { link: Some(Link::with_bandwidth(BYTES_PER_SECOND)), ..options() },
+            ClusterOptions {
+                link: Some(Link::with_bandwidth(BYTES_PER_SECOND)),
+                ..options()
+            },
             3,
         )
         .await;
         let client = cluster.members[cluster.leader().await].client();
         let started = Instant::now();
-        let put =
-            tokio::time::timeout(scaled_timeout(TIMEOUT), client.put("key", vec![7; VALUE_BYTES]))
-                .await;
+        let put = tokio::time::timeout(
+            scaled_timeout(TIMEOUT),
+            client.put("key", vec![7; VALUE_BYTES]),
+        )
+        .await;
         let duration = started.elapsed();
         let row = "put of 1.4 MB over links of 2 MB/s";
         match &put {
@@ -74,7 +79,10 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
         let learner = &cluster.members[learner];
         client.put("last", "value").await.unwrap();
         let catch_up = async {
-            while !matches!(learner.client().get_serializable("last").await, Ok((Some(_), _))) {
+            while !matches!(
+                learner.client().get_serializable("last").await,
+                Ok((Some(_), _))
+            ) {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
@@ -101,7 +109,10 @@ async fn a_follower_catches_up_behind_a_slow_proxy() {
     const BYTES_PER_SECOND: u32 = 200_000;
     const TIMEOUT: Duration = Duration::from_secs(40);
     with_test_timeout(async {
-        let options = ClusterOptions { link: Some(Link::default()), ..options() };
+        let options = ClusterOptions {
+            link: Some(Link::default()),
+            ..options()
+        };
         let mut cluster = Cluster::start_with_options(options, 3).await;
         let leader = cluster.leader().await;
         let follower = (leader + 1) % 3;
@@ -109,13 +120,19 @@ async fn a_follower_catches_up_behind_a_slow_proxy() {
 
         cluster.members[follower].kill();
         for number in 0..6 {
-            client.put(format!("{number}"), vec![7; 1_000_000]).await.unwrap();
+            client
+                .put(format!("{number}"), vec![7; 1_000_000])
+                .await
+                .unwrap();
         }
         client.put("last", "value").await.unwrap();
 
         cluster.relays[follower].set(Link::with_bandwidth(BYTES_PER_SECOND));
         cluster.members[follower].respawn();
-        cluster.members[follower].client().wait_for_key("last", TIMEOUT).await;
+        cluster.members[follower]
+            .client()
+            .wait_for_key("last", TIMEOUT)
+            .await;
     })
     .await;
 }

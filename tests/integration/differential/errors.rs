@@ -16,9 +16,14 @@ use tonic::{Request, Status};
 use super::*;
 use crate::support::put_txn;
 
-/// Errors that another test triggers: the error, the test's file, and a string that the file must contain.
+/// Errors that another test triggers: the error, the test's file, and a string that the file must
+/// contain.
 const RAISED_ELSEWHERE: &[(E, &str, &str)] = &[
-    (E::RequestTooManyRequests, "process/limits.rs", "etcdserver: too many requests"),
+    (
+        E::RequestTooManyRequests,
+        "process/limits.rs",
+        "etcdserver: too many requests",
+    ),
     (E::Timeout, "process.rs", "etcdserver: request timed out"),
     (E::Unhealthy, "process.rs", "etcdserver: unhealthy cluster"),
     (E::NoLeader, "process.rs", "etcdserver: no leader"),
@@ -36,7 +41,8 @@ const NOT_RAISED: &[E] = &[
     E::Canceled,
     // Requires adding two members with the same URLs within the same second.
     E::MemberExist,
-    // Only sent between etcd members. MetaStore's peer protocol has its own check of the cluster ID.
+    // Only sent between etcd members. MetaStore's peer protocol has its own check of the cluster
+    // ID.
     E::ClusterIDMismatch,
     // Requires a permission change between authorizing and applying a request.
     E::AuthOldRevision,
@@ -82,15 +88,25 @@ impl RaisedErrors {
 }
 
 fn range(key: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.into(), ..Default::default() }
+    pb::RangeRequest {
+        key: key.into(),
+        ..Default::default()
+    }
 }
 
 fn put(key: &'static str) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), ..Default::default() }
+    pb::PutRequest {
+        key: key.into(),
+        ..Default::default()
+    }
 }
 
 fn alarm(action: pb::alarm_request::AlarmAction, alarm: pb::AlarmType) -> pb::AlarmRequest {
-    pb::AlarmRequest { action: action.into(), member_id: 0, alarm: alarm.into() }
+    pb::AlarmRequest {
+        action: action.into(),
+        member_id: 0,
+        alarm: alarm.into(),
+    }
 }
 
 fn with_metadata<T>(message: T, name: &'static str, value: AsciiMetadataValue) -> Request<T> {
@@ -102,26 +118,46 @@ fn with_metadata<T>(message: T, name: &'static str, value: AsciiMetadataValue) -
 async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
     let mut kv = client.kv.clone();
     raised.expect(E::EmptyKey, kv.put(put("")).await);
-    let missing_key_put = pb::PutRequest { ignore_value: true, ..put("k") };
+    let missing_key_put = pb::PutRequest {
+        ignore_value: true,
+        ..put("k")
+    };
     raised.expect(E::KeyNotFound, kv.put(missing_key_put.clone()).await);
-    let with_value = pb::PutRequest { value: "x".into(), ..missing_key_put };
+    let with_value = pb::PutRequest {
+        value: "x".into(),
+        ..missing_key_put
+    };
     raised.expect(E::ValueProvided, kv.put(with_value).await);
-    let with_lease = pb::PutRequest { ignore_lease: true, lease: 5, ..put("k") };
+    let with_lease = pb::PutRequest {
+        ignore_lease: true,
+        lease: 5,
+        ..put("k")
+    };
     raised.expect(E::LeaseProvided, kv.put(with_lease).await);
     let puts = |count| put_txn(std::iter::repeat_n("k".to_owned(), count), 0);
     raised.expect(E::TooManyOps, kv.txn(puts(129)).await);
     raised.expect(E::DuplicateKey, kv.txn(puts(2)).await);
-    let bad_sort = pb::RangeRequest { sort_order: 9, ..range("k") };
+    let bad_sort = pb::RangeRequest {
+        sort_order: 9,
+        ..range("k")
+    };
     raised.expect(E::InvalidSortOption, kv.range(bad_sort).await);
     let version = AsciiMetadataValue::try_from(&b"\xff"[..]).unwrap();
     raised.expect(
         E::InvalidClientAPIVersion,
-        kv.range(with_metadata(range("k"), "client-api-version", version)).await,
+        kv.range(with_metadata(range("k"), "client-api-version", version))
+            .await,
     );
-    let large = pb::PutRequest { value: vec![0; 1_600_000].into(), ..put("k") };
+    let large = pb::PutRequest {
+        value: vec![0; 1_600_000].into(),
+        ..put("k")
+    };
     raised.expect(E::RequestTooLarge, kv.put(large).await);
     let last_revision = client.put("k", "v").await.unwrap();
-    let compact = |revision| pb::CompactionRequest { revision, physical: false };
+    let compact = |revision| pb::CompactionRequest {
+        revision,
+        physical: false,
+    };
     raised.expect(E::FutureRev, kv.compact(compact(last_revision + 9)).await);
     kv.compact(compact(last_revision)).await.unwrap();
     raised.expect(E::Compacted, kv.compact(compact(last_revision)).await);
@@ -132,7 +168,10 @@ async fn raise_lease_errors(client: &Client, raised: &mut RaisedErrors) {
     let grant = |id, ttl| pb::LeaseGrantRequest { id, ttl };
     lease.lease_grant(grant(1, 100)).await.unwrap();
     raised.expect(E::LeaseExist, lease.lease_grant(grant(1, 100)).await);
-    raised.expect(E::LeaseTTLTooLarge, lease.lease_grant(grant(2, 9_000_000_001)).await);
+    raised.expect(
+        E::LeaseTTLTooLarge,
+        lease.lease_grant(grant(2, 9_000_000_001)).await,
+    );
     let revoke = pb::LeaseRevokeRequest { id: 9 };
     raised.expect(E::LeaseNotFound, lease.lease_revoke(revoke).await);
 }
@@ -147,11 +186,19 @@ async fn raise_maintenance_errors(client: &Client, raised: &mut RaisedErrors) {
         raised.expect(error, client.put("k", "v").await);
         maintenance.alarm(alarm(Deactivate, kind)).await.unwrap();
     }
-    let transfer = pb::MoveLeaderRequest { target_id: 1, ..Default::default() };
-    raised.expect(E::BadLeaderTransferee, maintenance.move_leader(transfer).await);
-    let downgrade = |action: pb::downgrade_request::DowngradeAction, version: &str| {
-        pb::DowngradeRequest { action: action.into(), version: version.to_owned() }
+    let transfer = pb::MoveLeaderRequest {
+        target_id: 1,
+        ..Default::default()
     };
+    raised.expect(
+        E::BadLeaderTransferee,
+        maintenance.move_leader(transfer).await,
+    );
+    let downgrade =
+        |action: pb::downgrade_request::DowngradeAction, version: &str| pb::DowngradeRequest {
+            action: action.into(),
+            version: version.to_owned(),
+        };
     raised.expect(
         E::WrongDowngradeVersionFormat,
         maintenance.downgrade(downgrade(Validate, "x")).await,
@@ -160,7 +207,10 @@ async fn raise_maintenance_errors(client: &Client, raised: &mut RaisedErrors) {
         E::InvalidDowngradeTargetVersion,
         maintenance.downgrade(downgrade(Validate, "3.1.0")).await,
     );
-    maintenance.downgrade(downgrade(Enable, "3.6.0")).await.unwrap();
+    maintenance
+        .downgrade(downgrade(Enable, "3.6.0"))
+        .await
+        .unwrap();
     let mut second_enable = maintenance.downgrade(downgrade(Enable, "3.6.0")).await;
     // The cluster version may already have dropped to 3.6, which makes 3.5 the only valid target.
     if second_enable
@@ -179,21 +229,39 @@ async fn raise_member_errors(client: &Client, own_url: &str, raised: &mut Raised
         peer_ur_ls: vec![url.to_owned()],
         is_learner,
     };
-    raised.expect(E::MemberBadURLs, cluster.member_add(add("nonsense", false)).await);
-    raised.expect(E::PeerURLExist, cluster.member_add(add(own_url, false)).await);
+    raised.expect(
+        E::MemberBadURLs,
+        cluster.member_add(add("nonsense", false)).await,
+    );
+    raised.expect(
+        E::PeerURLExist,
+        cluster.member_add(add(own_url, false)).await,
+    );
     let remove = pb::MemberRemoveRequest { id: 9 };
     raised.expect(E::MemberNotFound, cluster.member_remove(remove).await);
     let self_id = client.members().await.unwrap()[0].id;
     let promote = |id| pb::MemberPromoteRequest { id };
-    raised.expect(E::MemberNotLearner, cluster.member_promote(promote(self_id)).await);
+    raised.expect(
+        E::MemberNotLearner,
+        cluster.member_promote(promote(self_id)).await,
+    );
     let learner = cluster.member_add(add("http://127.0.0.1:1", true)).await;
     let learner = learner.unwrap().into_inner().member.unwrap().id;
-    raised.expect(E::TooManyLearners, cluster.member_add(add("http://127.0.0.1:2", true)).await);
-    raised.expect(E::LearnerNotReady, cluster.member_promote(promote(learner)).await);
+    raised.expect(
+        E::TooManyLearners,
+        cluster.member_add(add("http://127.0.0.1:2", true)).await,
+    );
+    raised.expect(
+        E::LearnerNotReady,
+        cluster.member_promote(promote(learner)).await,
+    );
     let remove = pb::MemberRemoveRequest { id: learner };
     cluster.member_remove(remove).await.unwrap();
     // Adding a second voter that never starts breaks the quorum, so a third cannot be added.
-    cluster.member_add(add("http://127.0.0.1:3", false)).await.unwrap();
+    cluster
+        .member_add(add("http://127.0.0.1:3", false))
+        .await
+        .unwrap();
     raised.expect(
         E::MemberNotEnoughStarted,
         cluster.member_add(add("http://127.0.0.1:4", false)).await,
@@ -214,12 +282,17 @@ impl Auth {
     }
 
     async fn add_role(&mut self, name: &str) -> Result<(), Status> {
-        let request = pb::AuthRoleAddRequest { name: name.to_owned() };
+        let request = pb::AuthRoleAddRequest {
+            name: name.to_owned(),
+        };
         self.0.role_add(request).await.map(|_| ())
     }
 
     async fn grant(&mut self, user: &str, role: &str) -> Result<(), Status> {
-        let request = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
+        let request = pb::AuthUserGrantRoleRequest {
+            user: user.to_owned(),
+            role: role.to_owned(),
+        };
         self.0.user_grant_role(request).await.map(|_| ())
     }
 
@@ -229,8 +302,10 @@ impl Auth {
     }
 
     async fn token(&mut self, name: &str, password: &str) -> Result<AsciiMetadataValue, Status> {
-        let request =
-            pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+        let request = pb::AuthenticateRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        };
         let response = self.0.authenticate(request).await?;
         Ok(response.into_inner().token.parse().unwrap())
     }
@@ -250,19 +325,28 @@ async fn raise_auth_errors(client: &Client, raised: &mut RaisedErrors) {
     raised.expect(E::RoleAlreadyExist, auth.add_role("r").await);
     raised.expect(E::RoleNotFound, auth.grant("u", "none").await);
     raised.expect(E::UserNotFound, auth.grant("none", "r").await);
-    let revoke = pb::AuthUserRevokeRoleRequest { name: "u".to_owned(), role: "r".to_owned() };
+    let revoke = pb::AuthUserRevokeRoleRequest {
+        name: "u".to_owned(),
+        role: "r".to_owned(),
+    };
     raised.expect(E::RoleNotGranted, auth.0.user_revoke_role(revoke).await);
     let permission = |perm: Option<Permission>| pb::AuthRoleGrantPermissionRequest {
         name: "r".to_owned(),
         perm,
     };
-    raised.expect(E::PermissionNotGiven, auth.0.role_grant_permission(permission(None)).await);
+    raised.expect(
+        E::PermissionNotGiven,
+        auth.0.role_grant_permission(permission(None)).await,
+    );
     let revoke = pb::AuthRoleRevokePermissionRequest {
         role: "r".to_owned(),
         key: "k".into(),
         range_end: Default::default(),
     };
-    raised.expect(E::PermissionNotGranted, auth.0.role_revoke_permission(revoke).await);
+    raised.expect(
+        E::PermissionNotGranted,
+        auth.0.role_revoke_permission(revoke).await,
+    );
     auth.add_role("root").await.unwrap();
     auth.grant("root", "root").await.unwrap();
     auth.enable().await.unwrap();
@@ -272,18 +356,24 @@ async fn raise_auth_errors(client: &Client, raised: &mut RaisedErrors) {
     let user_token = auth.token("u", "p").await.unwrap();
     raised.expect(
         E::PermissionDenied,
-        kv.range(with_metadata(range("k"), "token", user_token)).await,
+        kv.range(with_metadata(range("k"), "token", user_token))
+            .await,
     );
     let invalid_token = AsciiMetadataValue::from_static("nonsense");
     raised.expect(
         E::InvalidAuthToken,
-        kv.range(with_metadata(range("k"), "token", invalid_token)).await,
+        kv.range(with_metadata(range("k"), "token", invalid_token))
+            .await,
     );
     let root_token = auth.token("root", "p").await.unwrap();
-    let delete = pb::AuthUserDeleteRequest { name: "root".to_owned() };
+    let delete = pb::AuthUserDeleteRequest {
+        name: "root".to_owned(),
+    };
     raised.expect(
         E::InvalidAuthMgmt,
-        auth.0.user_delete(with_metadata(delete, "token", root_token)).await,
+        auth.0
+            .user_delete(with_metadata(delete, "token", root_token))
+            .await,
     );
 }
 
@@ -293,7 +383,10 @@ async fn raise_follower_errors(binary: Binary, raised: &mut RaisedErrors) {
     let follower = (leader + 1) % cluster.members.len();
     let client = cluster.members[follower].client();
     let target = client.members().await.unwrap()[0].id;
-    let request = pb::MoveLeaderRequest { target_id: target, ..Default::default() };
+    let request = pb::MoveLeaderRequest {
+        target_id: target,
+        ..Default::default()
+    };
     let response = client.maintenance.clone().move_leader(request).await;
     raised.expect(E::NotLeader, response);
 }
@@ -303,7 +396,10 @@ async fn raise_follower_errors(binary: Binary, raised: &mut RaisedErrors) {
 async fn every_error_code_and_text_matches_etcd() {
     let mut raised_texts = Vec::new();
     for binary in [Binary::Etcd, binaries::server_under_test()] {
-        let mut raised = RaisedErrors { binary, texts: BTreeSet::new() };
+        let mut raised = RaisedErrors {
+            binary,
+            texts: BTreeSet::new(),
+        };
         let start = || MemberBuilder::new(binary).flag("--bcrypt-cost=4").start();
         let member = start().await;
         let client = member.client();
@@ -332,6 +428,9 @@ async fn every_error_code_and_text_matches_etcd() {
             (false, None) => NOT_RAISED.contains(error),
             (true, Some(_)) => false,
         };
-        assert!(is_covered, "{error:?} must be either raised here or listed as an exception");
+        assert!(
+            is_covered,
+            "{error:?} must be either raised here or listed as an exception"
+        );
     }
 }

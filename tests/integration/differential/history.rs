@@ -23,7 +23,8 @@ async fn put_all(client: &Client, keys: impl IntoIterator<Item = String>, value_
         .await;
 }
 
-/// Watches a prefix from a revision until `expected` events arrive. Returns the number of events in each response.
+/// Watches a prefix from a revision until `expected` events arrive. Returns the number of events in
+/// each response.
 async fn batch_sizes(
     client: &Client,
     prefix: &str,
@@ -59,7 +60,8 @@ async fn watch_catch_up_batch_sizes_match_etcd() {
         for binary in [Binary::Etcd, binaries::server_under_test()] {
             let member = Member::start(binary).await;
             let client = member.client();
-            // Write more than a megabyte, then more than 1000 revisions of one prefix interleaved with another.
+            // Write more than a megabyte, then more than 1000 revisions of one prefix interleaved
+            // with another.
             put_all(&client, (0..1500).map(|key| format!("a{key}")), 2000).await;
             let middle_revision = client.put("middle", "x").await.unwrap();
             let interleaved = (0..3600).map(|key| match key % 3 {
@@ -81,7 +83,8 @@ async fn watch_catch_up_batch_sizes_match_etcd() {
     .await;
 }
 
-/// gRPC clients reject responses over 4 MiB by default. Only etcd's own client library raises that limit.
+/// gRPC clients reject responses over 4 MiB by default. Only etcd's own client library raises that
+/// limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_catch_up_batches_fit_the_default_grpc_limit() {
     metastore_tests::with_test_timeout(TEST_TIMEOUT, async {

@@ -23,7 +23,8 @@ use crate::support::watch_requests;
 
 /// etcd's request timeout with the default election timeout.
 const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// Allows two request timeouts plus slack, because an etcd read first waits for the read index already in flight.
+/// Allows two request timeouts plus slack, because an etcd read first waits for the read index
+/// already in flight.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Starts three members, kills two, and waits until the survivor notices that it has no leader.
@@ -35,38 +36,67 @@ async fn cluster_without_quorum(binary: Binary) -> Cluster {
         member.kill();
     }
     let client = cluster.members[0].client();
-    eventually("the member has no leader", scaled_timeout(RESPONSE_TIMEOUT), || async {
-        let status = client.status().await.map_err(|error| error.to_string())?;
-        match status.leader {
-            0 => Ok(()),
-            leader => Err(format!("the leader is {leader:x}")),
-        }
-    })
+    eventually(
+        "the member has no leader",
+        scaled_timeout(RESPONSE_TIMEOUT),
+        || async {
+            let status = client.status().await.map_err(|error| error.to_string())?;
+            match status.leader {
+                0 => Ok(()),
+                leader => Err(format!("the leader is {leader:x}")),
+            }
+        },
+    )
     .await;
     cluster
 }
 
-/// Sends the RPCs concurrently. Returns the status of each, and whether it blocked until the request timeout.
+/// Sends the RPCs concurrently. Returns the status of each, and whether it blocked until the
+/// request timeout.
 async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
     let (kv, lease) = (client.kv.clone(), client.lease.clone());
     let (members, maintenance) = (client.cluster.clone(), client.maintenance.clone());
     let auth = AuthClient::new(client.channel.clone());
     let locks = LockClient::new(client.channel.clone());
     let elections = ElectionClient::new(client.channel.clone());
-    let leader_key =
-        || Some(LeaderKey { name: "e".into(), key: "e/194".into(), rev: 2, lease: 404 });
+    let leader_key = || {
+        Some(LeaderKey {
+            name: "e".into(),
+            key: "e/194".into(),
+            rev: 2,
+            lease: 404,
+        })
+    };
     let watch = client.watch.clone();
-    let range =
-        |serializable| pb::RangeRequest { key: "a".into(), serializable, ..Default::default() };
-    let create =
-        || watch_requests(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
+    let range = |serializable| pb::RangeRequest {
+        key: "a".into(),
+        serializable,
+        ..Default::default()
+    };
+    let create = || {
+        watch_requests(pb::WatchCreateRequest {
+            key: "a".into(),
+            ..Default::default()
+        })
+    };
     let keep_alive = stream::iter([pb::LeaseKeepAliveRequest { id: 404 }]).chain(stream::pending());
-    let add =
-        |url: &str, is_learner| pb::MemberAddRequest { peer_ur_ls: vec![url.into()], is_learner };
-    let downgrade =
-        |action, version: &str| pb::DowngradeRequest { action, version: version.into() };
-    let campaign = |lease| CampaignRequest { name: "e".into(), lease, value: "v".into() };
-    let proclaim = |leader| ProclaimRequest { leader, value: "v".into() };
+    let add = |url: &str, is_learner| pb::MemberAddRequest {
+        peer_ur_ls: vec![url.into()],
+        is_learner,
+    };
+    let downgrade = |action, version: &str| pb::DowngradeRequest {
+        action,
+        version: version.into(),
+    };
+    let campaign = |lease| CampaignRequest {
+        name: "e".into(),
+        lease,
+        value: "v".into(),
+    };
+    let proclaim = |leader| ProclaimRequest {
+        leader,
+        value: "v".into(),
+    };
     let election = || LeaderRequest { name: "e".into() };
     macro_rules! rpc {
         ($client:ident . $call:ident ( $request:expr )) => {{
@@ -87,19 +117,59 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
     }
     let calls: Vec<(&'static str, BoxFuture<'static, Result<(), Status>>)> = vec![
         ("range", rpc!(kv.range(range(false)))),
-        ("put", rpc!(kv.put(pb::PutRequest { key: "a".into(), ..Default::default() }))),
+        (
+            "put",
+            rpc!(kv.put(pb::PutRequest {
+                key: "a".into(),
+                ..Default::default()
+            })),
+        ),
         ("txn", rpc!(kv.txn(pb::TxnRequest::default()))),
-        ("compact", rpc!(kv.compact(pb::CompactionRequest { revision: 1, ..Default::default() }))),
-        ("grant", rpc!(lease.lease_grant(pb::LeaseGrantRequest { ttl: 10, id: 0 }))),
-        ("members", rpc!(members.member_list(pb::MemberListRequest { linearizable: true }))),
-        ("alarms", rpc!(maintenance.alarm(pb::AlarmRequest::default()))),
-        ("disarm", rpc!(maintenance.alarm(pb::AlarmRequest { action: 2, member_id: 0, alarm: 1 }))),
-        ("auth status", rpc!(auth.auth_status(pb::AuthStatusRequest {}))),
+        (
+            "compact",
+            rpc!(kv.compact(pb::CompactionRequest {
+                revision: 1,
+                ..Default::default()
+            })),
+        ),
+        (
+            "grant",
+            rpc!(lease.lease_grant(pb::LeaseGrantRequest { ttl: 10, id: 0 })),
+        ),
+        (
+            "members",
+            rpc!(members.member_list(pb::MemberListRequest { linearizable: true })),
+        ),
+        (
+            "alarms",
+            rpc!(maintenance.alarm(pb::AlarmRequest::default())),
+        ),
+        (
+            "disarm",
+            rpc!(maintenance.alarm(pb::AlarmRequest {
+                action: 2,
+                member_id: 0,
+                alarm: 1
+            })),
+        ),
+        (
+            "auth status",
+            rpc!(auth.auth_status(pb::AuthStatusRequest {})),
+        ),
         ("users", rpc!(auth.user_list(pb::AuthUserListRequest {}))),
-        ("user", rpc!(auth.user_get(pb::AuthUserGetRequest { name: "u".into() }))),
+        (
+            "user",
+            rpc!(auth.user_get(pb::AuthUserGetRequest { name: "u".into() })),
+        ),
         ("roles", rpc!(auth.role_list(pb::AuthRoleListRequest {}))),
-        ("role", rpc!(auth.role_get(pb::AuthRoleGetRequest { role: "r".into() }))),
-        ("role add", rpc!(auth.role_add(pb::AuthRoleAddRequest { name: "r".into() }))),
+        (
+            "role",
+            rpc!(auth.role_get(pb::AuthRoleGetRequest { role: "r".into() })),
+        ),
+        (
+            "role add",
+            rpc!(auth.role_add(pb::AuthRoleAddRequest { name: "r".into() })),
+        ),
         (
             "user add",
             rpc!(auth.user_add(pb::AuthUserAddRequest {
@@ -111,30 +181,57 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
         ("enable", rpc!(auth.auth_enable(pb::AuthEnableRequest {}))),
         (
             "authenticate",
-            rpc!(
-                auth.authenticate(pb::AuthenticateRequest {
-                    name: "u".into(),
-                    password: "p".into()
-                })
-            ),
+            rpc!(auth.authenticate(pb::AuthenticateRequest {
+                name: "u".into(),
+                password: "p".into()
+            })),
         ),
         ("serializable range", rpc!(kv.range(range(true)))),
         (
             "delete",
-            rpc!(kv.delete_range(pb::DeleteRangeRequest { key: "a".into(), ..Default::default() })),
+            rpc!(kv.delete_range(pb::DeleteRangeRequest {
+                key: "a".into(),
+                ..Default::default()
+            })),
         ),
         ("stream", streaming_rpc!(kv.range_stream(range(false)))),
-        ("revoke", rpc!(lease.lease_revoke(pb::LeaseRevokeRequest { id: 404 }))),
+        (
+            "revoke",
+            rpc!(lease.lease_revoke(pb::LeaseRevokeRequest { id: 404 })),
+        ),
         (
             "time to live",
-            rpc!(lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 404, keys: true })),
+            rpc!(lease.lease_time_to_live(pb::LeaseTimeToLiveRequest {
+                id: 404,
+                keys: true
+            })),
         ),
-        ("leases", rpc!(lease.lease_leases(pb::LeaseLeasesRequest {}))),
-        ("keep-alive", streaming_rpc!(lease.lease_keep_alive(keep_alive))),
-        ("local members", rpc!(members.member_list(pb::MemberListRequest { linearizable: false }))),
-        ("member add", rpc!(members.member_add(add("http://127.0.0.1:1", false)))),
-        ("learner add", rpc!(members.member_add(add("http://127.0.0.1:2", true)))),
-        ("member remove", rpc!(members.member_remove(pb::MemberRemoveRequest { id: 404 }))),
+        (
+            "leases",
+            rpc!(lease.lease_leases(pb::LeaseLeasesRequest {})),
+        ),
+        (
+            "keep-alive",
+            streaming_rpc!(lease.lease_keep_alive(keep_alive)),
+        ),
+        (
+            "local members",
+            rpc!(members.member_list(pb::MemberListRequest {
+                linearizable: false
+            })),
+        ),
+        (
+            "member add",
+            rpc!(members.member_add(add("http://127.0.0.1:1", false))),
+        ),
+        (
+            "learner add",
+            rpc!(members.member_add(add("http://127.0.0.1:2", true))),
+        ),
+        (
+            "member remove",
+            rpc!(members.member_remove(pb::MemberRemoveRequest { id: 404 })),
+        ),
         (
             "member update",
             rpc!(members.member_update(pb::MemberUpdateRequest {
@@ -142,35 +239,96 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
                 peer_ur_ls: vec!["http://127.0.0.1:1".into()]
             })),
         ),
-        ("member promote", rpc!(members.member_promote(pb::MemberPromoteRequest { id: 404 }))),
-        ("status", rpc!(maintenance.status(pb::StatusRequest::default()))),
+        (
+            "member promote",
+            rpc!(members.member_promote(pb::MemberPromoteRequest { id: 404 })),
+        ),
+        (
+            "status",
+            rpc!(maintenance.status(pb::StatusRequest::default())),
+        ),
         ("hash", rpc!(maintenance.hash(pb::HashRequest {}))),
-        ("hashkv", rpc!(maintenance.hash_kv(pb::HashKvRequest { revision: 0 }))),
-        ("defragment", rpc!(maintenance.defragment(pb::DefragmentRequest::default()))),
+        (
+            "hashkv",
+            rpc!(maintenance.hash_kv(pb::HashKvRequest { revision: 0 })),
+        ),
+        (
+            "defragment",
+            rpc!(maintenance.defragment(pb::DefragmentRequest::default())),
+        ),
         (
             "move leader",
-            rpc!(
-                maintenance
-                    .move_leader(pb::MoveLeaderRequest { target_id: 404, ..Default::default() })
-            ),
+            rpc!(maintenance.move_leader(pb::MoveLeaderRequest {
+                target_id: 404,
+                ..Default::default()
+            })),
         ),
-        ("downgrade validate", rpc!(maintenance.downgrade(downgrade(0, "3.6.0")))),
-        ("downgrade", rpc!(maintenance.downgrade(downgrade(1, "3.6.0")))),
-        ("downgrade cancel", rpc!(maintenance.downgrade(downgrade(2, "")))),
-        ("lock", rpc!(locks.lock(LockRequest { name: "l".into(), lease: 0 }))),
-        ("lock with a lease", rpc!(locks.lock(LockRequest { name: "l".into(), lease: 404 }))),
-        ("unlock", rpc!(locks.unlock(UnlockRequest { key: "l/194".into() }))),
+        (
+            "downgrade validate",
+            rpc!(maintenance.downgrade(downgrade(0, "3.6.0"))),
+        ),
+        (
+            "downgrade",
+            rpc!(maintenance.downgrade(downgrade(1, "3.6.0"))),
+        ),
+        (
+            "downgrade cancel",
+            rpc!(maintenance.downgrade(downgrade(2, ""))),
+        ),
+        (
+            "lock",
+            rpc!(locks.lock(LockRequest {
+                name: "l".into(),
+                lease: 0
+            })),
+        ),
+        (
+            "lock with a lease",
+            rpc!(locks.lock(LockRequest {
+                name: "l".into(),
+                lease: 404
+            })),
+        ),
+        (
+            "unlock",
+            rpc!(locks.unlock(UnlockRequest {
+                key: "l/194".into()
+            })),
+        ),
         ("campaign", rpc!(elections.campaign(campaign(0)))),
-        ("campaign with a lease", rpc!(elections.campaign(campaign(404)))),
+        (
+            "campaign with a lease",
+            rpc!(elections.campaign(campaign(404))),
+        ),
         ("proclaim", rpc!(elections.proclaim(proclaim(leader_key())))),
-        ("proclaim without a leader key", rpc!(elections.proclaim(proclaim(None)))),
+        (
+            "proclaim without a leader key",
+            rpc!(elections.proclaim(proclaim(None))),
+        ),
         ("leader", rpc!(elections.leader(election()))),
         ("observe", streaming_rpc!(elections.observe(election()))),
-        ("resign", rpc!(elections.resign(ResignRequest { leader: leader_key() }))),
-        ("leader, require-leader", rpc!(elections.leader(require_leader(election())))),
-        ("observe, require-leader", streaming_rpc!(elections.observe(require_leader(election())))),
-        ("read, require-leader", rpc!(kv.range(require_leader(range(true))))),
-        ("watch, require-leader", streaming_rpc!(watch.watch(require_leader(create())))),
+        (
+            "resign",
+            rpc!(elections.resign(ResignRequest {
+                leader: leader_key()
+            })),
+        ),
+        (
+            "leader, require-leader",
+            rpc!(elections.leader(require_leader(election()))),
+        ),
+        (
+            "observe, require-leader",
+            streaming_rpc!(elections.observe(require_leader(election()))),
+        ),
+        (
+            "read, require-leader",
+            rpc!(kv.range(require_leader(range(true)))),
+        ),
+        (
+            "watch, require-leader",
+            streaming_rpc!(watch.watch(require_leader(create()))),
+        ),
         ("watch", streaming_rpc!(watch.watch(create()))),
     ];
     let pending = calls.into_iter().map(|(name, call)| async move {
@@ -189,7 +347,9 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
 
 fn require_leader<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    request
+        .metadata_mut()
+        .insert("hasleader", "true".parse().unwrap());
     request
 }
 
@@ -216,7 +376,10 @@ async fn call_gateway(address: &str) -> Vec<String> {
         ),
     ]
     .map(|(path, body)| async move {
-        let response = HttpRequest::new("POST", path).body(body).send(address).await;
+        let response = HttpRequest::new("POST", path)
+            .body(body)
+            .send(address)
+            .await;
         let text = response.text();
         // Parse the JSON, since field order varies. A stream without responses has no JSON body.
         let body = serde_json::from_str(&text).unwrap_or(serde_json::Value::String(text));
@@ -228,7 +391,9 @@ async fn call_gateway(address: &str) -> Vec<String> {
 async fn counter(address: &str, name: &str) -> f64 {
     let response = HttpRequest::new("GET", "/metrics").send(address).await;
     let text = response.text();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.unwrap_or_else(|| panic!("no {name} in {text}"))
 }
 
@@ -257,10 +422,18 @@ async fn errors_without_a_leader_match_etcd() {
             let failed_reads = read_counter(failed_reads_metric).await - before[0];
             // The exact count depends on when the reads arrived.
             let has_slow_reads = read_counter(slow_reads_metric).await > before[1];
-            (responses, failed_proposals, gateway_responses, failed_reads, has_slow_reads)
+            (
+                responses,
+                failed_proposals,
+                gateway_responses,
+                failed_reads,
+                has_slow_reads,
+            )
         }))
         .await;
-        let [etcd, ours] = &results[..] else { panic!("expected two results") };
+        let [etcd, ours] = &results[..] else {
+            panic!("expected two results")
+        };
         assert_eq!(ours, etcd, "(left: ours, right: etcd)");
         assert!(etcd.4, "reads that time out count as slow");
     })

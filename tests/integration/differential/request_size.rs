@@ -15,14 +15,21 @@ const LEASE: i64 = 0x7fff_0000_0000_0007;
 type BuildRequest = fn(usize) -> pb::TxnRequest;
 
 fn put(request: pb::PutRequest) -> pb::RequestOp {
-    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(request)) }
+    pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(request)),
+    }
 }
 
-/// The kinds of request whose size limit is compared. [`send`] sends a transaction with a single put as a plain Put.
+/// The kinds of request whose size limit is compared. [`send`] sends a transaction with a single
+/// put as a plain Put.
 const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
     ("put", |size| single_put(sized_put(size))),
     ("put with a lease and prev_kv", |size| {
-        single_put(pb::PutRequest { lease: LEASE, prev_kv: true, ..sized_put(size) })
+        single_put(pb::PutRequest {
+            lease: LEASE,
+            prev_kv: true,
+            ..sized_put(size)
+        })
     }),
     ("put of a long key with ignore_value", |size| {
         single_put(pb::PutRequest {
@@ -34,19 +41,32 @@ const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
     }),
     ("transaction", |size| pb::TxnRequest {
         success: vec![
-            put(pb::PutRequest { lease: LEASE, ..sized_put(size) }),
-            put(pb::PutRequest { key: "b".into(), ..Default::default() }),
+            put(pb::PutRequest {
+                lease: LEASE,
+                ..sized_put(size)
+            }),
+            put(pb::PutRequest {
+                key: "b".into(),
+                ..Default::default()
+            }),
         ],
         ..Default::default()
     }),
 ];
 
 fn sized_put(value_bytes: usize) -> pb::PutRequest {
-    pb::PutRequest { key: "a".into(), value: vec![b'v'; value_bytes].into(), ..Default::default() }
+    pb::PutRequest {
+        key: "a".into(),
+        value: vec![b'v'; value_bytes].into(),
+        ..Default::default()
+    }
 }
 
 fn single_put(request: pb::PutRequest) -> pb::TxnRequest {
-    pb::TxnRequest { success: vec![put(request)], ..Default::default() }
+    pb::TxnRequest {
+        success: vec![put(request)],
+        ..Default::default()
+    }
 }
 
 async fn send(client: &Client, mut request: pb::TxnRequest) -> Result<(), Status> {
@@ -88,14 +108,18 @@ async fn the_maximum_request_size_matches_etcd() {
         for member in &stores.members {
             let client = member.client();
             grant(&client, LEASE, 1000).await;
-            // etcd's request IDs start with two bytes of the member ID, so their varint length varies by one byte. The
-            // request ID counts toward the size limit, so add its length to make the members comparable.
+            // etcd's request IDs start with two bytes of the member ID, so their varint length
+            // varies by one byte. The request ID counts toward the size limit, so add
+            // its length to make the members comparable.
             let id = member_id(member).await;
             let request_id = (id & 0xffff) << 48 | 1 << 47;
             let request_id_len = (64 - request_id.leading_zeros() as usize).div_ceil(7);
             let mut sizes = Vec::new();
             for (name, build) in REQUEST_BUILDERS {
-                sizes.push((*name, max_accepted_size(&client, *build).await + request_id_len));
+                sizes.push((
+                    *name,
+                    max_accepted_size(&client, *build).await + request_id_len,
+                ));
             }
             limits.push(sizes);
         }

@@ -43,18 +43,31 @@ async fn new_fixtures_can_be_written() {
 }
 
 impl Fixtures {
-    /// Writes a data directory that has each kind of change twice: in a Raft snapshot, and in log entries that the engine
-    /// has not flushed. The RocksDB member is also the source of the snapshot file and the archive.
+    /// Writes a data directory that has each kind of change twice: in a Raft snapshot, and in log
+    /// entries that the engine has not flushed. The RocksDB member is also the source of the
+    /// snapshot file and the archive.
     async fn write(&self, engine: &str) {
         let has_archive = engine == "rocksdb";
-        let flags = ["--bcrypt-cost=4", "--snapshot-count=5", "--snapshot-catchup-entries=2"];
-        let mut member =
-            flags.into_iter().fold(self.builder(engine), MemberBuilder::flag).start().await;
-        for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        let flags = [
+            "--bcrypt-cost=4",
+            "--snapshot-count=5",
+            "--snapshot-catchup-entries=2",
+        ];
+        let mut member = flags
+            .into_iter()
+            .fold(self.builder(engine), MemberBuilder::flag)
+            .start()
+            .await;
+        for command in [
+            "user add root:secret",
+            "user grant-role root root",
+            "auth enable",
+        ] {
             self.metastorectl(&member, command);
         }
         for round in 1..=2 {
-            // Only the first round's archiver merges its change files, so the archive has merged and unmerged files.
+            // Only the first round's archiver merges its change files, so the archive has merged
+            // and unmerged files.
             let merge_interval = if round == 1 { "1s" } else { "1h" };
             let archiver = has_archive.then(|| self.start_archiver(&member, merge_interval));
             self.wait_for_archive(&member, has_archive).await;
@@ -62,11 +75,17 @@ impl Fixtures {
             self.wait_for_archive(&member, has_archive).await;
             self.metastorectl(&member, &format!("compaction {revision}"));
             if round == 1 {
-                eventually("there is a Raft snapshot and a merged file", STEP_TIMEOUT, || async {
-                    let is_merged = !has_archive || self.path("history/000001/hours").exists();
-                    let snapshots = member.metric("metastore_snapshots_built_total");
-                    (is_merged && snapshots > 1.0).then_some(()).ok_or(format!("{snapshots}"))
-                })
+                eventually(
+                    "there is a Raft snapshot and a merged file",
+                    STEP_TIMEOUT,
+                    || async {
+                        let is_merged = !has_archive || self.path("history/000001/hours").exists();
+                        let snapshots = member.metric("metastore_snapshots_built_total");
+                        (is_merged && snapshots > 1.0)
+                            .then_some(())
+                            .ok_or(format!("{snapshots}"))
+                    },
+                )
                 .await;
                 drop(archiver);
                 member.terminate().await;
@@ -85,7 +104,8 @@ impl Fixtures {
         member.kill();
     }
 
-    /// Changes keys, leases, users, roles and members. Returns a revision in the middle of these changes.
+    /// Changes keys, leases, users, roles and members. Returns a revision in the middle of these
+    /// changes.
     ///
     /// In the commands below, `#` stands for `round`.
     fn run_workload(&self, member: &Member, round: u32) -> i64 {
@@ -93,25 +113,33 @@ impl Fixtures {
         let run = |line: &str| self.metastorectl(member, &substitute_round(line));
         let run_with_input = |line: &str, input: &str| {
             fs::write(self.path("input"), substitute_round(input)).unwrap();
-            let line =
-                format!("metastorectl --endpoints={} {ROOT_USER_FLAG} {line}", member.endpoint());
+            let line = format!(
+                "metastorectl --endpoints={} {ROOT_USER_FLAG} {line}",
+                member.endpoint()
+            );
             let input = fs::File::open(self.path("input")).unwrap();
             run_command(self.command(&substitute_round(&line)).stdin(input)).unwrap()
         };
         let second_word = |text: String| text.split_whitespace().nth(1).unwrap().to_owned();
         let [lease, lease_to_revoke] = [(); 2].map(|()| second_word(run("lease grant 100000#")));
-        for line in
-            ["put key#/kept first", "put key#/kept second", "put key#/gone x", "del key#/gone"]
-        {
+        for line in [
+            "put key#/kept first",
+            "put key#/kept second",
+            "put key#/gone x",
+            "del key#/gone",
+        ] {
             run(line);
         }
-        let revision = self.read(member, "get key")["header"]["revision"].as_i64().unwrap();
+        let revision = self.read(member, "get key")["header"]["revision"]
+            .as_i64()
+            .unwrap();
         let txn = "value(\"key#/kept\") = \"second\"\n\nput key#/txn/a 1\nput key#/txn/b 2\n\n\n";
         assert!(run_with_input("txn", txn).starts_with("SUCCESS"));
         run("user add user#:first");
         run_with_input("user passwd user# --interactive=false", "changed\n");
-        let learner =
-            second_word(run("member add removed# --learner --peer-urls=http://127.0.0.1:#"));
+        let learner = second_word(run(
+            "member add removed# --learner --peer-urls=http://127.0.0.1:#",
+        ));
         for line in [
             format!("member remove {learner}").as_str(),
             &format!("put key#/leased value --lease={lease}"),
@@ -160,18 +188,26 @@ impl Fixtures {
             return;
         }
         let revision = &self.read(member, "get key")["header"]["revision"];
-        eventually("the archive has the last revision", STEP_TIMEOUT, || async {
-            let mut command =
-                self.command(&format!("metastore-history status {ARCHIVE_FLAGS} -w json"));
-            let status: Value = serde_json::from_str(&run_command(&mut command)?).unwrap();
-            let timeline = &status["timelines"][0];
-            let is_complete = timeline["revision"] == *revision && timeline["snapshots"] != 0;
-            is_complete.then_some(()).ok_or(status.to_string())
-        })
+        eventually(
+            "the archive has the last revision",
+            STEP_TIMEOUT,
+            || async {
+                let mut command =
+                    self.command(&format!("metastore-history status {ARCHIVE_FLAGS} -w json"));
+                let status: Value = serde_json::from_str(&run_command(&mut command)?).unwrap();
+                let timeline = &status["timelines"][0];
+                let is_complete = timeline["revision"] == *revision && timeline["snapshots"] != 0;
+                is_complete.then_some(()).ok_or(status.to_string())
+            },
+        )
         .await;
     }
 
     fn write_expected(&self, name: &str, value: &Value) {
-        fs::write(self.path(&format!("expected/{name}.json")), format!("{value:#}\n")).unwrap();
+        fs::write(
+            self.path(&format!("expected/{name}.json")),
+            format!("{value:#}\n"),
+        )
+        .unwrap();
     }
 }

@@ -6,7 +6,8 @@ use metastore_tests::{Binary, Member, MemberBuilder};
 use super::json::{Store, post};
 use super::*;
 
-/// Enables auth with users root, alice (read `r`..`s`, write `w`..`x`, read-write `b`..`c`) and bob (no permissions).
+/// Enables auth with users root, alice (read `r`..`s`, write `w`..`x`, read-write `b`..`c`) and bob
+/// (no permissions).
 const AUTH_SETUP: &[(&str, &str)] = &[
     ("auth/user/add", r#"{"name":"root","password":"rootpw"}"#),
     ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
@@ -32,7 +33,8 @@ const AUTH_SETUP: &[(&str, &str)] = &[
     ("auth/enable", "{}"),
 ];
 
-/// Calls that every user makes: on keys in each of alice's permission ranges and outside them, and to every service.
+/// Calls that every user makes: on keys in each of alice's permission ranges and outside them, and
+/// to every service.
 const CALLS: &[(&str, &str)] = &[
     ("kv/range", r#"{"key":"cjE="}"#),
     ("kv/range", r#"{"key":"cjE=","serializable":true}"#),
@@ -43,7 +45,10 @@ const CALLS: &[(&str, &str)] = &[
     ("kv/put", r#"{"key":"YjE=","value":"dg==","prev_kv":true}"#),
     ("kv/deleterange", r#"{"key":"dzE="}"#),
     ("kv/deleterange", r#"{"key":"c2VjcmV0"}"#),
-    ("kv/txn", r#"{"compare":[{"key":"c2VjcmV0","target":"VERSION","version":"0"}]}"#),
+    (
+        "kv/txn",
+        r#"{"compare":[{"key":"c2VjcmV0","target":"VERSION","version":"0"}]}"#,
+    ),
     (
         "kv/txn",
         r#"{"success":[{"request_range":{"key":"cjE="}}],"failure":[{"request_put":{"key":"YjI=","value":"dg=="}}]}"#,
@@ -58,11 +63,17 @@ const CALLS: &[(&str, &str)] = &[
     ("cluster/member/list", "{}"),
     ("cluster/member/add", r#"{"peerURLs":["nonsense"]}"#),
     ("cluster/member/remove", r#"{"ID":"1"}"#),
-    ("cluster/member/update", r#"{"ID":"1","peerURLs":["http://127.0.0.1:1"]}"#),
+    (
+        "cluster/member/update",
+        r#"{"ID":"1","peerURLs":["http://127.0.0.1:1"]}"#,
+    ),
     ("cluster/member/promote", r#"{"ID":"1"}"#),
     ("maintenance/status", "{}"),
     ("maintenance/alarm", "{}"),
-    ("maintenance/alarm", r#"{"action":"DEACTIVATE","alarm":"NOSPACE"}"#),
+    (
+        "maintenance/alarm",
+        r#"{"action":"DEACTIVATE","alarm":"NOSPACE"}"#,
+    ),
     ("maintenance/hash", "{}"),
     ("maintenance/hashkv", "{}"),
     ("maintenance/defragment", "{}"),
@@ -76,8 +87,14 @@ const CALLS: &[(&str, &str)] = &[
     ("auth/role/get", r#"{"role":"role"}"#),
     ("auth/role/list", "{}"),
     ("auth/user/delete", r#"{"name":"nobody"}"#),
-    ("auth/authenticate", r#"{"name":"alice","password":"wrong"}"#),
-    ("auth/authenticate", r#"{"name":"nobody","password":"wrong"}"#),
+    (
+        "auth/authenticate",
+        r#"{"name":"alice","password":"wrong"}"#,
+    ),
+    (
+        "auth/authenticate",
+        r#"{"name":"nobody","password":"wrong"}"#,
+    ),
     ("election/leader", r#"{"name":"Yg=="}"#),
     ("election/leader", r#"{"name":"c2VjcmV0"}"#),
     ("lock/lock", r#"{"name":"YmxvY2s=","lease":"255"}"#),
@@ -110,7 +127,8 @@ async fn login(member: &Member, name: &str) -> String {
     response.json()["token"].as_str().unwrap().to_owned()
 }
 
-/// Returns the header for each identity: a bare token, a bearer token, a token as gRPC metadata, and invalid ones.
+/// Returns the header for each identity: a bare token, a bearer token, a token as gRPC metadata,
+/// and invalid ones.
 async fn identity_headers(member: &Member) -> Vec<(&'static str, Option<(&'static str, String)>)> {
     let authorization = |value: &str| Some(("Authorization", value.to_owned()));
     let alice = login(member, "alice").await;
@@ -176,7 +194,10 @@ async fn gateway_authorization_matches_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_http_api_authorizes_requests() {
     with_test_timeout(async {
-        let member = MemberBuilder::new(Binary::MetaStore).flag("--bcrypt-cost=4").start().await;
+        let member = MemberBuilder::new(Binary::MetaStore)
+            .flag("--bcrypt-cost=4")
+            .start()
+            .await;
         set_up_auth(&member).await;
         let address = member.address();
         let alice = login(&member, "alice").await;
@@ -200,14 +221,23 @@ async fn the_http_api_authorizes_requests() {
             ("DELETE", "/kv?prefix=s", [401, 401, 403, 403, 200]),
             ("GET", lease_path, [401, 401, 200, 200, 200]),
             ("GET", "/deletion.json?key=r1", [401, 401, 403, 200, 200]),
-            ("GET", "/deletion.json?key=secret", [401, 401, 403, 403, 200]),
+            (
+                "GET",
+                "/deletion.json?key=secret",
+                [401, 401, 403, 403, 200],
+            ),
             ("GET", "/history.json?key=secret", [401, 401, 403, 403, 503]),
             ("GET", "/openapi.json", [200, 200, 200, 200, 200]),
         ];
         let mut mismatches = String::new();
         for (method, target, expected) in table {
-            let tokens =
-                [None, Some("abcdefghijklmnop.1"), Some(bob.as_str()), Some(&alice), Some(&root)];
+            let tokens = [
+                None,
+                Some("abcdefghijklmnop.1"),
+                Some(bob.as_str()),
+                Some(&alice),
+                Some(&root),
+            ];
             for (position, token) in tokens.into_iter().enumerate() {
                 let request = HttpRequest::new(method, target);
                 let request = match *method {

@@ -58,13 +58,18 @@ impl Clients {
     }
 
     async fn lock(&self, name: &[u8], lease: i64) -> Result<(String, i64), Status> {
-        let request = LockRequest { name: name.to_vec().into(), lease };
+        let request = LockRequest {
+            name: name.to_vec().into(),
+            lease,
+        };
         let response = self.lock.clone().lock(request).await?.into_inner();
         Ok((escape_bytes(&response.key), revision(response.header)))
     }
 
     async fn unlock(&self, key: &[u8]) -> Result<i64, Status> {
-        let request = UnlockRequest { key: key.to_vec().into() };
+        let request = UnlockRequest {
+            key: key.to_vec().into(),
+        };
         let response = self.lock.clone().unlock(request).await?.into_inner();
         Ok(revision(response.header))
     }
@@ -79,8 +84,15 @@ impl Clients {
                 ..Default::default()
             };
             let response = self.client.kv.clone().range(request).await;
-            let count = response.map_err(|status| status.to_string())?.into_inner().count;
-            if count == expected { Ok(()) } else { Err(format!("{count} waiters")) }
+            let count = response
+                .map_err(|status| status.to_string())?
+                .into_inner()
+                .count;
+            if count == expected {
+                Ok(())
+            } else {
+                Err(format!("{count} waiters"))
+            }
         })
         .await;
     }
@@ -100,14 +112,22 @@ impl Clients {
         lease: i64,
         value: &str,
     ) -> Result<(LeaderKey, i64), Status> {
-        let request =
-            CampaignRequest { name: name.to_owned().into(), lease, value: value.to_owned().into() };
+        let request = CampaignRequest {
+            name: name.to_owned().into(),
+            lease,
+            value: value.to_owned().into(),
+        };
         let response = self.election.clone().campaign(request).await?.into_inner();
-        Ok((response.leader.expect("a leader key"), revision(response.header)))
+        Ok((
+            response.leader.expect("a leader key"),
+            revision(response.header),
+        ))
     }
 
     async fn leader(&self, name: &str) -> String {
-        let request = LeaderRequest { name: name.to_owned().into() };
+        let request = LeaderRequest {
+            name: name.to_owned().into(),
+        };
         match self.election.clone().leader(request).await {
             Ok(response) => {
                 let response = response.into_inner();
@@ -119,7 +139,10 @@ impl Clients {
     }
 
     async fn proclaim(&self, leader: Option<LeaderKey>, value: &str) -> String {
-        let request = ProclaimRequest { leader, value: value.to_owned().into() };
+        let request = ProclaimRequest {
+            leader,
+            value: value.to_owned().into(),
+        };
         match self.election.clone().proclaim(request).await {
             Ok(response) => format!("at {}", revision(response.into_inner().header)),
             Err(status) => describe_status(&status),
@@ -238,7 +261,9 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     for id in 1..=3 {
         grant(&clients.client, 0x2000 + id, 60).await;
     }
-    let request = LeaderRequest { name: "seat".into() };
+    let request = LeaderRequest {
+        name: "seat".into(),
+    };
     // The response headers arrive only when a leader is elected.
     let observer = clients.clone();
     let stream = tokio::spawn(async move { observer.election.clone().observe(request).await });
@@ -247,7 +272,10 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     let mut stream = stream.await.unwrap().unwrap().into_inner();
     let mut next_observation = async || {
         let observation = tokio::time::timeout(scaled_timeout(TIMEOUT), stream.next()).await;
-        let observation = observation.expect("an observation in time").unwrap().unwrap();
+        let observation = observation
+            .expect("an observation in time")
+            .unwrap()
+            .unwrap();
         let pair = observation.kv.expect("a leader").decode().unwrap();
         format!("observed {pair:?} at {}", revision(observation.header))
     };
@@ -255,7 +283,8 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     lines.push(clients.leader("seat").await);
     lines.push(clients.proclaim(Some(first.clone()), "b").await);
     lines.push(next_observation().await);
-    // Campaigning again with the same lease acts as Proclaim if the value differs, and is otherwise a no-op.
+    // Campaigning again with the same lease acts as Proclaim if the value differs, and is otherwise
+    // a no-op.
     for value in ["b", "c"] {
         let (leader_key, campaign_revision) =
             clients.campaign("seat", 0x2001, value).await.unwrap();
@@ -276,7 +305,10 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     lines.push(clients.resign(Some(first)).await);
     lines.push(clients.proclaim(None, "x").await);
     lines.push(clients.resign(None).await);
-    let without_key = LeaderKey { lease: 0x2002, ..Default::default() };
+    let without_key = LeaderKey {
+        lease: 0x2002,
+        ..Default::default()
+    };
     lines.push(clients.proclaim(Some(without_key.clone()), "x").await);
     lines.push(clients.resign(Some(without_key)).await);
 
@@ -304,7 +336,8 @@ async fn elections_match_etcd() {
     .await;
 }
 
-/// `etcdctl lock` and `elect` use Go's `concurrency` package, which the services must interoperate with.
+/// `etcdctl lock` and `elect` use Go's `concurrency` package, which the services must interoperate
+/// with.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn the_lock_service_interoperates_with_etcdctl_lock() {
@@ -321,7 +354,9 @@ async fn the_lock_service_interoperates_with_etcdctl_lock() {
         clients.wait_for_queue_length("name", 2).await;
         clients.unlock(key.as_bytes()).await.unwrap();
         let mut lock_key = String::new();
-        BufReader::new(etcdctl.stdout.take().unwrap()).read_line(&mut lock_key).unwrap();
+        BufReader::new(etcdctl.stdout.take().unwrap())
+            .read_line(&mut lock_key)
+            .unwrap();
         assert!(lock_key.starts_with("name/"), "{lock_key}");
         let service_waiter = clients.lock_in_background(b"name", 0);
         clients.wait_for_queue_length("name", 2).await;

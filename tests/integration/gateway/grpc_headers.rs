@@ -1,4 +1,5 @@
-//! Validation of the HTTP method and the `grpc-timeout` header before a gRPC request reaches a service.
+//! Validation of the HTTP method and the `grpc-timeout` header before a gRPC request reaches a
+//! service.
 
 use bytes::Bytes;
 use http::{HeaderMap, Request};
@@ -9,12 +10,26 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 /// A framed Range request for the key `a`.
 const MESSAGE: &[u8] = &[0, 0, 0, 0, 3, 0x0a, 1, b'a'];
 /// Valid and invalid values of `grpc-timeout`.
-const TIMEOUTS: [&str; 11] =
-    ["5S", "1H", "1n", "0m", "", "n", "123456789n", "10", "-1S", "1.5S", "one"];
+const TIMEOUTS: [&str; 11] = [
+    "5S",
+    "1H",
+    "1n",
+    "0m",
+    "",
+    "n",
+    "123456789n",
+    "10",
+    "-1S",
+    "1.5S",
+    "one",
+];
 
-/// Sends one request on a new connection. Describes the HTTP status, and the gRPC status and message.
+/// Sends one request on a new connection. Describes the HTTP status, and the gRPC status and
+/// message.
 async fn send(member: &Member, method: &str, timeout: Option<&str>) -> String {
-    let stream = tokio::net::TcpStream::connect(member.address()).await.unwrap();
+    let stream = tokio::net::TcpStream::connect(member.address())
+        .await
+        .unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     let connection = tokio::spawn(connection);
     let mut request = Request::builder()
@@ -25,7 +40,9 @@ async fn send(member: &Member, method: &str, timeout: Option<&str>) -> String {
     if let Some(timeout) = timeout {
         request = request.header("grpc-timeout", timeout);
     }
-    let (response, mut body) = client.send_request(request.body(()).unwrap(), false).unwrap();
+    let (response, mut body) = client
+        .send_request(request.body(()).unwrap(), false)
+        .unwrap();
     // A rejected stream may be reset before its body is sent.
     let _ = body.send_data(Bytes::from_static(MESSAGE), true);
     let (head, mut body) = response.await.unwrap().into_parts();
@@ -38,7 +55,10 @@ async fn send(member: &Member, method: &str, timeout: Option<&str>) -> String {
         body_len += data.len();
     }
     let trailers = body.trailers().await.ok().flatten().unwrap_or_default();
-    description.push_str(&format!(" {} a body", if body_len > 0 { "with" } else { "without" }));
+    description.push_str(&format!(
+        " {} a body",
+        if body_len > 0 { "with" } else { "without" }
+    ));
     for headers in [&head.headers, &trailers] {
         description.push_str(&grpc_fields(headers));
     }
@@ -53,7 +73,11 @@ fn grpc_fields(headers: &HeaderMap) -> String {
             continue;
         };
         // Servers may escape more characters than they have to.
-        let text = value.to_str().unwrap().replace("%20", " ").replace("%22", "\"");
+        let text = value
+            .to_str()
+            .unwrap()
+            .replace("%20", " ")
+            .replace("%22", "\"");
         description.push_str(&format!(" {name}={text}"));
     }
     description

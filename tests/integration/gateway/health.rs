@@ -78,13 +78,19 @@ async fn a_member_without_a_leader_is_live_but_not_ready() {
         })
         .await;
         let response = HttpRequest::new("GET", "/health").send(&address).await;
-        assert_eq!(response.text(), "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n");
+        assert_eq!(
+            response.text(),
+            "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"
+        );
         for path in ["/health?serializable=true", "/livez"] {
             let response = HttpRequest::new("GET", path).send(&address).await;
             assert_eq!(response.status, 200, "{path}: {}", response.text());
         }
         let path = "/readyz?exclude=linearizable_read";
-        assert_eq!(HttpRequest::new("GET", path).send(&address).await.status, 200);
+        assert_eq!(
+            HttpRequest::new("GET", path).send(&address).await.status,
+            200
+        );
         let response = HttpRequest::new("GET", "/readyz").send(&address).await;
         assert_eq!(response.status, 503);
         let text = response.text();

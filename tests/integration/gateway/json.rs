@@ -1,4 +1,5 @@
-//! The JSON gateway: sends the same HTTP requests to etcd and MetaStore, and compares the responses.
+//! The JSON gateway: sends the same HTTP requests to etcd and MetaStore, and compares the
+//! responses.
 
 use metastore_tests::raw_http::{HttpRequest, HttpResponse};
 
@@ -36,12 +37,19 @@ const VARYING_FIELDS: [&str; 14] = [
 ];
 
 /// The prefixes of JSON parse errors, in etcd and in MetaStore.
-const PARSE_ERRORS: [&str; 4] =
-    ["proto:", "invalid character ", "unexpected EOF", "malformed JSON: "];
+const PARSE_ERRORS: [&str; 4] = [
+    "proto:",
+    "invalid character ",
+    "unexpected EOF",
+    "malformed JSON: ",
+];
 
 /// Masks the text of a JSON parse error, which differs between libraries.
 fn mask_parse_error(text: String) -> String {
-    let begin = PARSE_ERRORS.iter().filter_map(|prefix| text.find(prefix)).min();
+    let begin = PARSE_ERRORS
+        .iter()
+        .filter_map(|prefix| text.find(prefix))
+        .min();
     match begin.zip(text.rfind("\"}")) {
         Some((begin, end)) if begin < end => {
             format!("{}MALFORMED{}", &text[..begin], &text[end..])
@@ -72,7 +80,12 @@ pub fn normalize(text: &str, address: &str) -> String {
         let mut rest = std::mem::take(&mut out);
         while let Some(field_start) = rest.find(&prefix) {
             let is_string = rest[field_start..].starts_with(&string_prefix);
-            let start = field_start + if is_string { string_prefix.len() } else { prefix.len() };
+            let start = field_start
+                + if is_string {
+                    string_prefix.len()
+                } else {
+                    prefix.len()
+                };
             let end = rest[start..]
                 .find(|character: char| !character.is_ascii_alphanumeric() && character != '.')
                 .map_or(rest.len(), |length| start + length);
@@ -98,7 +111,8 @@ pub fn describe_response(response: &HttpResponse, address: &str) -> String {
     format!("{head}\n{}", normalize(&masked_body(response), address))
 }
 
-/// Returns the response body. Masks the error page for disallowed hosts, which MetaStore words differently.
+/// Returns the response body. Masks the error page for disallowed hosts, which MetaStore words
+/// differently.
 pub fn masked_body(response: &HttpResponse) -> String {
     match response.status {
         421 => "(the page for unknown hosts)".to_owned(),
@@ -113,7 +127,10 @@ pub struct Store {
 
 impl Store {
     pub fn new(member: &Member) -> Self {
-        Self { address: member.address(), peer_url: member.builder().peer_url() }
+        Self {
+            address: member.address(),
+            peer_url: member.builder().peer_url(),
+        }
     }
 
     /// Returns the status and first line of a streaming response.
@@ -300,8 +317,10 @@ const REQUESTS: &[(&str, &str)] = &[
 async fn every_route_matches_etcd() {
     with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
-        let requests: Vec<_> =
-            REQUESTS.iter().map(|(path, body)| post(&format!("/v3/{path}"), body)).collect();
+        let requests: Vec<_> = REQUESTS
+            .iter()
+            .map(|(path, body)| post(&format!("/v3/{path}"), body))
+            .collect();
         compare(&etcd, &ours, &requests).await;
     })
     .await;
@@ -360,7 +379,8 @@ async fn methods_headers_and_legacy_paths_match_etcd() {
     .await;
 }
 
-/// Opens a stream, runs `on_open`, and returns the status followed by the requested number of lines.
+/// Opens a stream, runs `on_open`, and returns the status followed by the requested number of
+/// lines.
 async fn stream_lines(
     member: &Member,
     request: HttpRequest,
@@ -369,7 +389,11 @@ async fn stream_lines(
 ) -> Vec<String> {
     let address = member.address();
     let mut stream = request.open(&address).await;
-    let mut transcript = vec![format!("{} {:?}", stream.status, stream.header("content-type"))];
+    let mut transcript = vec![format!(
+        "{} {:?}",
+        stream.status,
+        stream.header("content-type")
+    )];
     on_open().await;
     for _ in 0..line_count {
         let line = stream.line().await.unwrap_or_else(|| "END".into());
@@ -387,7 +411,9 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
         client.put("a", "<2>").await.unwrap();
         client.put("b", "").await.unwrap();
         let body = r#"{"key":"YQ==","range_end":"Yw=="}"#;
-        post("/v3/kv/deleterange", body).send(&member.address()).await;
+        post("/v3/kv/deleterange", body)
+            .send(&member.address())
+            .await;
     };
     transcript.extend(stream_lines(member, post("/v3/watch", create), 5, make_changes).await);
     // Watch from an earlier revision, and give enum values by name.
@@ -395,21 +421,37 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
     transcript
         .extend(stream_lines(member, post("/v3/watch", historical_watch), 2, async || {}).await);
     // Two watches in one body.
-    let two_watches = format!("{create}\n{}", r#"{"create_request":{"key":"eA==","watch_id":5}}"#);
+    let two_watches = format!(
+        "{create}\n{}",
+        r#"{"create_request":{"key":"eA==","watch_id":5}}"#
+    );
     transcript.extend(stream_lines(member, post("/v3/watch", &two_watches), 2, async || {}).await);
     let reversed_range = r#"{"create_request":{"key":"Yg==","range_end":"YQ=="}}"#;
     transcript
         .extend(stream_lines(member, post("/v3/watch", reversed_range), 1, async || {}).await);
     let compacted_watch = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
-    post("/v3/kv/compaction", r#"{"revision":4}"#).send(&member.address()).await;
+    post("/v3/kv/compaction", r#"{"revision":4}"#)
+        .send(&member.address())
+        .await;
     transcript
         .extend(stream_lines(member, post("/v3/watch", compacted_watch), 2, async || {}).await);
     let election = r#"{"name":"c2VhdA=="}"#;
-    post("/v3/lease/grant", r#"{"TTL":60,"ID":255}"#).send(&member.address()).await;
+    post("/v3/lease/grant", r#"{"TTL":60,"ID":255}"#)
+        .send(&member.address())
+        .await;
     let campaign = r#"{"name":"c2VhdA==","lease":"255","value":"PDE+"}"#;
-    post("/v3/election/campaign", campaign).send(&member.address()).await;
-    transcript
-        .extend(stream_lines(member, post("/v3/election/observe", election), 1, async || {}).await);
+    post("/v3/election/campaign", campaign)
+        .send(&member.address())
+        .await;
+    transcript.extend(
+        stream_lines(
+            member,
+            post("/v3/election/observe", election),
+            1,
+            async || {},
+        )
+        .await,
+    );
     // A stream that fails before its first response.
     let malformed = post("/v3/election/observe", "{\"name\":1}");
     transcript.extend(stream_lines(member, malformed, 1, async || {}).await);
@@ -421,7 +463,10 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
 async fn streams_match_etcd() {
     with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
-        assert_equal_transcripts(&stream_transcript(&etcd).await, &stream_transcript(&ours).await);
+        assert_equal_transcripts(
+            &stream_transcript(&etcd).await,
+            &stream_transcript(&ours).await,
+        );
     })
     .await;
 }
@@ -444,7 +489,9 @@ async fn a_malformed_watch_is_rejected() {
 async fn oversized_bodies_are_rejected_safely() {
     with_test_timeout(async {
         let ours = Member::start(Binary::MetaStore).await;
-        let huge = post("/v3/kv/put", &"x".repeat(100 << 20)).send(&ours.address()).await;
+        let huge = post("/v3/kv/put", &"x".repeat(100 << 20))
+            .send(&ours.address())
+            .await;
         assert_eq!(huge.status, 429, "{}", huge.text());
         assert!(huge.text().contains("larger than max"), "{}", huge.text());
         // Small enough to parse, but over the message size limit.
@@ -455,12 +502,18 @@ async fn oversized_bodies_are_rejected_safely() {
         let deep = format!("{}{}", "[".repeat(200_000), "]".repeat(200_000));
         let deep = post("/v3/kv/put", &deep).send(&ours.address()).await;
         assert_eq!(deep.status, 400, "{}", deep.text());
-        let nested =
-            format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(3000), "{}}]}".repeat(3000));
+        let nested = format!(
+            "{}{}",
+            r#"{"success":[{"request_txn":"#.repeat(3000),
+            "{}}]}".repeat(3000)
+        );
         let nested = post("/v3/kv/txn", &nested).send(&ours.address()).await;
         assert_eq!(nested.status, 400, "{}", nested.text());
         let put = r#"{"key":"YQ==","value":"Yg=="}"#;
-        assert_eq!(post("/v3/kv/put", put).send(&ours.address()).await.status, 200);
+        assert_eq!(
+            post("/v3/kv/put", put).send(&ours.address()).await.status,
+            200
+        );
     })
     .await;
 }
@@ -487,7 +540,13 @@ async fn origins_and_hosts_are_checked_as_in_etcd() {
                 }
             }
         }
-        for host in ["good.example", "good.example:2379", "evil.example:1", "[::1]:1", ""] {
+        for host in [
+            "good.example",
+            "good.example:2379",
+            "evil.example:1",
+            "[::1]:1",
+            "",
+        ] {
             requests.push(HttpRequest::new("GET", "/version").header("Host", host));
             requests.push(HttpRequest::new("OPTIONS", "/v3/kv/put").header("Host", host));
         }
@@ -512,8 +571,8 @@ async fn a_disabled_gateway_has_no_routes() {
     .await;
 }
 
-/// The requests that Patroni's `etcd3` module sends as leader: a lease, the leader key, a renewal, a status key, and
-/// reads.
+/// The requests that Patroni's `etcd3` module sends as leader: a lease, the leader key, a renewal,
+/// a status key, and reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn patroni_requests_match_etcd() {
@@ -545,7 +604,8 @@ async fn patroni_requests_match_etcd() {
     .await;
 }
 
-/// The requests of APISIX's lua-resty-etcd: numeric enum values, a `Content-Type` header, and the legacy lease routes.
+/// The requests of APISIX's lua-resty-etcd: numeric enum values, a `Content-Type` header, and the
+/// legacy lease routes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn apisix_requests_match_etcd() {
@@ -571,7 +631,12 @@ async fn apisix_requests_match_etcd() {
 }
 
 fn decoded_length(base64: &str) -> usize {
-    base64.len() / 4 * 3 - base64.chars().rev().take_while(|character| *character == '=').count()
+    base64.len() / 4 * 3
+        - base64
+            .chars()
+            .rev()
+            .take_while(|character| *character == '=')
+            .count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -592,7 +657,11 @@ async fn a_snapshot_stream_ends_with_its_digest() {
                 let remaining_bytes = line["result"]["remaining_bytes"].as_str().unwrap_or("0");
                 remaining.push(remaining_bytes.parse::<usize>().unwrap());
             }
-            assert_eq!(lengths.pop(), Some(32), "the last chunk must be a SHA-256 digest");
+            assert_eq!(
+                lengths.pop(),
+                Some(32),
+                "the last chunk must be a SHA-256 digest"
+            );
             assert_eq!(remaining[0], lengths[1..].iter().sum::<usize>());
             assert_eq!(remaining.last(), Some(&0));
         }
@@ -600,7 +669,8 @@ async fn a_snapshot_stream_ends_with_its_digest() {
     .await;
 }
 
-/// Responding before the body arrives requires a stream reset, which makes curl 7.88 drop the response.
+/// Responding before the body arrives requires a stream reset, which makes curl 7.88 drop the
+/// response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_http2_error_waits_for_the_request_body() {
     with_test_timeout(async {
@@ -625,7 +695,8 @@ async fn an_http2_error_waits_for_the_request_body() {
     .await;
 }
 
-/// etcd's gateway uses one gRPC connection, so all of its requests share that connection's stream limit.
+/// etcd's gateway uses one gRPC connection, so all of its requests share that connection's stream
+/// limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn gateway_requests_share_one_stream_limit() {

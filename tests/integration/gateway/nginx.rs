@@ -53,8 +53,15 @@ impl Proxy {
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        let proxy = Self { _process: KillOnDrop(process), address, _dir: dir };
-        retry("nginx listens", TEST_TIMEOUT, || TcpStream::connect(&proxy.address)).await;
+        let proxy = Self {
+            _process: KillOnDrop(process),
+            address,
+            _dir: dir,
+        };
+        retry("nginx listens", TEST_TIMEOUT, || {
+            TcpStream::connect(&proxy.address)
+        })
+        .await;
         proxy
     }
 }
@@ -94,7 +101,9 @@ async fn nginx_does_not_buffer_large_server_sent_events() {
             member.client().put("a", vec![b'x'; size]).await.unwrap();
             let event =
                 tokio::time::timeout(scaled_timeout(EVENT_TIMEOUT), next_event(&mut events));
-            let event = event.await.expect("the complete event, without waiting for the next one");
+            let event = event
+                .await
+                .expect("the complete event, without waiting for the next one");
             assert_eq!(event[0], "event: put", "{size}");
             assert!(event[2].len() > size, "{size}");
         }

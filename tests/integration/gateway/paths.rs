@@ -68,7 +68,11 @@ async fn http_api_keys_are_not_normalized() {
             let put = HttpRequest::new("PUT", &target).body(key);
             assert_eq!(put.send(&ours.address()).await.status, 201, "{target}");
             let response = HttpRequest::new("GET", &target).send(&ours.address()).await;
-            assert_eq!((response.status, response.text().as_str()), (200, key), "{target}");
+            assert_eq!(
+                (response.status, response.text().as_str()),
+                (200, key),
+                "{target}"
+            );
         }
         let (pair, _) = ours.client().get("//registry//pods").await.unwrap();
         assert!(pair.is_some());

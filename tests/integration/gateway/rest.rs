@@ -14,7 +14,9 @@ struct Api {
 
 impl Api {
     async fn start() -> Self {
-        Self { member: Member::start(Binary::MetaStore).await }
+        Self {
+            member: Member::start(Binary::MetaStore).await,
+        }
     }
 
     async fn send(&self, request: HttpRequest) -> HttpResponse {
@@ -26,16 +28,23 @@ impl Api {
     }
 
     async fn put(&self, path: &str, body: &[u8], headers: &[(&str, &str)]) -> HttpResponse {
-        self.send(with_headers(HttpRequest::new("PUT", path).body(body), headers)).await
+        self.send(with_headers(
+            HttpRequest::new("PUT", path).body(body),
+            headers,
+        ))
+        .await
     }
 
     async fn delete(&self, path: &str, headers: &[(&str, &str)]) -> HttpResponse {
-        self.send(with_headers(HttpRequest::new("DELETE", path), headers)).await
+        self.send(with_headers(HttpRequest::new("DELETE", path), headers))
+            .await
     }
 }
 
 fn with_headers(request: HttpRequest, headers: &[(&str, &str)]) -> HttpRequest {
-    headers.iter().fold(request, |request, (name, value)| request.header(name, value))
+    headers.iter().fold(request, |request, (name, value)| {
+        request.header(name, value)
+    })
 }
 
 fn etag(response: &HttpResponse) -> String {
@@ -44,7 +53,10 @@ fn etag(response: &HttpResponse) -> String {
 
 fn assert_error(response: &HttpResponse, status: u16) {
     assert_eq!(response.status, status, "{}", response.text());
-    assert_eq!(response.header("content-type"), Some("application/problem+json"));
+    assert_eq!(
+        response.header("content-type"),
+        Some("application/problem+json")
+    );
     let problem = response.json();
     assert_eq!(problem["status"], status);
     assert!(problem["detail"].is_string(), "{problem}");
@@ -61,9 +73,15 @@ async fn binary_keys_and_values_round_trip() {
         assert_eq!(created.header("location"), Some("/kv/a/b%20c%FF"));
         assert_eq!(etag(&created), "\"2\"");
         let get_response = api.get("/kv/a/b%20c%ff").await;
-        assert_eq!((get_response.status, &get_response.body[..]), (200, &value[..]));
+        assert_eq!(
+            (get_response.status, &get_response.body[..]),
+            (200, &value[..])
+        );
         assert_eq!(etag(&get_response), "\"2\"");
-        assert_eq!(get_response.header("content-type"), Some("application/octet-stream"));
+        assert_eq!(
+            get_response.header("content-type"),
+            Some("application/octet-stream")
+        );
         assert_eq!(get_response.header("metastore-version"), Some("1"));
         let changed = api.put("/kv/a/b%20c%ff", b"", &[]).await;
         assert_eq!((changed.status, etag(&changed)), (204, "\"3\"".into()));
@@ -76,7 +94,10 @@ async fn binary_keys_and_values_round_trip() {
         let (pair, _) = api.member.client().get(&b"a/b c\xff"[..]).await.unwrap();
         assert_eq!(pair.unwrap().version, 2);
         let deleted = api.delete("/kv/a/b%20c%ff", &[]).await;
-        assert_eq!((deleted.status, deleted.header("metastore-revision")), (204, Some("4")));
+        assert_eq!(
+            (deleted.status, deleted.header("metastore-revision")),
+            (204, Some("4"))
+        );
         assert_error(&api.delete("/kv/a/b%20c%ff", &[]).await, 404);
     })
     .await;
@@ -94,14 +115,24 @@ async fn conditional_requests_compare_revisions() {
         let rejected = api.put("/kv/k", b"x", &[("If-None-Match", "*")]).await;
         assert_error(&rejected, 412);
         assert_eq!(etag(&rejected), etag(&created));
-        let changed = api.put("/kv/k", b"2", &[("If-Match", &etag(&created))]).await;
+        let changed = api
+            .put("/kv/k", b"2", &[("If-Match", &etag(&created))])
+            .await;
         assert_eq!(changed.status, 204, "{}", changed.text());
-        assert_error(&api.put("/kv/k", b"x", &[("If-Match", &etag(&created))]).await, 412);
+        assert_error(
+            &api.put("/kv/k", b"x", &[("If-Match", &etag(&created))])
+                .await,
+            412,
+        );
         // Any one of several ETags may match.
         let two_etags = format!("\"1\", {}", etag(&changed));
         let changed = api.put("/kv/k", b"3", &[("If-Match", &two_etags)]).await;
         assert_eq!(changed.status, 204, "{}", changed.text());
-        assert_error(&api.put("/kv/k", b"x", &[("If-None-Match", &etag(&changed))]).await, 412);
+        assert_error(
+            &api.put("/kv/k", b"x", &[("If-None-Match", &etag(&changed))])
+                .await,
+            412,
+        );
         assert_error(&api.put("/kv/k", b"x", &[("If-Match", "2")]).await, 400);
         let not_modified =
             HttpRequest::new("GET", "/kv/k").header("If-None-Match", &etag(&changed));
@@ -109,7 +140,10 @@ async fn conditional_requests_compare_revisions() {
         assert_eq!((not_modified.status, not_modified.body.len()), (304, 0));
         let stale_get = HttpRequest::new("GET", "/kv/k").header("If-Match", &etag(&created));
         assert_error(&api.send(stale_get).await, 412);
-        assert_error(&api.delete("/kv/k", &[("If-Match", &etag(&created))]).await, 412);
+        assert_error(
+            &api.delete("/kv/k", &[("If-Match", &etag(&created))]).await,
+            412,
+        );
         let deleted = api.delete("/kv/k", &[("If-Match", &etag(&changed))]).await;
         assert_eq!(deleted.status, 204, "{}", deleted.text());
         // The ETag "0" means that the key must not exist.
@@ -130,32 +164,65 @@ async fn pages_come_from_one_revision() {
         let first = api.get("/kv?prefix=p/&limit=2").await;
         let page = first.json();
         assert_eq!(page["items"][1]["key"], "p/1");
-        assert_eq!((&page["remaining"], &page["revision"]), (&3.into(), &7.into()));
+        assert_eq!(
+            (&page["remaining"], &page["revision"]),
+            (&3.into(), &7.into())
+        );
         let next_url = page["next"].as_str().unwrap().to_owned();
-        assert_eq!(first.header("link"), Some(format!("<{next_url}>; rel=\"next\"").as_str()));
+        assert_eq!(
+            first.header("link"),
+            Some(format!("<{next_url}>; rel=\"next\"").as_str())
+        );
         // Later pages do not reflect later changes.
         api.put("/kv/p/1x", b"", &[]).await;
         api.delete("/kv/p/4", &[]).await;
         let second = api.get(&next_url).await.json();
-        let keys: Vec<_> =
-            second["items"].as_array().unwrap().iter().map(|item| &item["key"]).collect();
+        let keys: Vec<_> = second["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|item| &item["key"])
+            .collect();
         assert_eq!(keys, ["p/2", "p/3"]);
         let third = api.get(second["next"].as_str().unwrap()).await.json();
         assert_eq!(third["items"][0]["key"], "p/4");
         assert_eq!(third.get("next"), None);
-        let local = api.get("/kv?prefix=p/&limit=2&serializable=true").await.json();
-        assert!(local["next"].as_str().unwrap().contains("serializable=true"));
+        let local = api
+            .get("/kv?prefix=p/&limit=2&serializable=true")
+            .await
+            .json();
+        assert!(
+            local["next"]
+                .as_str()
+                .unwrap()
+                .contains("serializable=true")
+        );
         let values = api.get("/kv?prefix=p/0&values").await.json();
         assert_eq!(values["items"][0]["value"], "dg==");
-        assert_eq!(api.get("/kv").await.json()["items"].as_array().unwrap().len(), 6);
+        assert_eq!(
+            api.get("/kv").await.json()["items"]
+                .as_array()
+                .unwrap()
+                .len(),
+            6
+        );
         assert_error(&api.get("/kv?limit=0").await, 400);
         assert_error(&api.get("/kv?prefiks=p").await, 400);
         assert_error(&api.get("/kv?prefix=p&after=q").await, 400);
         assert_error(&api.delete("/kv", &[]).await, 400);
-        assert_error(&api.delete("/kv?prefix=p/", &[("If-Match", "\"1\"")]).await, 400);
+        assert_error(
+            &api.delete("/kv?prefix=p/", &[("If-Match", "\"1\"")]).await,
+            400,
+        );
         let deleted = api.delete("/kv?prefix=p/", &[]).await.json();
         assert_eq!(deleted["deleted"], 5);
-        assert_eq!(api.get("/kv").await.json()["items"].as_array().unwrap().len(), 1);
+        assert_eq!(
+            api.get("/kv").await.json()["items"]
+                .as_array()
+                .unwrap()
+                .len(),
+            1
+        );
     })
     .await;
 }
@@ -177,7 +244,10 @@ async fn a_long_poll_returns_on_a_change() {
         assert!(!change_poll.is_finished() && !create_poll.is_finished());
         let changed = api.put("/kv/k", b"2", &[]).await;
         let poll_response = change_poll.await.unwrap();
-        assert_eq!((poll_response.status, &poll_response.body[..]), (200, &b"2"[..]));
+        assert_eq!(
+            (poll_response.status, &poll_response.body[..]),
+            (200, &b"2"[..])
+        );
         api.put("/kv/new", b"born", &[]).await;
         assert_eq!(create_poll.await.unwrap().text(), "born");
         let change_poll = poll("/kv/k?wait=15", &etag(&changed));
@@ -233,13 +303,27 @@ async fn events_resume_from_the_last_event_id() {
         assert_eq!(next_event(&mut stream).await[1], "id: 4");
         // Two deletes share one revision, and only the last event of a revision has an ID.
         let deletion = next_event(&mut stream).await;
-        assert_eq!(deletion, ["event: delete", "data: {\"key\":\"p/a\",\"mod_revision\":5}"]);
-        assert_eq!(next_event(&mut stream).await[..2], ["event: delete", "id: 5"]);
+        assert_eq!(
+            deletion,
+            [
+                "event: delete",
+                "data: {\"key\":\"p/a\",\"mod_revision\":5}"
+            ]
+        );
+        assert_eq!(
+            next_event(&mut stream).await[..2],
+            ["event: delete", "id: 5"]
+        );
         drop(stream);
 
-        let mut resumed =
-            subscribe("/kv?prefix=p/").header("Last-Event-ID", "2").open(&address).await;
-        assert_eq!(next_event(&mut resumed).await[..2], ["event: ready", "id: 2"]);
+        let mut resumed = subscribe("/kv?prefix=p/")
+            .header("Last-Event-ID", "2")
+            .open(&address)
+            .await;
+        assert_eq!(
+            next_event(&mut resumed).await[..2],
+            ["event: ready", "id: 2"]
+        );
         assert_eq!(next_event(&mut resumed).await[1], "id: 4");
         let mut key_stream = subscribe("/kv/other?since=0").open(&address).await;
         next_event(&mut key_stream).await;
@@ -248,7 +332,11 @@ async fn events_resume_from_the_last_event_id() {
 
         let compact = HttpRequest::new("POST", "/v3/kv/compaction").body(r#"{"revision":"5"}"#);
         api.send(compact).await;
-        assert_error(&api.send(subscribe("/kv?prefix=p/").header("Last-Event-ID", "2")).await, 410);
+        assert_error(
+            &api.send(subscribe("/kv?prefix=p/").header("Last-Event-ID", "2"))
+                .await,
+            410,
+        );
         assert_error(&api.get("/kv/p/a?revision=2").await, 410);
     })
     .await;
@@ -279,7 +367,12 @@ async fn a_key_with_a_ttl_expires() {
         let id = grant_response.json()["id"].as_str().unwrap().to_owned();
         let lease_path = format!("/leases/{id}");
         assert_eq!(grant_response.header("location"), Some(lease_path.as_str()));
-        assert_eq!(api.put(&format!("/kv/a%20b?lease={id}"), b"", &[]).await.status, 201);
+        assert_eq!(
+            api.put(&format!("/kv/a%20b?lease={id}"), b"", &[])
+                .await
+                .status,
+            201
+        );
         let lease = api.get(&lease_path).await.json();
         assert_eq!(lease["granted_ttl"], 60);
         assert_eq!(lease["keys"][0], "a%20b");
@@ -294,7 +387,10 @@ async fn a_key_with_a_ttl_expires() {
         // A rejected write does not leak its lease.
         let list_leases = HttpRequest::new("POST", "/v3/lease/leases").body("{}");
         let leases_before = api.send(list_leases.clone()).await.json()["leases"].clone();
-        assert_error(&api.put("/kv/k?ttl=60", b"", &[("If-Match", "*")]).await, 412);
+        assert_error(
+            &api.put("/kv/k?ttl=60", b"", &[("If-Match", "*")]).await,
+            412,
+        );
         assert_eq!(api.send(list_leases).await.json()["leases"], leases_before);
     })
     .await;
@@ -359,8 +455,10 @@ async fn the_examples_run_as_written() {
                 .env("METASTORE_URL", member.endpoint())
                 .env("ETCDCTL_ENDPOINTS", member.endpoint())
                 .env("PATH", &path);
-            let output =
-                tokio::task::spawn_blocking(move || example.output()).await.unwrap().unwrap();
+            let output = tokio::task::spawn_blocking(move || example.output())
+                .await
+                .unwrap()
+                .unwrap();
             assert!(
                 output.status.success(),
                 "{name}: {}\n{}",

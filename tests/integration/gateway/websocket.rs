@@ -25,7 +25,11 @@ async fn send(stream: &mut HttpStream, text: &str) {
     let mask = [1, 2, 3, 4];
     let mut frame = vec![0x81, 0x80 | length];
     frame.extend(mask);
-    frame.extend(text.bytes().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
+    frame.extend(
+        text.bytes()
+            .zip(mask.iter().cycle())
+            .map(|(byte, mask)| byte ^ mask),
+    );
     stream.reader.write_all(&frame).await.unwrap();
 }
 
@@ -55,12 +59,20 @@ async fn transcript(member: &Member) -> Vec<String> {
     let address = member.address();
     let mut transcript = Vec::new();
     let mut stream = handshake("/v3/watch").open(&address).await;
-    transcript.push(format!("{} {:?}", stream.status, stream.header("sec-websocket-accept")));
+    transcript.push(format!(
+        "{} {:?}",
+        stream.status,
+        stream.header("sec-websocket-accept")
+    ));
     send(&mut stream, r#"{"create_request":{"key":"YQ=="}}"#).await;
     transcript.extend(receive(&mut stream).await);
     member.client().put("a", "1").await.unwrap();
     transcript.extend(receive(&mut stream).await);
-    send(&mut stream, r#"{"create_request":{"key":"Yg==","watch_id":9}}"#).await;
+    send(
+        &mut stream,
+        r#"{"create_request":{"key":"Yg==","watch_id":9}}"#,
+    )
+    .await;
     transcript.extend(receive(&mut stream).await);
     send(&mut stream, r#"{"cancel_request":{"watch_id":9}}"#).await;
     transcript.extend(receive(&mut stream).await);
@@ -69,7 +81,11 @@ async fn transcript(member: &Member) -> Vec<String> {
     let request =
         handshake("/v3/lease/keepalive").header("Sec-WebSocket-Protocol", "Bearer, token");
     let mut stream = request.open(&address).await;
-    transcript.push(format!("{} {:?}", stream.status, stream.header("sec-websocket-protocol")));
+    transcript.push(format!(
+        "{} {:?}",
+        stream.status,
+        stream.header("sec-websocket-protocol")
+    ));
     send(&mut stream, r#"{"ID":"1"}"#).await;
     transcript.extend(receive(&mut stream).await);
     drop(stream);
@@ -79,8 +95,14 @@ async fn transcript(member: &Member) -> Vec<String> {
     transcript.extend(receive(&mut stream).await);
     transcript.push(format!("closed: {}", receive(&mut stream).await.is_none()));
     let bad_version_handshake = versioned_handshake("/v3/watch", "12");
-    transcript.push(format!("{:?}", bad_version_handshake.send(&address).await.status));
-    transcript.iter().map(|text| normalize(text, &address)).collect()
+    transcript.push(format!(
+        "{:?}",
+        bad_version_handshake.send(&address).await.status
+    ));
+    transcript
+        .iter()
+        .map(|text| normalize(text, &address))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,8 @@
 //! The archiver, and the commands that read an archive, under faults.
 //!
-//! A *timeline* is a gap-free part of the archive, stored in a directory such as `000001`. Its small files in `changes`
-//! are merged into larger files in `hours`. An *incident* is a set of related deletions or edits.
+//! A *timeline* is a gap-free part of the archive, stored in a directory such as `000001`. Its
+//! small files in `changes` are merged into larger files in `hours`. An *incident* is a set of
+//! related deletions or edits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -19,18 +20,31 @@ use crate::support::{ensure, retry};
 impl ArchiveFixture {
     /// Returns the archived changes under a prefix.
     fn log(&self, prefix: &str) -> Vec<Value> {
-        let log =
-            self.run(&["log", &format!("prefix={prefix}"), &self.source_flag(), "-w", "json"]);
-        log.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        let log = self.run(&[
+            "log",
+            &format!("prefix={prefix}"),
+            &self.source_flag(),
+            "-w",
+            "json",
+        ]);
+        log.lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
     }
 
     /// Asserts that the archive has every revision from 2 on exactly once.
     async fn assert_all_archived(&self) {
         let newest_revision = self.revision().await;
         assert_eq!(self.wait_for_archive(newest_revision).await["gaps"], 0);
-        let revisions: Vec<_> =
-            self.log("").iter().map(|line| line["revision"].as_i64().unwrap()).collect();
-        assert!(revisions.iter().copied().eq(2..=newest_revision), "{revisions:?}");
+        let revisions: Vec<_> = self
+            .log("")
+            .iter()
+            .map(|line| line["revision"].as_i64().unwrap())
+            .collect();
+        assert!(
+            revisions.iter().copied().eq(2..=newest_revision),
+            "{revisions:?}"
+        );
     }
 
     /// Starts an archiver, and waits for its first snapshot.
@@ -57,7 +71,9 @@ impl ArchiveFixture {
             "json",
             &self.path("export.db"),
         ])?;
-        Ok(serde_json::from_str::<Value>(&output).unwrap()["revision"].as_i64().unwrap())
+        Ok(serde_json::from_str::<Value>(&output).unwrap()["revision"]
+            .as_i64()
+            .unwrap())
     }
 
     #[track_caller]
@@ -66,8 +82,8 @@ impl ArchiveFixture {
     }
 }
 
-/// Writes a key in a loop in the background. Returns a future that stops the writer and waits for its last write, and
-/// the last acknowledged revision.
+/// Writes a key in a loop in the background. Returns a future that stops the writer and waits for
+/// its last write, and the last acknowledged revision.
 fn spawn_writer(client: Client) -> (impl Future<Output = ()>, Arc<AtomicI64>) {
     let (running, stop) = tokio::sync::oneshot::channel::<()>();
     let acked_revision = Arc::new(AtomicI64::new(0));
@@ -100,11 +116,15 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         let expected = setup.keys("a/").await;
         let delete_revision = setup.delete_prefix("a/").await;
         setup.wait_for_archive(delete_revision).await;
-        setup.wait_for_archive(setup.advance_and_compact().await).await;
+        setup
+            .wait_for_archive(setup.advance_and_compact().await)
+            .await;
 
         let log = setup.log("a/");
         assert_eq!(
-            log.iter().map(|line| line["change"].as_str().unwrap()).collect::<Vec<_>>(),
+            log.iter()
+                .map(|line| line["change"].as_str().unwrap())
+                .collect::<Vec<_>>(),
             ["change", "delete", "delete"]
         );
         for line in &log[..2] {
@@ -122,7 +142,8 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
             "metastore_history_lag_seconds",
         );
 
-        // Hide the snapshot. This undo does not need it, because it works backwards from the cluster's current state.
+        // Hide the snapshot. This undo does not need it, because it works backwards from the
+        // cluster's current state.
         let snapshot = &setup.files("000001/snapshots")[0];
         archiver.stop();
         fs::rename(snapshot, setup.path("snapshot")).unwrap();
@@ -132,7 +153,8 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         );
         assert_eq!(setup.keys("a/").await, expected);
 
-        // The undo replays from the snapshot, because the cluster has compacted past the last archived revision.
+        // The undo replays from the snapshot, because the cluster has compacted past the last
+        // archived revision.
         fs::rename(setup.path("snapshot"), snapshot).unwrap();
         setup.delete_prefix("a/").await;
         setup.advance_and_compact().await;
@@ -152,16 +174,27 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         ]);
         assert_eq!(setup.keys("a/changed").await["a/changed"].0, "first");
 
-        for file in [setup.files("000001/changes"), setup.files("000001/snapshots")].concat() {
+        for file in [
+            setup.files("000001/changes"),
+            setup.files("000001/snapshots"),
+        ]
+        .concat()
+        {
             assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/"));
         }
         setup.use_age_key(1);
         setup.assert_fails(&["log", "prefix=a/", &from_flag], "another key");
-        setup.start_archiver("wrong-key", &[]).wait_for_log("use the right --age-key-file").await;
+        setup
+            .start_archiver("wrong-key", &[])
+            .wait_for_log("use the right --age-key-file")
+            .await;
         setup.flags.clear();
         setup.assert_fails(&["log", "prefix=a/", &from_flag], "use --age-key-file");
         // An archiver that lacks the encryption key must not continue in plaintext.
-        setup.start_archiver("no-key", &[]).wait_for_log("use --age-key-file").await;
+        setup
+            .start_archiver("no-key", &[])
+            .wait_for_log("use --age-key-file")
+            .await;
         assert!(setup.files("000002").is_empty());
     })
     .await;
@@ -176,8 +209,10 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         let flags = ["--merge-interval=1s"];
         // Simulates an archiver that has created the directory but not its first file.
         fs::create_dir_all(setup.path("buckets/bucket/history/000001")).unwrap();
-        let mut archivers =
-            vec![setup.start_archiver("0", &flags), setup.start_archiver("1", &flags)];
+        let mut archivers = vec![
+            setup.start_archiver("0", &flags),
+            setup.start_archiver("1", &flags),
+        ];
         setup.wait_for_archive(1).await;
         let (stop_writer, _) = spawn_writer(setup.client.clone());
         for _ in 0..10 * metastore_tests::iteration_multiplier() {
@@ -210,7 +245,10 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         stop_writer.await;
         setup.put("last", "").await;
         setup.assert_all_archived().await;
-        wait_until("small files are merged", || !setup.files("000001/hours").is_empty()).await;
+        wait_until("small files are merged", || {
+            !setup.files("000001/hours").is_empty()
+        })
+        .await;
         setup.assert_all_archived().await;
     })
     .await;
@@ -225,7 +263,10 @@ async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
         setup.put("clock", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         let from_flag = setup.source_flag();
-        setup.assert_prints(&["undo", "key=a", &from_flag, &restore_point, "--dry-run"], "create");
+        setup.assert_prints(
+            &["undo", "key=a", &from_flag, &restore_point, "--dry-run"],
+            "create",
+        );
         setup.run(&["undo", "key=a", &from_flag, "--yes"]);
         assert_eq!(setup.keys("a").await["a"].0, "old");
     })
@@ -240,19 +281,29 @@ async fn an_incident_can_span_the_end_of_the_archive() {
         setup.put("a/1", "").await;
         let before_incident = setup.put("a/2", "").await;
         let archiver = setup.start_synced_archiver(&[]).await;
-        setup.wait_for_archive(setup.delete_prefix("a/1").await).await;
+        setup
+            .wait_for_archive(setup.delete_prefix("a/1").await)
+            .await;
         archiver.stop();
         setup.delete_prefix("a/2").await;
         let plan = setup.run(&["undo", "prefix=a/", &from_flag, "--dry-run"]);
-        assert_contains(&plan, &format!("The undo goes back to revision {before_incident}:"));
-        setup
-            .assert_fails(&["export", &from_flag, &setup.path("buckets")], "is not a regular file");
+        assert_contains(
+            &plan,
+            &format!("The undo goes back to revision {before_incident}:"),
+        );
+        setup.assert_fails(
+            &["export", &from_flag, &setup.path("buckets")],
+            "is not a regular file",
+        );
 
         let at_flag = format!("--at={}", setup.put("b", "").await);
         setup.delete_prefix("b").await;
         setup.put("other", "").await;
         setup.advance_and_compact().await;
-        setup.assert_fails(&["undo", "key=b", &from_flag], "later deletions are not archived");
+        setup.assert_fails(
+            &["undo", "key=b", &from_flag],
+            "later deletions are not archived",
+        );
         setup.assert_fails(
             &["undo", "key=b", &from_flag, &at_flag],
             "wait for the archiver's next upload",
@@ -272,9 +323,14 @@ async fn an_incident_can_span_several_files() {
         setup.put_and_archive("other", "").await;
         setup.delete_prefix("a/2").await;
         setup.put("other", "").await;
-        setup.wait_for_archive(setup.advance_and_compact().await).await;
+        setup
+            .wait_for_archive(setup.advance_and_compact().await)
+            .await;
         let plan = setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--dry-run"]);
-        assert_contains(&plan, &format!("The undo goes back to revision {before_incident}:"));
+        assert_contains(
+            &plan,
+            &format!("The undo goes back to revision {before_incident}:"),
+        );
     })
     .await;
 }
@@ -285,12 +341,16 @@ async fn the_reported_archive_end_time_is_a_valid_restore_point() {
         let setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
         let revision = setup.put_and_archive("a", "").await;
-        // While no key changes, the archive's end time advances only when the archiver writes `heartbeat.json`.
+        // While no key changes, the archive's end time advances only when the archiver writes
+        // `heartbeat.json`.
         for _ in 0..5 {
             sleep(Duration::from_millis(300)).await;
             let end_time = archiver.status()["until"].as_str().unwrap().to_owned();
             let exported = setup.export_at(&end_time);
-            assert!(exported.as_ref().is_ok_and(|actual| *actual <= revision), "{exported:?}");
+            assert!(
+                exported.as_ref().is_ok_and(|actual| *actual <= revision),
+                "{exported:?}"
+            );
         }
     })
     .await;
@@ -301,8 +361,10 @@ async fn the_active_role_does_not_flap_between_two_archivers() {
     const FILES: usize = 30;
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
-        let archivers =
-            [setup.start_synced_archiver(&[]).await, setup.start_archiver("second", &[])];
+        let archivers = [
+            setup.start_synced_archiver(&[]).await,
+            setup.start_archiver("second", &[]),
+        ];
         let (stop_writer, _) = spawn_writer(setup.client.clone());
         eventually("the archivers have written many files", TIMEOUT, || async {
             let files = setup.files("000001/changes").len();
@@ -310,7 +372,8 @@ async fn the_active_role_does_not_flap_between_two_archivers() {
         })
         .await;
         stop_writer.await;
-        // On a busy machine the active archiver can upload late, so tolerate a few takeovers by the standby archiver.
+        // On a busy machine the active archiver can upload late, so tolerate a few takeovers by the
+        // standby archiver.
         let activations = |archiver: &Archiver| archiver.log().matches("is now active").count();
         assert!(archivers.iter().map(activations).sum::<usize>() < FILES / 3);
     })
@@ -333,7 +396,10 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
                 .ok_or(String::new())
         })
         .await;
-        assert_contains(status["error"].as_str().unwrap(), "cannot write to the bucket");
+        assert_contains(
+            status["error"].as_str().unwrap(),
+            "cannot write to the bucket",
+        );
         // After this compaction, the changes exist only in the archiver's spool directory.
         setup.compact(setup.revision().await).await;
         drop(archiver);
@@ -342,7 +408,10 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
         setup.assert_all_archived().await;
         eventually("the archiver catches up", TIMEOUT, || async {
             let status = archiver.status();
-            ensure(status["lagSeconds"].as_f64() < Some(2.0) && status["error"] == "", status)
+            ensure(
+                status["lagSeconds"].as_f64() < Some(2.0) && status["error"] == "",
+                status,
+            )
         })
         .await;
     })
@@ -358,7 +427,10 @@ async fn a_full_spool_loses_no_changes() {
         let (stop_writer, _) = spawn_writer(setup.client.clone());
         eventually("the spool is full", TIMEOUT, || async {
             let error = archiver.status()["error"].to_string();
-            ensure(error.contains("write to the bucket") && error.contains("--spool-bytes"), error)
+            ensure(
+                error.contains("write to the bucket") && error.contains("--spool-bytes"),
+                error,
+            )
         })
         .await;
         assert_eq!(
@@ -396,8 +468,14 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
             (&1.into(), &reason.as_str().into())
         );
         setup.assert_export_fails(&gap_start.to_string(), &reason);
-        assert_eq!(setup.export_at(&archived_revision.to_string()), Ok(archived_revision));
-        setup.assert_fails(&["undo", "prefix=a/", &from_flag], "the archive has a gap before that");
+        assert_eq!(
+            setup.export_at(&archived_revision.to_string()),
+            Ok(archived_revision)
+        );
+        setup.assert_fails(
+            &["undo", "prefix=a/", &from_flag],
+            "the archive has a gap before that",
+        );
         setup.run(&[
             "undo",
             "prefix=a/",
@@ -406,7 +484,10 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
             &format!("--at={archived_revision}"),
         ]);
         assert_eq!(setup.keys("a/").await, expected);
-        wait_until("the archiver reports the gap", || archiver.status()["gaps"] == 1).await;
+        wait_until("the archiver reports the gap", || {
+            archiver.status()["gaps"] == 1
+        })
+        .await;
     })
     .await;
 }
@@ -417,7 +498,8 @@ async fn a_restore_point_during_archiver_downtime_is_rejected() {
         let setup = ArchiveFixture::new().await;
         setup.start_synced_archiver(&[]).await.stop();
         let revision = setup.put("a", "").await;
-        // Keep the archiver down so long that it cannot timestamp this write precisely enough for a restore by time.
+        // Keep the archiver down so long that it cannot timestamp this write precisely enough for a
+        // restore by time.
         sleep(Duration::from_secs(3)).await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         let rejection = eventually("the archive covers the timestamp", TIMEOUT, || async {
@@ -454,7 +536,9 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
         let last_key = if same_last_change { "lock" } else { "a" };
         let write_history = async |setup: &ArchiveFixture, value| {
             setup.put("a", value).await;
-            setup.put(last_key, if same_last_change { "" } else { value }).await
+            setup
+                .put(last_key, if same_last_change { "" } else { value })
+                .await
         };
         let revision = write_history(&setup, "before restore").await;
         setup.wait_for_archive(revision).await;
@@ -468,7 +552,9 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
         setup.client = setup.member.client();
         assert_eq!(write_history(&setup, "after restore").await, revision);
         archiver.signal(Signal::CONT);
-        archiver.wait_for_log("the cluster was restored: its revision").await;
+        archiver
+            .wait_for_log("the cluster was restored: its revision")
+            .await;
         setup.wait_for_archive(revision).await;
 
         setup.put("a", "present").await;
@@ -495,15 +581,19 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
         let setup = ArchiveFixture::new().await;
         let first = setup.start_synced_archiver(&[]).await;
         let other = Member::start(server_under_test()).await;
-        // The second archiver gets a longer interval, so that it does not mistake a slow first archiver for a stopped
-        // one.
-        let second =
-            setup.start_archiver("other", &["--endpoints", &other.endpoint(), "--interval=500ms"]);
+        // The second archiver gets a longer interval, so that it does not mistake a slow first
+        // archiver for a stopped one.
+        let second = setup.start_archiver(
+            "other",
+            &["--endpoints", &other.endpoint(), "--interval=500ms"],
+        );
         second.wait_for_log("give each cluster its own --to").await;
         setup.put_and_archive("a", "").await;
         assert!(setup.files("000002").is_empty());
         first.stop();
-        second.wait_for_log("the cluster was restored or replaced").await;
+        second
+            .wait_for_log("the cluster was restored or replaced")
+            .await;
     })
     .await;
 }
@@ -534,15 +624,20 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         fs::remove_file(&files[1]).unwrap();
         let log = setup.try_run(&["log", "key=a", &from_flag]).unwrap_err();
         assert_contains(&log, "is missing revisions 3 to 3");
-        let revisions = log.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
+        let revisions = log
+            .lines()
+            .filter_map(|line| line.split_whitespace().next()?.parse().ok());
         assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
         setup.assert_fails(&verify, "Error: timeline 1 is missing revisions 3 to 3");
         assert_eq!(setup.export_at("2"), Ok(2));
 
-        // Users are archived only in snapshots, so adding a user makes the archiver take a snapshot.
+        // Users are archived only in snapshots, so adding a user makes the archiver take a
+        // snapshot.
         setup.ctl(&["user", "add", "ann:secret"]);
-        wait_until("there is a second snapshot", || setup.files("000001/snapshots").len() > 1)
-            .await;
+        wait_until("there is a second snapshot", || {
+            setup.files("000001/snapshots").len() > 1
+        })
+        .await;
         let revision = setup.put_and_archive("a", "6").await;
         assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         let restored_member = restore_metastore(&setup.path("export.db")).await;
@@ -559,11 +654,19 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         setup.start_synced_archiver(&[]).await.stop();
         setup.put("lost", "").await;
         setup.advance_and_compact().await;
-        let flags = ["--retention=2s", "--merge-interval=100ms", "--shorten-retention"];
+        let flags = [
+            "--retention=2s",
+            "--merge-interval=100ms",
+            "--shorten-retention",
+        ];
         let archiver = setup.start_synced_archiver(&flags).await;
         let (stop_writer, _) = spawn_writer(setup.client.clone());
         let first_merged_file = eventually("files are merged", TIMEOUT, || async {
-            setup.files("000002/hours").first().cloned().ok_or(String::new())
+            setup
+                .files("000002/hours")
+                .first()
+                .cloned()
+                .ok_or(String::new())
         })
         .await;
         wait_until("old files are deleted", || {
@@ -572,15 +675,20 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         .await;
         stop_writer.await;
         let newest_revision = setup.put_and_archive("last", "").await;
-        archiver.wait_for_log("deleted an expired file file=\"000001/snapshots/").await;
+        archiver
+            .wait_for_log("deleted an expired file file=\"000001/snapshots/")
+            .await;
         archiver.stop();
         let status = setup.status().unwrap();
         let oldest_revision =
             status["timelines"].as_array().unwrap().last().unwrap()["fromRevision"]
                 .as_i64()
                 .unwrap();
-        for revision in [oldest_revision, (oldest_revision + newest_revision) / 2, newest_revision]
-        {
+        for revision in [
+            oldest_revision,
+            (oldest_revision + newest_revision) / 2,
+            newest_revision,
+        ] {
             assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         }
         setup.assert_export_fails("2", "older than");
@@ -600,22 +708,29 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
         cluster.members[0].kill();
         retry("there is a leader", TIMEOUT, || setup.client.put("a", "")).await;
         let (stop_writer, acked_revision) = spawn_writer(setup.client.clone());
-        let archived_revision =
-            eventually("the archiver fails over to another member", TIMEOUT, || async {
+        let archived_revision = eventually(
+            "the archiver fails over to another member",
+            TIMEOUT,
+            || async {
                 setup.status()?["revision"]
                     .as_i64()
                     .filter(|revision| *revision > 20)
                     .ok_or(String::new())
-            })
-            .await;
+            },
+        )
+        .await;
         cluster.members[1].kill();
         setup.member.signal(Signal::KILL);
         drop(archiver);
         stop_writer.await;
 
         setup.run(&["export", &setup.source_flag(), &setup.path("export.db")]);
-        let (pair, revision) =
-            restore_metastore(&setup.path("export.db")).await.client().get("load").await.unwrap();
+        let (pair, revision) = restore_metastore(&setup.path("export.db"))
+            .await
+            .client()
+            .get("load")
+            .await
+            .unwrap();
         assert!(
             (archived_revision..=acked_revision.load(Ordering::Relaxed) + 1).contains(&revision)
         );
@@ -646,7 +761,9 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
         let last_put_revision = setup.put_with_lease("a", "2", lease).await;
         setup.revoke(lease).await;
         setup.wait_for_archive(last_put_revision + 1).await;
-        setup.wait_for_archive(setup.advance_and_compact().await).await;
+        setup
+            .wait_for_archive(setup.advance_and_compact().await)
+            .await;
 
         let plan = eventually("the archiver serves this member", TIMEOUT, || async {
             Some(get("/history.json?key=a"))
@@ -661,7 +778,12 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
             older["versions"][0]["value"] == "MQ==" && older["versions"][0]["time_ms"].is_i64(),
             "{older}"
         );
-        assert!(get("/recent.json?seconds=0")["history"]["lag_seconds"].as_f64().unwrap() < 30.0);
+        assert!(
+            get("/recent.json?seconds=0")["history"]["lag_seconds"]
+                .as_f64()
+                .unwrap()
+                < 30.0
+        );
     })
     .await;
 }
@@ -676,14 +798,29 @@ async fn an_undo_from_another_clusters_archive_can_be_reverted() {
         }
         let other = ArchiveFixture::new().await;
         other.put("a/mine", "").await;
-        let (before, endpoints) =
-            (other.keys("a/").await, format!("--endpoints={}", other.member.endpoint()));
-        let report =
-            setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--at=4", "--yes", &endpoints]);
+        let (before, endpoints) = (
+            other.keys("a/").await,
+            format!("--endpoints={}", other.member.endpoint()),
+        );
+        let report = setup.run(&[
+            "undo",
+            "prefix=a/",
+            &setup.source_flag(),
+            "--at=4",
+            "--yes",
+            &endpoints,
+        ]);
         assert_contains(&report, "may not belong to this cluster");
-        let (_, revert_arguments) =
-            report.trim_end().split_once("to revert it, run: metastore-history ").unwrap();
-        setup.run(&revert_arguments.split(' ').chain(["--yes"]).collect::<Vec<_>>());
+        let (_, revert_arguments) = report
+            .trim_end()
+            .split_once("to revert it, run: metastore-history ")
+            .unwrap();
+        setup.run(
+            &revert_arguments
+                .split(' ')
+                .chain(["--yes"])
+                .collect::<Vec<_>>(),
+        );
         assert_eq!(other.keys("a/").await, before);
     })
     .await;
@@ -699,7 +836,9 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
         }
         let heartbeat = setup.path("buckets/bucket/history/000001/heartbeat.json");
         wait_until("heartbeat.json records the last revision", || {
-            fs::read_to_string(&heartbeat).unwrap().contains("\"revision\":3")
+            fs::read_to_string(&heartbeat)
+                .unwrap()
+                .contains("\"revision\":3")
         })
         .await;
         archiver.stop();
@@ -715,8 +854,10 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
         assert_eq!(setup.export_at("3"), Ok(3));
         while fs::remove_dir_all(setup.path("buckets/bucket/history/000001")).is_err() {}
         let revision = setup.put("a", "4").await.to_string();
-        eventually("the archive is recreated", TIMEOUT, || async { setup.export_at(&revision) })
-            .await;
+        eventually("the archive is recreated", TIMEOUT, || async {
+            setup.export_at(&revision)
+        })
+        .await;
     })
     .await;
 }
@@ -738,7 +879,10 @@ async fn spooled_files_survive_a_wrong_age_key_and_a_new_key_triggers_a_snapshot
         setup.compact(revision).await;
         setup.reconnect_bucket();
         setup.use_age_key(1);
-        setup.start_archiver("archiver", &[]).wait_for_log("another key").await;
+        setup
+            .start_archiver("archiver", &[])
+            .wait_for_log("another key")
+            .await;
 
         fs::write(setup.path("age.key"), AGE_KEYS.join("\n")).unwrap();
         let _archiver = setup.start_archiver("archiver", &[]);
@@ -764,16 +908,27 @@ async fn archive_files_are_owner_only_and_retention_is_not_shortened_implicitly(
         archiver.stop();
         let first_snapshot = setup.files("000001/snapshots").remove(0);
         if setup.s3.is_none() {
-            assert_eq!(fs::metadata(&first_snapshot).unwrap().permissions().mode() & 0o777, 0o600);
+            assert_eq!(
+                fs::metadata(&first_snapshot).unwrap().permissions().mode() & 0o777,
+                0o600
+            );
         }
-        setup.start_archiver("standby", &[]).wait_for_log("retention=\"90d\"").await;
+        setup
+            .start_archiver("standby", &[])
+            .wait_for_log("retention=\"90d\"")
+            .await;
 
         setup.put("a", "").await;
         let archiver =
             setup.start_archiver("archiver", &["--retention=1ms", "--merge-interval=100ms"]);
-        archiver.wait_for_log("shorter than the archive's retention, 90d").await;
+        archiver
+            .wait_for_log("shorter than the archive's retention, 90d")
+            .await;
         setup.put_and_archive("b", "").await;
-        assert_contains(archiver.status()["error"].as_str().unwrap(), "--shorten-retention");
+        assert_contains(
+            archiver.status()["error"].as_str().unwrap(),
+            "--shorten-retention",
+        );
         assert_contains(
             &fs::read_to_string(setup.path("buckets/bucket/history/retention.json")).unwrap(),
             "7776000000",
@@ -789,7 +944,9 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         for number in 0..200 {
-            setup.put(&format!("a/{number}"), &"x".repeat(1 << 20)).await;
+            setup
+                .put(&format!("a/{number}"), &"x".repeat(1 << 20))
+                .await;
         }
         let archiver = setup.start_synced_archiver(&["--cache-bytes=0"]).await;
         let proc_dir = format!("/proc/{}", archiver.process.0.id());
@@ -797,16 +954,33 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
         fs::write(format!("{proc_dir}/clear_refs"), "5").unwrap();
         let peak_mb = || {
             let status = fs::read_to_string(format!("{proc_dir}/status")).unwrap();
-            let line = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
-            line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() / 1024
+            let line = status
+                .lines()
+                .find(|line| line.starts_with("VmHWM"))
+                .unwrap();
+            line.split_whitespace()
+                .nth(1)
+                .unwrap()
+                .parse::<u64>()
+                .unwrap()
+                / 1024
         };
         let before = peak_mb();
-        setup.wait_for_archive(setup.delete_prefix("a/").await).await;
-        setup.wait_for_archive(setup.advance_and_compact().await).await;
-        println!("the archiver's peak RSS went from {before} MB to {} MB", peak_mb());
-        assert!(peak_mb() < before + 100);
         setup
-            .assert_prints(&["undo", "prefix=a/", &setup.source_flag(), "--yes"], "wrote 200 keys");
+            .wait_for_archive(setup.delete_prefix("a/").await)
+            .await;
+        setup
+            .wait_for_archive(setup.advance_and_compact().await)
+            .await;
+        println!(
+            "the archiver's peak RSS went from {before} MB to {} MB",
+            peak_mb()
+        );
+        assert!(peak_mb() < before + 100);
+        setup.assert_prints(
+            &["undo", "prefix=a/", &setup.source_flag(), "--yes"],
+            "wrote 200 keys",
+        );
     })
     .await;
 }
@@ -816,7 +990,8 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.start_synced_archiver(&[]).await.stop();
-        // Backdate the snapshots. To the archiver, this is the same as its own clock being years ahead.
+        // Backdate the snapshots. To the archiver, this is the same as its own clock being years
+        // ahead.
         let snapshot = setup.files("000001/snapshots").remove(0);
         let name = snapshot.file_name().unwrap().to_str().unwrap();
         let time = name.split('_').nth(1).unwrap();
@@ -829,8 +1004,10 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
         // Retention is enforced after each merge, so it has run at least once by the second merge.
         for merges in 1..=2 {
             setup.put("a", "").await;
-            wait_until("the change is merged", || setup.files("000001/hours").len() >= merges)
-                .await;
+            wait_until("the change is merged", || {
+                setup.files("000001/hours").len() >= merges
+            })
+            .await;
         }
         assert!(backdated_snapshots[0].exists());
     })
@@ -849,15 +1026,17 @@ async fn a_snapshot_taken_while_the_clock_was_behind_does_not_expire_the_archive
         let name = recent_snapshot.file_name().unwrap().to_str().unwrap();
         let [first_revision, _, rest] = name.splitn(3, '_').collect::<Vec<_>>().try_into().unwrap();
         let last_revision = format!("{newest_revision:0width$}", width = first_revision.len());
-        let [expired, base, _] =
-            [(first_revision, 2018), (first_revision, 2019), (&last_revision, 2020)].map(
-                |(revision, year)| {
-                    let copy = recent_snapshot
-                        .with_file_name(format!("{revision}_{year}0101T000000Z_{rest}"));
-                    fs::copy(&recent_snapshot, &copy).unwrap();
-                    copy
-                },
-            );
+        let [expired, base, _] = [
+            (first_revision, 2018),
+            (first_revision, 2019),
+            (&last_revision, 2020),
+        ]
+        .map(|(revision, year)| {
+            let copy =
+                recent_snapshot.with_file_name(format!("{revision}_{year}0101T000000Z_{rest}"));
+            fs::copy(&recent_snapshot, &copy).unwrap();
+            copy
+        });
 
         let archiver = setup.start_archiver("archiver", &flags);
         archiver.wait_for_log("deleted an expired file").await;
@@ -875,7 +1054,10 @@ async fn an_archiver_on_a_fenced_source_fails_and_its_archive_stops_growing() {
         let setup = ArchiveFixture::with_member(Member::start(Binary::Etcd).await);
         let archiver = setup.start_synced_archiver(&[]).await;
         let mirror_flag = format!("--mirror-endpoints={}", setup.member.endpoint());
-        let mirror = MemberBuilder::new(Binary::MetaStore).flag(mirror_flag).start().await;
+        let mirror = MemberBuilder::new(Binary::MetaStore)
+            .flag(mirror_flag)
+            .start()
+            .await;
         let last_revision = mirror.client().put("before", "value").await.unwrap();
         ctl(&mirror, &["cutover", "--max-pause=1m"]);
 
@@ -888,7 +1070,10 @@ async fn an_archiver_on_a_fenced_source_fails_and_its_archive_stops_growing() {
             eventually("the archiver fails and lags", TIMEOUT, || async {
                 let status = archiver.status();
                 let is_failing = status["error"].as_str().unwrap().contains("CORRUPT alarm");
-                ensure(is_failing && status["lagSeconds"].as_f64().unwrap() > 5.0, status)
+                ensure(
+                    is_failing && status["lagSeconds"].as_f64().unwrap() > 5.0,
+                    status,
+                )
             })
             .await;
             let metrics = metastore_tests::http::get(&archiver.address, "/metrics").text();

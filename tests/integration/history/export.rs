@@ -9,8 +9,15 @@ use super::*;
 
 pub fn put(key: &str, lease: i64) -> pb::RequestOp {
     let value = rand::random::<u64>().to_string().into();
-    let request = pb::PutRequest { key: key.to_owned().into(), value, lease, ..Default::default() };
-    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(request)) }
+    let request = pb::PutRequest {
+        key: key.to_owned().into(),
+        value,
+        lease,
+        ..Default::default()
+    };
+    pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(request)),
+    }
 }
 
 async fn random_change(setup: &ArchiveFixture, random: &mut StdRng, leases: &mut Vec<i64>) {
@@ -29,7 +36,8 @@ async fn random_change(setup: &ArchiveFixture, random: &mut StdRng, leases: &mut
     }
 }
 
-/// Exports random revisions of a random history with leases, compactions, merged files and several snapshots.
+/// Exports random revisions of a random history with leases, compactions, merged files and several
+/// snapshots.
 async fn assert_exports_match(source_binary: Binary, utility: &Path, target_binary: Binary) {
     let seed = metastore_tests::seed();
     let mut random = StdRng::seed_from_u64(seed);
@@ -45,11 +53,15 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
         for _ in 0..random.random_range(1..40) {
             random_change(&setup, &mut random, &mut leases).await;
         }
-        // Some versions of etcd cannot hash at the compact revision, so write a newer revision first.
+        // Some versions of etcd cannot hash at the compact revision, so write a newer revision
+        // first.
         let revision = if round % 2 == 0 {
             setup.put("k/last", "").await
         } else {
-            setup.put("k/gone", "").await.max(setup.delete_prefix("k/gone").await)
+            setup
+                .put("k/gone", "")
+                .await
+                .max(setup.delete_prefix("k/gone").await)
         };
         restore_points.push((
             revision,
@@ -78,23 +90,33 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
             &format!("--rev={revision}"),
         ]));
         let report: Value = serde_json::from_str(&report.unwrap()).unwrap();
-        // The archiver may have taken a snapshot at this revision after the compaction, which changes the hash.
+        // The archiver may have taken a snapshot at this revision after the compaction, which
+        // changes the hash.
         if report["compactRevision"] == hash.compact_revision {
             assert_eq!(report["hash"], hash.hash, "revision {revision}: {report}");
         } else {
-            assert!(position % 3 == 1, "revision {revision}: {report}, and {hash:?}");
+            assert!(
+                position % 3 == 1,
+                "revision {revision}: {report}, and {hash:?}"
+            );
         }
         if position >= 8 {
             setup.run(&["export", &setup.source_flag(), &at_flag, &file]);
             let restored_member =
                 restore_and_start(utility, &file, MemberBuilder::new(target_binary)).await;
-            assert_eq!(restored_member.client().get("any").await.unwrap().1, revision);
+            assert_eq!(
+                restored_member.client().get("any").await.unwrap().1,
+                revision
+            );
             assert_eq!(keys_at(&restored_member.client(), "k/", 0).await, keys);
             for (_, id) in keys.values().filter(|(_, id)| leases.contains(id)) {
                 let lease = restored_member
                     .client()
                     .lease
-                    .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: *id, keys: false })
+                    .lease_time_to_live(pb::LeaseTimeToLiveRequest {
+                        id: *id,
+                        keys: false,
+                    })
                     .await;
                 assert!((500..600).contains(&lease.unwrap().into_inner().granted_ttl));
             }
@@ -103,7 +125,10 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
     setup.run(&["export", &setup.source_flag(), "--without=k/1", &file]);
     let mut expected = setup.keys("k/").await;
     expected.retain(|key, _| !key.starts_with("k/1"));
-    assert_eq!(keys_at(&restore_metastore(&file).await.client(), "k/", 0).await, expected);
+    assert_eq!(
+        keys_at(&restore_metastore(&file).await.client(), "k/", 0).await,
+        expected
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,5 +144,10 @@ async fn exports_match_the_cluster_hashes() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn etcdutl_restores_exports_from_an_etcd_archive() {
-    with_test_timeout(assert_exports_match(Binary::Etcd, &tool("etcdutl"), Binary::Etcd)).await;
+    with_test_timeout(assert_exports_match(
+        Binary::Etcd,
+        &tool("etcdutl"),
+        Binary::Etcd,
+    ))
+    .await;
 }

@@ -1,5 +1,5 @@
-//! Undo of Kubernetes objects. These tests write the objects directly, as JSON. For tests with a real control plane,
-//! see `tests/e2e/undo/undo.sh`.
+//! Undo of Kubernetes objects. These tests write the objects directly, as JSON. For tests with a
+//! real control plane, see `tests/e2e/undo/undo.sh`.
 
 use serde_json::json;
 
@@ -24,8 +24,10 @@ impl ArchiveFixture {
             metadata["uid"] = json!(path.rsplit('/').next());
         }
         let spec = json!({"versions": [{"name": "v1"}], "of": metadata["uid"]});
-        metadata["ownerReferences"] =
-            owners.iter().map(|name| json!({"name": name, "uid": name})).collect();
+        metadata["ownerReferences"] = owners
+            .iter()
+            .map(|name| json!({"name": name, "uid": name}))
+            .collect();
         self.put(
             &format!("/registry/{path}"),
             &json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec})
@@ -35,12 +37,22 @@ impl ArchiveFixture {
     }
 
     async fn mark_terminating(&self, path: &str, kind: &str) -> i64 {
-        self.put_object_with(path, kind, &[], json!({"deletionTimestamp": DELETION_TIMESTAMP}))
-            .await
+        self.put_object_with(
+            path,
+            kind,
+            &[],
+            json!({"deletionTimestamp": DELETION_TIMESTAMP}),
+        )
+        .await
     }
 
     pub(super) async fn mod_revision(&self, path: &str) -> Option<i64> {
-        self.client.get(format!("/registry/{path}")).await.unwrap().0.map(|pair| pair.mod_revision)
+        self.client
+            .get(format!("/registry/{path}"))
+            .await
+            .unwrap()
+            .0
+            .map(|pair| pair.mod_revision)
     }
 
     async fn delete_objects(&self, paths: &[&str]) {
@@ -82,14 +94,24 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
         ] {
             setup.put_object(path, kind, &[]).await;
         }
-        setup.mark_terminating("configmaps/shop/leaving", "ConfigMap").await;
+        setup
+            .mark_terminating("configmaps/shop/leaving", "ConfigMap")
+            .await;
         let terminating_revision = setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&objects.map(|(path, ..)| path)).await;
         // `example.com/shop/one` is cluster-scoped: `shop` is its resource name, not a namespace.
-        setup.delete_objects(&["example.com/shop/one", "configmaps/shop/leaving"]).await;
+        setup
+            .delete_objects(&["example.com/shop/one", "configmaps/shop/leaving"])
+            .await;
 
-        let undo = ["undo", "namespace/shop", "--yes", "--without=jobs", "--controllers-stopped"];
+        let undo = [
+            "undo",
+            "namespace/shop",
+            "--yes",
+            "--without=jobs",
+            "--controllers-stopped",
+        ];
         let text = setup.try_run(&undo).unwrap_err();
         assert_contains(
             &text,
@@ -107,10 +129,17 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
         let mut offsets = Vec::new();
         for (path, ..) in objects {
             offsets.push(
-                setup.mod_revision(path).await.map_or(-1, |revision| revision - namespace_revision),
+                setup
+                    .mod_revision(path)
+                    .await
+                    .map_or(-1, |revision| revision - namespace_revision),
             );
         }
-        assert_eq!(offsets, [0, 4, 5, 6, -1, -1, -1, -1, 1, 2, 3, -1, 7, -1], "{text}");
+        assert_eq!(
+            offsets,
+            [0, 4, 5, 6, -1, -1, -1, -1, 1, 2, 3, -1, 7, -1],
+            "{text}"
+        );
         assert_eq!(setup.mod_revision("example.com/shop/one").await, None);
 
         setup.revert(&text);
@@ -126,16 +155,29 @@ async fn a_crd_is_restored_with_the_objects_whose_namespace_still_exists() {
         setup.put_object(CRD, "CustomResourceDefinition", &[]).await;
         setup.put_object("namespaces/shop", "Namespace", &[]).await;
         for namespace in ["shop", "gone"] {
-            setup.put_object(&format!("example.com/parcels/{namespace}/one"), "Parcel", &[]).await;
+            setup
+                .put_object(
+                    &format!("example.com/parcels/{namespace}/one"),
+                    "Parcel",
+                    &[],
+                )
+                .await;
         }
-        setup.mark_terminating(CRD, "CustomResourceDefinition").await;
+        setup
+            .mark_terminating(CRD, "CustomResourceDefinition")
+            .await;
         setup.delete_objects(&["example.com", CRD]).await;
         setup.assert_fails(
             &["undo", "crd/others.example.com", "--at=3"],
             "did not exist at the restore point",
         );
         let text = setup
-            .try_run(&["undo", "crd/parcels.example.com", "--yes", "--controllers-stopped"])
+            .try_run(&[
+                "undo",
+                "crd/parcels.example.com",
+                "--yes",
+                "--controllers-stopped",
+            ])
             .unwrap_err();
         assert_contains(&text, "Parcel gone/one: the namespace is gone");
         assert!(
@@ -143,7 +185,12 @@ async fn a_crd_is_restored_with_the_objects_whose_namespace_still_exists() {
                 >= setup.mod_revision(CRD).await,
             "{text}"
         );
-        let (crd, _) = setup.keys("/registry/apiext").await.into_values().next().unwrap();
+        let (crd, _) = setup
+            .keys("/registry/apiext")
+            .await
+            .into_values()
+            .next()
+            .unwrap();
         assert!(!crd.contains(DELETION_TIMESTAMP), "{crd}");
     })
     .await;

@@ -19,7 +19,10 @@ fn lease(holder: &str, seconds: u32, renewed: &str) -> Value {
 
 /// A time that differs from that of every other renewal, and is never too old.
 fn new_time() -> String {
-    format!("2200-12-20T12:00:00.{:06}Z", rand::random_range(0..1_000_000))
+    format!(
+        "2200-12-20T12:00:00.{:06}Z",
+        rand::random_range(0..1_000_000)
+    )
 }
 
 struct RunningUndo(KillOnDrop);
@@ -27,7 +30,10 @@ struct RunningUndo(KillOnDrop);
 impl RunningUndo {
     fn start(setup: &ArchiveFixture, arguments: &[&str]) -> Self {
         let mut command = setup.command(&["undo", "cm/a", "-n", "shop", "--yes"]);
-        command.args(arguments).stdout(Stdio::null()).stderr(Stdio::piped());
+        command
+            .args(arguments)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
         Self(KillOnDrop(command.spawn().unwrap()))
     }
 
@@ -49,7 +55,12 @@ impl ArchiveFixture {
     /// Writes the leader Lease and that of an API server, and then deletes `OBJECT`.
     async fn with_leader(lease: Value) -> Self {
         let setup = Self::with_shop_namespace().await;
-        setup.store("leases/kube-system/apiserver", self::lease("a", 3600, &new_time())).await;
+        setup
+            .store(
+                "leases/kube-system/apiserver",
+                self::lease("a", 3600, &new_time()),
+            )
+            .await;
         setup.store(LEASE, lease).await;
         setup.store(OBJECT, json!({})).await;
         setup.remove(OBJECT).await;
@@ -57,10 +68,19 @@ impl ArchiveFixture {
     }
 
     async fn holder(&self) -> String {
-        let pair = self.client.get(format!("/registry/{LEASE}")).await.unwrap().0;
-        let lease: Value =
-            pair.map_or(Value::Null, |pair| serde_json::from_slice(&pair.value).unwrap());
-        lease["spec"]["holderIdentity"].as_str().unwrap_or_default().to_owned()
+        let pair = self
+            .client
+            .get(format!("/registry/{LEASE}"))
+            .await
+            .unwrap()
+            .0;
+        let lease: Value = pair.map_or(Value::Null, |pair| {
+            serde_json::from_slice(&pair.value).unwrap()
+        });
+        lease["spec"]["holderIdentity"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
     }
 
     /// Renews the Lease as a leader does, until the undo has taken it or has exited.
@@ -85,9 +105,14 @@ impl ArchiveFixture {
                 target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
                 ..Default::default()
             };
-            let success =
-                vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }];
-            let request = pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() };
+            let success = vec![pb::RequestOp {
+                request: Some(pb::request_op::Request::RequestPut(put)),
+            }];
+            let request = pb::TxnRequest {
+                compare: vec![compare],
+                success,
+                failure: Vec::new(),
+            };
             self.client.kv.clone().txn(request).await.unwrap();
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
@@ -139,24 +164,40 @@ async fn an_undo_that_loses_the_lease_between_two_writes_writes_nothing_more() {
             let object = json!({"kind": "ConfigMap", "metadata": {"uid": "uid"}}).to_string();
             let put = |number| {
                 let key = format!("/registry/configmaps/shop/{batch:02}-{number:02}").into();
-                let put =
-                    pb::PutRequest { key, value: object.clone().into(), ..Default::default() };
-                pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+                let put = pb::PutRequest {
+                    key,
+                    value: object.clone().into(),
+                    ..Default::default()
+                };
+                pb::RequestOp {
+                    request: Some(pb::request_op::Request::RequestPut(put)),
+                }
             };
             setup.txn((0..100).map(put)).await;
         }
         let incident = format!("incident/{}", setup.remove("").await);
         let mut command = setup.command(&["undo", &incident, "--yes"]);
-        let undo = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let undo = command
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         let undo = RunningUndo(KillOnDrop(undo));
 
         eventually("the undo is writing", TIMEOUT, || async {
-            setup.mod_revision("configmaps/shop/00-00").await.ok_or(String::new())
+            setup
+                .mod_revision("configmaps/shop/00-00")
+                .await
+                .ok_or(String::new())
         })
         .await;
         let takeover = setup.store(LEASE, lease("standby", 1, &new_time())).await;
         // On a slow machine, the undo may have finished already.
-        if setup.mod_revision("configmaps/shop/19-99").await.is_none_or(|last| last > takeover) {
+        if setup
+            .mod_revision("configmaps/shop/19-99")
+            .await
+            .is_none_or(|last| last > takeover)
+        {
             undo.finish(1, "kube-controller-manager may be running");
         }
         assert_eq!(setup.revision().await, takeover);
@@ -189,7 +230,11 @@ async fn nothing_is_written_unless_the_controllers_are_known_to_obey_the_lease()
             let revision = match error {
                 "nothing renews" => setup.revision().await,
                 "has no leader Lease" => setup.remove(LEASE).await,
-                _ => setup.put(&format!("/registry/{LEASE}"), "k8s:enc:aescbc:v1:key:text").await,
+                _ => {
+                    setup
+                        .put(&format!("/registry/{LEASE}"), "k8s:enc:aescbc:v1:key:text")
+                        .await
+                }
             };
             RunningUndo::start(&setup, &["--trust-encryption-keys"]).finish(1, error);
             assert_eq!(setup.revision().await, revision);
@@ -230,13 +275,21 @@ async fn volumes_are_retained_before_the_pause_and_an_interrupted_undo_prints_th
         let (pvc, pv) = ("persistentvolumeclaims/shop/data", "persistentvolumes/disk");
         let claim = json!({"namespace": "shop", "name": "data", "uid": pvc});
         let spec = json!({"claimRef": claim, "persistentVolumeReclaimPolicy": "Delete"});
-        setup.store(pvc, json!({"spec": {"volumeName": "disk"}})).await;
+        setup
+            .store(pvc, json!({"spec": {"volumeName": "disk"}}))
+            .await;
         let at = format!("--at={}", setup.store(pv, json!({"spec": spec})).await);
         let metadata = json!({"deletionTimestamp": "2026-12-20T12:03:17Z"});
-        setup.store("namespaces/shop", json!({"metadata": metadata})).await;
+        setup
+            .store("namespaces/shop", json!({"metadata": metadata}))
+            .await;
 
         let mut command = setup.command(&["undo", "namespace/shop", &at, "--yes"]);
-        let undo = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let undo = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         let mut undo = RunningUndo(KillOnDrop(undo));
         setup.lead_until_stopped(&mut undo, LONG_SECONDS).await;
         let volumes = setup.keys("/registry/persistentvolumes/").await;

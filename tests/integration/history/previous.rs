@@ -1,4 +1,5 @@
-//! The `prev_kv` values from the archiver's cache must equal those that a watch on the member returns.
+//! The `prev_kv` values from the archiver's cache must equal those that a watch on the member
+//! returns.
 
 use metastore_proto::mvccpb::Event;
 use prost::Message;
@@ -37,11 +38,15 @@ impl ArchiveFixture {
                     self.put_with_lease(&key, "leased", lease).await;
                     self.revoke(lease).await;
                 }
-                // Change `z` twice in one revision. etcd allows a put and a delete of the same key in one transaction
-                // if the delete's range is open-ended.
+                // Change `z` twice in one revision. etcd allows a put and a delete of the same key
+                // in one transaction if the delete's range is open-ended.
                 4 => {
                     let (key, range_end) = ("z".into(), "\0".into());
-                    let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+                    let request = pb::DeleteRangeRequest {
+                        key,
+                        range_end,
+                        prev_kv: false,
+                    };
                     let request = Some(pb::request_op::Request::RequestDeleteRange(request));
                     let mut operations = [pb::RequestOp { request }, export::put("z", 0)];
                     operations.rotate_left(random.random_range(0..2));
@@ -85,20 +90,28 @@ async fn archived_prev_kv_matches_a_watch_in_every_cache_state() {
         let mut random = StdRng::seed_from_u64(seed);
         let setup = ArchiveFixture::new().await;
         for first in (0..KEYS).step_by(100) {
-            setup.txn((first..first + 100).map(|key| export::put(&format!("k/{key:04}"), 0))).await;
+            setup
+                .txn((first..first + 100).map(|key| export::put(&format!("k/{key:04}"), 0)))
+                .await;
         }
         let flags = ["--cache-bytes=2000000"];
         let archiver = setup.start_archiver("archiver", &flags);
-        setup.write_until_logged(&mut random, &archiver, "from the cache").await;
+        setup
+            .write_until_logged(&mut random, &archiver, "from the cache")
+            .await;
         setup.put("large", &"x".repeat(1_200_000)).await;
         setup.put("large too", &"x".repeat(900_000)).await;
-        setup.write_until_logged(&mut random, &archiver, "do not fit").await;
+        setup
+            .write_until_logged(&mut random, &archiver, "do not fit")
+            .await;
         assert!(!archiver.log().contains("cannot"), "{}", archiver.log());
         archiver.stop();
 
         // For this archiver, the data already exceeds the cache size at startup.
         let archiver = setup.start_archiver("second", &flags);
-        setup.write_until_logged(&mut random, &archiver, "do not fit").await;
+        setup
+            .write_until_logged(&mut random, &archiver, "do not fit")
+            .await;
         let last_revision = setup.revision().await;
         assert_eq!(setup.wait_for_archive(last_revision).await["gaps"], 0);
         assert!(!archiver.log().contains("from the cache"));
@@ -111,7 +124,11 @@ async fn archived_prev_kv_matches_a_watch_in_every_cache_state() {
         let first_revision = decode(archived[0].kv.as_ref().unwrap()).mod_revision;
         let watched = setup.watch_events(first_revision - 1, last_revision).await;
         let describe = |event: &Event| {
-            (event.r#type, event.kv.as_ref().map(decode), event.prev_kv.as_ref().map(decode))
+            (
+                event.r#type,
+                event.kv.as_ref().map(decode),
+                event.prev_kv.as_ref().map(decode),
+            )
         };
         for (archived, watched) in archived.iter().zip(&watched) {
             assert_eq!(describe(archived), describe(watched));

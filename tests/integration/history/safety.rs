@@ -1,8 +1,9 @@
-//! The safety checks of `metastore-history undo`, and its detection of *incidents*: sets of related deletions or edits.
-//! For tests with a real control plane, see `tests/e2e/undo/incidents.sh`.
+//! The safety checks of `metastore-history undo`, and its detection of *incidents*: sets of related
+//! deletions or edits. For tests with a real control plane, see `tests/e2e/undo/incidents.sh`.
 //!
-//! An undo *omits* (refuses to write) objects that fail a check. Exit status 3 means that the undo is incomplete, and 1
-//! that it failed. The planner's rules have their own tests, in `server/crates/undo-planner`.
+//! An undo *omits* (refuses to write) objects that fail a check. Exit status 3 means that the undo
+//! is incomplete, and 1 that it failed. The planner's rules have their own tests, in
+//! `server/crates/undo-planner`.
 
 use std::io::{BufRead, BufReader, Read, Write};
 
@@ -40,18 +41,21 @@ impl ArchiveFixture {
         setup
     }
 
-    /// Writes an object. Its UID defaults to `path`, and its kind is the singular resource name, such as `secret`.
+    /// Writes an object. Its UID defaults to `path`, and its kind is the singular resource name,
+    /// such as `secret`.
     pub(super) async fn store(&self, path: &str, mut object: Value) -> i64 {
         let resource = path.split('/').find(|part| !part.contains('.')).unwrap();
         object["kind"] = json!(resource.trim_end_matches('s'));
         if object["metadata"]["uid"].is_null() {
             object["metadata"]["uid"] = json!(path);
         }
-        self.put(&format!("/registry/{path}"), &object.to_string()).await
+        self.put(&format!("/registry/{path}"), &object.to_string())
+            .await
     }
 
     async fn store_pvc_and_pv(&self, policy: &str) -> i64 {
-        self.store(PVC, json!({"spec": {"volumeName": "disk"}})).await;
+        self.store(PVC, json!({"spec": {"volumeName": "disk"}}))
+            .await;
         self.store(PV, volume(policy, "Bound")).await
     }
 
@@ -82,9 +86,16 @@ impl ArchiveFixture {
 
     fn incidents(&self, flags: &[&str]) -> Vec<(i64, String)> {
         let lines = self.run(&[&["incidents", "-w", "json"], flags].concat());
-        let lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let lines = lines
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).unwrap());
         lines
-            .map(|line| (line["id"].as_i64().unwrap(), line["what"].as_str().unwrap().to_owned()))
+            .map(|line| {
+                (
+                    line["id"].as_i64().unwrap(),
+                    line["what"].as_str().unwrap().to_owned(),
+                )
+            })
             .collect()
     }
 }
@@ -99,11 +110,16 @@ impl PausedUndo {
     /// Starts an undo, and reads its output up to a line with `text`.
     fn start(setup: &ArchiveFixture, arguments: &str, text: &str) -> Self {
         let mut command = setup.command(&["undo"]);
-        command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .args(arguments.split(' '))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut process = KillOnDrop(command.stderr(Stdio::null()).spawn().unwrap());
         let mut output = BufReader::new(process.0.stdout.take().unwrap());
         let mut lines = output.by_ref().lines();
-        assert!(tokio::task::block_in_place(|| lines.any(|line| line.unwrap().contains(text))));
+        assert!(tokio::task::block_in_place(
+            || lines.any(|line| line.unwrap().contains(text))
+        ));
         Self { process, output }
     }
 
@@ -114,13 +130,20 @@ impl PausedUndo {
         let _ = self.process.0.stdin.take().unwrap().write_all(b"yes\n");
         let mut text = String::new();
         tokio::task::block_in_place(|| self.output.read_to_string(&mut text)).unwrap();
-        assert_eq!(self.process.0.wait().unwrap().code(), Some(status), "{text}");
+        assert_eq!(
+            self.process.0.wait().unwrap().code(),
+            Some(status),
+            "{text}"
+        );
         text
     }
 }
 
 fn revert_target(output: &str) -> &str {
-    output.split_whitespace().find(|word| word.starts_with("revert=")).unwrap()
+    output
+        .split_whitespace()
+        .find(|word| word.starts_with("revert="))
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,24 +154,33 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
         let mut last_revision = 0;
         for stage in ["good", "bad"] {
             for path in paths {
-                last_revision =
-                    setup.store(path, json!({"data": {"stage": format!("{stage} {path}")}})).await;
+                last_revision = setup
+                    .store(path, json!({"data": {"stage": format!("{stage} {path}")}}))
+                    .await;
             }
         }
         for number in 0..9 {
-            setup.store(&format!("configmaps/shop/new-{number}"), json!({})).await;
+            setup
+                .store(&format!("configmaps/shop/new-{number}"), json!({}))
+                .await;
         }
         setup.store("pods/shop/later", json!({})).await;
         setup.store("statefulsets/shop/db", json!({})).await;
         setup
-            .store("services/specs/shop/balancer", json!({"metadata": {"finalizers": ["cloud"]}}))
+            .store(
+                "services/specs/shop/balancer",
+                json!({"metadata": {"finalizers": ["cloud"]}}),
+            )
             .await;
         setup.store_pvc_and_pv("Delete").await;
         setup.store(PVC, owned_by("statefulsets/shop/db")).await;
         let incident_id = last_revision - 2;
         assert_eq!(
             setup.incidents(&[]),
-            [(incident_id, "changed 3 objects in shop: 2 configmaps, secret".into())]
+            [(
+                incident_id,
+                "changed 3 objects in shop: 2 configmaps, secret".into()
+            )]
         );
         setup.assert_undo(
             "namespace/shop",
@@ -162,11 +194,20 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
             "- .data.stage: \"bad configmaps/shop/a\"\n  + .data.stage: \"good configmaps/shop/a\"",
         );
         assert_contains(&text, "change secret shop/c\n  - .data.stage: ***");
-        assert!(!text.contains("secrets/shop/c") && !text.contains("delete"), "{text}");
+        assert!(
+            !text.contains("secrets/shop/c") && !text.contains("delete"),
+            "{text}"
+        );
         setup.assert_prints(&["show", "cm/a", "-n", "shop"], "good configmaps");
-        assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("good"));
+        assert!(
+            !setup
+                .run(&["show", "secret/c", "-n", "shop"])
+                .contains("good")
+        );
 
-        setup.store(paths[1], json!({"data": {"stage": "repaired by hand"}})).await;
+        setup
+            .store(paths[1], json!({"data": {"stage": "repaired by hand"}}))
+            .await;
         setup.assert_undo(
             &format!("incident/{incident_id}"),
             3,
@@ -183,13 +224,19 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
             &text,
             "statefulset shop/db: the garbage collector would also delete dependents",
         );
-        let text = setup.undo(&format!("{exact_arguments} --allow-delete=claims,finalizers"), 0);
+        let text = setup.undo(
+            &format!("{exact_arguments} --allow-delete=claims,finalizers"),
+            0,
+        );
         assert_contains(&text, "retain      1  persistentvolume disk");
         assert_contains(
             &text,
             "delete     12  persistentvolumeclaim shop/data, service shop/balancer",
         );
-        assert!(!setup.exists(PVC).await && !text.contains("kubectl patch"), "{text}");
+        assert!(
+            !setup.exists(PVC).await && !text.contains("kubectl patch"),
+            "{text}"
+        );
     })
     .await;
 }
@@ -206,11 +253,20 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
         let secret = json!({"metadata": {"annotations": {"kapp.k14s.io/original": "hunter2"}}});
         setup.store("secrets/shop/c", secret).await;
         setup.remove("secrets/shop/c").await;
-        assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("hunter2"));
+        assert!(
+            !setup
+                .run(&["show", "secret/c", "-n", "shop"])
+                .contains("hunter2")
+        );
 
         let restore_point = setup.store_pvc_and_pv("Retain").await;
         setup.remove(PVC).await;
-        setup.store(PVC, json!({"metadata": {"uid": "new"}, "spec": {"volumeName": "disk"}})).await;
+        setup
+            .store(
+                PVC,
+                json!({"metadata": {"uid": "new"}, "spec": {"volumeName": "disk"}}),
+            )
+            .await;
         setup.undo(&format!("pvc/data -n shop --at={restore_point}"), 3);
     })
     .await;
@@ -226,11 +282,18 @@ async fn a_volume_is_restored_with_the_policy_retain_unless_its_data_is_gone() {
         assert_contains(&report, "kubectl patch persistentvolumes disk");
         assert_contains(&report, "Restart the API servers");
         assert_contains(
-            &setup.keys("/registry/persistentvolumes/").await.pop_first().unwrap().1.0,
+            &setup
+                .keys("/registry/persistentvolumes/")
+                .await
+                .pop_first()
+                .unwrap()
+                .1
+                .0,
             "Retain",
         );
 
-        // The printed revert command deletes neither the PVC nor the PV, and works after a compaction.
+        // The printed revert command deletes neither the PVC nor the PV, and works after a
+        // compaction.
         setup.advance_and_compact().await;
         let revert = revert_target(&report);
         setup.assert_undo(revert, 3, "--allow-delete=volumes");
@@ -240,7 +303,9 @@ async fn a_volume_is_restored_with_the_policy_retain_unless_its_data_is_gone() {
 
         setup.remove(PVC).await;
         setup.store(PV, volume("Delete", "Released")).await;
-        setup.store(PV, terminating(volume("Delete", "Released"))).await;
+        setup
+            .store(PV, terminating(volume("Delete", "Released")))
+            .await;
         setup.remove(PV).await;
         let text = setup.undo("pvc/data -n shop", 3);
         assert_contains(&text, "disk: a controller has deleted the data");
@@ -255,9 +320,17 @@ async fn values_that_would_break_the_api_server_are_omitted() {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let service =
             |ip: &str, port: u32| json!({"spec": {"clusterIP": ip, "ports": [{"nodePort": port}]}});
-        setup.store(WIDGET_CRD, json!({"spec": {"versions": [{"name": "v1alpha1"}]}})).await;
         setup
-            .store("example.com/widgets/shop/old", json!({"apiVersion": "example.com/v1alpha1"}))
+            .store(
+                WIDGET_CRD,
+                json!({"spec": {"versions": [{"name": "v1alpha1"}]}}),
+            )
+            .await;
+        setup
+            .store(
+                "example.com/widgets/shop/old",
+                json!({"apiVersion": "example.com/v1alpha1"}),
+            )
             .await;
         setup.store("secrets/shop/plain", json!({})).await;
         for (name, number) in [("ip", 1), ("port", 2), ("free", 9)] {
@@ -268,23 +341,49 @@ async fn values_that_would_break_the_api_server_are_omitted() {
                 )
                 .await;
         }
-        setup.client.put("/registry/namespaces/shop", COMPRESSED_NAMESPACE).await.unwrap();
         setup
             .client
-            .put("/registry/configmaps/shop/damaged", &b"\0k8s\0\0\0\0\0{}"[..])
+            .put("/registry/namespaces/shop", COMPRESSED_NAMESPACE)
+            .await
+            .unwrap();
+        setup
+            .client
+            .put(
+                "/registry/configmaps/shop/damaged",
+                &b"\0k8s\0\0\0\0\0{}"[..],
+            )
             .await
             .unwrap();
         let restore_point = setup.revision().await;
         setup.remove("").await;
-        setup.store(WIDGET_CRD, json!({"spec": {"versions": [{"name": "v1"}]}})).await;
-        setup.put("/registry/secrets/other/new", "k8s:enc:aescbc:v1:key1:text").await;
-        setup.store("services/specs/other/a", service("10.0.0.1", 30002)).await;
+        setup
+            .store(WIDGET_CRD, json!({"spec": {"versions": [{"name": "v1"}]}}))
+            .await;
+        setup
+            .put("/registry/secrets/other/new", "k8s:enc:aescbc:v1:key1:text")
+            .await;
+        setup
+            .store("services/specs/other/a", service("10.0.0.1", 30002))
+            .await;
         let bitmap = |bits: &[u8]| {
-            let allocation =
-                [b"\x0a\x00\x12\x0b30000-32767\x1a", &[bits.len() as u8][..], bits].concat();
-            [b"k8s\0\x0a\x01x\x12", &[allocation.len() as u8][..], &allocation].concat()
+            let allocation = [
+                b"\x0a\x00\x12\x0b30000-32767\x1a",
+                &[bits.len() as u8][..],
+                bits,
+            ]
+            .concat();
+            [
+                b"k8s\0\x0a\x01x\x12",
+                &[allocation.len() as u8][..],
+                &allocation,
+            ]
+            .concat()
         };
-        setup.client.put("/registry/ranges/servicenodeports", bitmap(&[0b100])).await.unwrap();
+        setup
+            .client
+            .put("/registry/ranges/servicenodeports", bitmap(&[0b100]))
+            .await
+            .unwrap();
 
         let arguments = format!("namespace/shop --at={restore_point}");
         setup.assert_undo(
@@ -300,9 +399,17 @@ async fn values_that_would_break_the_api_server_are_omitted() {
             &text,
             "service shop/ip, service shop/port: another object now has the cluster IP",
         );
-        assert_contains(&text, "damaged: the API server would fail to decode the value");
-        let port_allocation =
-            setup.client.get("/registry/ranges/servicenodeports").await.unwrap().0.unwrap();
+        assert_contains(
+            &text,
+            "damaged: the API server would fail to decode the value",
+        );
+        let port_allocation = setup
+            .client
+            .get("/registry/ranges/servicenodeports")
+            .await
+            .unwrap()
+            .0
+            .unwrap();
         assert_eq!(port_allocation.value, bitmap(&[0b10, 0b100]));
     })
     .await;
@@ -317,17 +424,41 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         let annotations = json!({"meta.helm.sh/release-name": "shop"});
         let metadata = json!({"labels": {"app": "a"}, "annotations": annotations});
         for namespace in ["default", "other", "third"] {
-            setup.store(&format!("namespaces/{namespace}"), json!({})).await;
+            setup
+                .store(&format!("namespaces/{namespace}"), json!({}))
+                .await;
         }
         setup.store(release_secret, status("deployed")).await;
-        setup.store("deployments/shop/front", json!({"metadata": metadata})).await;
+        setup
+            .store("deployments/shop/front", json!({"metadata": metadata}))
+            .await;
         let crd = json!({"spec": {"versions": [{"name": "v1"}]}, "metadata": metadata});
         setup.store(WIDGET_CRD, crd).await;
-        setup.store("example.com/widgets/other/w", json!({"apiVersion": "example.com/v1"})).await;
-        setup.store("secrets/other/owned", owned_by("example.com/widgets/other/w")).await;
+        setup
+            .store(
+                "example.com/widgets/other/w",
+                json!({"apiVersion": "example.com/v1"}),
+            )
+            .await;
+        setup
+            .store(
+                "secrets/other/owned",
+                owned_by("example.com/widgets/other/w"),
+            )
+            .await;
         setup.store("configmaps/third/unrelated", json!({})).await;
-        setup.store("replicasets/shop/front-1", owned_by("deployments/shop/front")).await;
-        setup.store("replicasets/shop/front-0", owned_by("deployments/shop/front")).await;
+        setup
+            .store(
+                "replicasets/shop/front-1",
+                owned_by("deployments/shop/front"),
+            )
+            .await;
+        setup
+            .store(
+                "replicasets/shop/front-0",
+                owned_by("deployments/shop/front"),
+            )
+            .await;
         setup.remove("replicasets/shop/front-0").await;
 
         setup.store(release_secret, status("uninstalling")).await;
@@ -373,7 +504,13 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         );
         setup.undo(&format!("incident/{incident_id} {TRUST}"), 0);
         assert_contains(
-            &setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0,
+            &setup
+                .keys("/registry/secrets/default")
+                .await
+                .pop_first()
+                .unwrap()
+                .1
+                .0,
             "deployed",
         );
         assert!(
@@ -410,7 +547,9 @@ async fn a_released_lock_is_not_an_incident() {
         setup.put("/app/config/b", "2").await;
         let expected = setup.keys("/app/").await;
         let incident_id = setup.delete_prefix("/app/config/").await;
-        setup.put_with_lease("/app/lock/1", "", setup.grant(600).await).await;
+        setup
+            .put_with_lease("/app/lock/1", "", setup.grant(600).await)
+            .await;
         setup.delete_prefix("/app/lock/").await;
         assert_eq!(
             setup.incidents(&[]),
@@ -421,8 +560,15 @@ async fn a_released_lock_is_not_an_incident() {
         setup.assert_undo("key=/app/lock/1", 3, "--with-leases");
 
         setup.put("/app/config/b", "newer").await;
-        setup.assert_undo(revert_target(&report), 3, "/app/config/b: changed again later");
-        assert_eq!(setup.keys("/app/").await.into_keys().collect::<Vec<_>>(), ["/app/config/b"]);
+        setup.assert_undo(
+            revert_target(&report),
+            3,
+            "/app/config/b: changed again later",
+        );
+        assert_eq!(
+            setup.keys("/app/").await.into_keys().collect::<Vec<_>>(),
+            ["/app/config/b"]
+        );
     })
     .await;
 }
@@ -437,14 +583,21 @@ async fn one_command_in_many_namespaces_is_one_incident() {
                 json!([{"manager": "kubectl", "time": format!("2026-12-20T12:00:0{second}Z")}]);
             for path in paths {
                 setup
-                    .store(path, json!({"data": second, "metadata": {"managedFields": managers}}))
+                    .store(
+                        path,
+                        json!({"data": second, "metadata": {"managedFields": managers}}),
+                    )
                     .await;
             }
         }
         for path in paths {
             setup.remove(path).await;
         }
-        let incidents: Vec<_> = setup.incidents(&[]).into_iter().map(|(_, what)| what).collect();
+        let incidents: Vec<_> = setup
+            .incidents(&[])
+            .into_iter()
+            .map(|(_, what)| what)
+            .collect();
         assert_eq!(
             incidents,
             ["deleted", "changed"]
@@ -464,7 +617,11 @@ async fn a_released_volume_is_reported() {
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.store(PV, volume("Delete", "Released")).await;
         assert_contains(&undo.finish(3), "disk: a controller has deleted the data");
-        setup.assert_undo(&format!("namespace/shop --at={restore_point}"), 3, "deleted the data");
+        setup.assert_undo(
+            &format!("namespace/shop --at={restore_point}"),
+            3,
+            "deleted the data",
+        );
     })
     .await;
 }
@@ -474,7 +631,9 @@ async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_it
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let restore_point = setup.store_pvc_and_pv("Delete").await;
-        setup.store(PV, terminating(volume("Delete", "Bound"))).await;
+        setup
+            .store(PV, terminating(volume("Delete", "Bound")))
+            .await;
         setup.remove(PVC).await;
         let arguments = format!("namespace/shop --at={restore_point} --controllers-stopped");
         let undo = PausedUndo::start(&setup, &arguments, "create");
@@ -491,20 +650,42 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         let setup = ArchiveFixture::with_shop_namespace().await;
         setup.store_pvc_and_pv("Delete").await;
         setup.store("namespaces/other", json!({})).await;
-        let chain = ["deployments/other/a", "replicasets/other/b", "configmaps/other/c"];
+        let chain = [
+            "deployments/other/a",
+            "replicasets/other/b",
+            "configmaps/other/c",
+        ];
         setup.store(chain[0], json!({})).await;
         for pair in chain.windows(2) {
             setup.store(pair[1], owned_by(pair[0])).await;
         }
-        // This object's diff fills the stdout pipe, which blocks the undo between its plan and its writes.
-        setup.store("configmaps/other/large", json!({"data": vec!["x".repeat(300); 1000]})).await;
-        let arguments =
-            format!("incident/{} --yes --diff --controllers-stopped", setup.remove("").await);
+        // This object's diff fills the stdout pipe, which blocks the undo between its plan and its
+        // writes.
+        setup
+            .store(
+                "configmaps/other/large",
+                json!({"data": vec!["x".repeat(300); 1000]}),
+            )
+            .await;
+        let arguments = format!(
+            "incident/{} --yes --diff --controllers-stopped",
+            setup.remove("").await
+        );
         let undo = PausedUndo::start(&setup, &arguments, "create");
-        setup.store("namespaces/shop", terminating(json!({"metadata": {"uid": "new"}}))).await;
-        setup.store(chain[0], json!({"metadata": {"uid": "new"}})).await;
+        setup
+            .store(
+                "namespaces/shop",
+                terminating(json!({"metadata": {"uid": "new"}})),
+            )
+            .await;
+        setup
+            .store(chain[0], json!({"metadata": {"uid": "new"}}))
+            .await;
         let text = undo.finish(3);
-        assert!(!text.contains("kubectl patch"), "the PV has no claim, so it must keep Retain");
+        assert!(
+            !text.contains("kubectl patch"),
+            "the PV has no claim, so it must keep Retain"
+        );
         for path in [PVC, chain[1], chain[2]] {
             assert!(!setup.exists(path).await, "{path}");
         }
@@ -529,7 +710,11 @@ async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
         let text = setup.undo(&format!("prefix=a/ --from={file}"), 1);
         assert_contains(&text, &format!("--at={}", incident_id - 1));
         assert_contains(&text, &format!("--at={newest_revision}"));
-        setup.assert_undo(&format!("key=b --overwrite --from={file}"), 1, "after the incident");
+        setup.assert_undo(
+            &format!("key=b --overwrite --from={file}"),
+            1,
+            "after the incident",
+        );
         setup.undo(&format!("incident/{incident_id} --from={file}"), 0);
         assert_eq!(setup.keys("a/config/").await.len(), 2);
     })
@@ -541,10 +726,17 @@ async fn a_slow_command_shows_progress() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.member.signal(rustix::process::Signal::STOP);
-        let mut search =
-            KillOnDrop(setup.command(&["incidents"]).stderr(Stdio::piped()).spawn().unwrap());
+        let mut search = KillOnDrop(
+            setup
+                .command(&["incidents"])
+                .stderr(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        );
         let mut lines = BufReader::new(search.0.stderr.take().unwrap()).lines();
-        let first_line = tokio::task::block_in_place(|| lines.next()).unwrap().unwrap();
+        let first_line = tokio::task::block_in_place(|| lines.next())
+            .unwrap()
+            .unwrap();
         setup.member.signal(rustix::process::Signal::CONT);
         assert_contains(&first_line, "Searching the history");
     })
@@ -581,9 +773,16 @@ async fn a_volume_whose_deletion_is_not_in_the_history_is_omitted_by_default() {
         setup.advance_and_compact().await;
         let arguments = |file: &str| format!("namespace/shop --at={restore_point} --from={file}");
         setup.undo(&format!("{} --dry-run", arguments(&after_deletion)), 0);
-        setup.assert_undo(&arguments(&before_deletion), 3, "disk: the history does not show");
+        setup.assert_undo(
+            &arguments(&before_deletion),
+            3,
+            "disk: the history does not show",
+        );
         assert!(!setup.exists(PV).await);
-        setup.undo(&format!("{} --with-unchecked", arguments(&before_deletion)), 0);
+        setup.undo(
+            &format!("{} --with-unchecked", arguments(&before_deletion)),
+            0,
+        );
         assert!(setup.exists(PV).await);
     })
     .await;
@@ -612,10 +811,16 @@ async fn objects_that_a_running_deletion_removes_after_the_plan_are_shown_and_re
         setup.store("namespaces/shop", terminating(json!({}))).await;
         setup.remove(early).await;
 
-        let undo =
-            PausedUndo::start(&setup, "namespace/shop --controllers-stopped", "still in progress");
+        let undo = PausedUndo::start(
+            &setup,
+            "namespace/shop --controllers-stopped",
+            "still in progress",
+        );
         setup.remove(late).await;
-        assert_contains(&undo.finish(0), "will also:\n  create      1  rolebinding shop/late");
+        assert_contains(
+            &undo.finish(0),
+            "will also:\n  create      1  rolebinding shop/late",
+        );
         assert!(setup.exists(early).await && setup.exists(late).await);
     })
     .await;
@@ -636,7 +841,10 @@ async fn a_named_object_goes_back_by_exactly_one_edit() {
         setup.assert_undo("cm/a -n shop", 1, "--overwrite reverts its last edit");
         setup.assert_prints(&["show", "cm/a", "-n", "shop"], "v5");
         let text = setup.undo("cm/a -n shop --overwrite --diff", 0);
-        assert_contains(&text, "shop/a\n  - .data: \"bad\"\n  + .data: \"v5\"\nwrote 1 key");
+        assert_contains(
+            &text,
+            "shop/a\n  - .data: \"bad\"\n  + .data: \"v5\"\nwrote 1 key",
+        );
     })
     .await;
 }
@@ -647,7 +855,12 @@ async fn encrypted_secrets_do_not_tie_a_revocation_to_a_later_accident() {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let delete_at = async |second: i64, path: &str| {
             let time = format!("2026-12-20T12:{:02}:{:02}Z", second / 60, second % 60);
-            setup.store("leases/kube-system/clock", json!({"spec": {"renewTime": time}})).await;
+            setup
+                .store(
+                    "leases/kube-system/clock",
+                    json!({"spec": {"renewTime": time}}),
+                )
+                .await;
             setup.remove(path).await
         };
         setup.store("rolebindings/shop/admin", json!({})).await;
@@ -656,16 +869,25 @@ async fn encrypted_secrets_do_not_tie_a_revocation_to_a_later_accident() {
         let revocation = delete_at(0, "rolebindings").await;
         for number in 1..=4 {
             setup
-                .put(&format!("/registry/secrets/shop/ci-{number}"), "k8s:enc:aescbc:v1:key:text")
+                .put(
+                    &format!("/registry/secrets/shop/ci-{number}"),
+                    "k8s:enc:aescbc:v1:key:text",
+                )
                 .await;
             delete_at(17 * number, "secrets").await;
         }
         delete_at(74, "deployments").await;
 
         let (_, newest) = &setup.incidents(&[])[0];
-        assert!(newest.contains("deployment") && !newest.contains("rolebinding"), "{newest}");
+        assert!(
+            newest.contains("deployment") && !newest.contains("rolebinding"),
+            "{newest}"
+        );
         let text = setup.undo(&format!("incident/{revocation} --dry-run {TRUST}"), 0);
-        assert_contains(&text, "rolebinding shop/admin, deleted at ~2026-12-20T12:00:00Z");
+        assert_contains(
+            &text,
+            "rolebinding shop/admin, deleted at ~2026-12-20T12:00:00Z",
+        );
     })
     .await;
 }

@@ -11,22 +11,32 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         let (live_lease, lease_to_revoke) = (setup.grant(600).await, setup.grant(600).await);
-        for (key, lease) in
-            [("a/1", 0), ("a/2", 0), ("a/held", live_lease), ("a/lost", lease_to_revoke), ("b", 0)]
-        {
+        for (key, lease) in [
+            ("a/1", 0),
+            ("a/2", 0),
+            ("a/held", live_lease),
+            ("a/lost", lease_to_revoke),
+            ("b", 0),
+        ] {
             setup.put_with_lease(key, "old", lease).await;
         }
         let mut original = setup.keys("a/").await;
         let delete_revision = setup.delete_prefix("a/").await;
         setup.put("a/2", "new").await;
         setup.put("a/3", "new").await;
-        // Revoking this lease causes the newest deletion, but the undo must still choose the earlier prefix deletion.
+        // Revoking this lease causes the newest deletion, but the undo must still choose the
+        // earlier prefix deletion.
         setup.put_with_lease("a/lock", "", lease_to_revoke).await;
         setup.revoke(lease_to_revoke).await;
         let (keys_before_undo, start_revision) = (setup.keys("a/").await, setup.revision().await);
 
-        let plan = setup.try_run(&["undo", "prefix=a/", "--dry-run"]).unwrap_err();
-        assert_contains(&plan, &format!("incident/{delete_revision} deleted 2 keys under a/"));
+        let plan = setup
+            .try_run(&["undo", "prefix=a/", "--dry-run"])
+            .unwrap_err();
+        assert_contains(
+            &plan,
+            &format!("incident/{delete_revision} deleted 2 keys under a/"),
+        );
         assert_contains(&plan, "create      1  a/1\n");
         assert_contains(&plan, "a/held: attached to a lease");
         assert_contains(&plan, "a/lost: the lease has expired");
@@ -34,25 +44,44 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         setup.assert_fails(&["undo", "prefix=a/"], "nothing was written");
         assert_eq!(setup.revision().await, start_revision);
 
-        let report = setup.try_run(&["undo", "prefix=a/", "--yes", "--with-leases"]).unwrap_err();
+        let report = setup
+            .try_run(&["undo", "prefix=a/", "--yes", "--with-leases"])
+            .unwrap_err();
         let mut expected = keys_before_undo.clone();
         expected.extend(["a/1", "a/held"].map(|key| (key.to_owned(), original[key].clone())));
         assert_eq!(setup.keys("a/").await, expected);
-        assert_eq!(setup.revision().await, start_revision + 1, "expected a single transaction");
+        assert_eq!(
+            setup.revision().await,
+            start_revision + 1,
+            "expected a single transaction"
+        );
 
         setup.revert(&report);
         assert_eq!(setup.keys("a/").await, keys_before_undo);
 
         let at_flag = format!("--at={}", delete_revision - 1);
-        setup.run(&["undo", "prefix=a/", "--exact", "--with-leases", "--yes", &at_flag]);
+        setup.run(&[
+            "undo",
+            "prefix=a/",
+            "--exact",
+            "--with-leases",
+            "--yes",
+            &at_flag,
+        ]);
         original.remove("a/lost");
         assert_eq!(setup.keys("a/").await, original);
         setup.assert_prints(&["undo", "key=a/1", &at_flag], "there is nothing to write");
 
         let log = setup.run(&["log", "key=a/1"]);
-        let changes: Vec<_> =
-            log.lines().map(|line| line.split_whitespace().nth(2).unwrap()).collect();
-        assert_eq!(changes, ["create", "delete", "create", "delete", "create"], "{log}");
+        let changes: Vec<_> = log
+            .lines()
+            .map(|line| line.split_whitespace().nth(2).unwrap())
+            .collect();
+        assert_eq!(
+            changes,
+            ["create", "delete", "create", "delete", "create"],
+            "{log}"
+        );
     })
     .await;
 }
@@ -120,7 +149,12 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
             &[&undo[..], &["--yes", &planned_at_flag]].concat(),
             "b/2: the cluster has changed since the plan",
         );
-        let values: Vec<_> = setup.keys("b/").await.into_values().map(|(value, _)| value).collect();
+        let values: Vec<_> = setup
+            .keys("b/")
+            .await
+            .into_values()
+            .map(|(value, _)| value)
+            .collect();
         assert_eq!(values, ["old", "new"]);
     })
     .await;
@@ -134,7 +168,9 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
             .flag("--max-request-bytes=700000");
         let setup = ArchiveFixture::with_member(builder.start().await);
         for number in 0..10 {
-            setup.put(&format!("a/large/{number}"), &"x".repeat(600_000)).await;
+            setup
+                .put(&format!("a/large/{number}"), &"x".repeat(600_000))
+                .await;
         }
         for number in 0..60 {
             let puts = (0..40).map(|key| export::put(&format!("a/{number}/{key}"), 0));
@@ -152,7 +188,10 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
 async fn keys_are_restored_one_by_one_if_max_txn_ops_forbids_nesting() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_member(
-            MemberBuilder::new(server_under_test()).flag("--max-txn-ops=1").start().await,
+            MemberBuilder::new(server_under_test())
+                .flag("--max-txn-ops=1")
+                .start()
+                .await,
         );
         setup.put("a/1", "first").await;
         setup.put("a/2", "second").await;
@@ -196,18 +235,38 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
         setup.ctl(&["snapshot", "save", &post_incident_file]);
 
         setup.compact(setup.revision().await).await;
-        let plan = setup.run(&["undo", "prefix=a/", "--dry-run", "--from", &post_incident_file]);
+        let plan = setup.run(&[
+            "undo",
+            "prefix=a/",
+            "--dry-run",
+            "--from",
+            &post_incident_file,
+        ]);
         assert_contains(&plan, "create      2  a/1, a/2\n");
         setup.assert_fails(
-            &["undo", "prefix=a/", "--from", &post_incident_file, "--timeline=2"],
+            &[
+                "undo",
+                "prefix=a/",
+                "--from",
+                &post_incident_file,
+                "--timeline=2",
+            ],
             "no timelines",
         );
         setup.assert_fails(&["undo", "prefix=a/", "--yes"], "use --from");
         setup.assert_fails(
-            &["undo", "prefix=a/", "--yes", &format!("--at={before_incident}")],
+            &[
+                "undo",
+                "prefix=a/",
+                "--yes",
+                &format!("--at={before_incident}"),
+            ],
             "it is compacted",
         );
-        setup.assert_fails(&["undo", "prefix=a/", "--at=1h"], "only an archive has timestamps");
+        setup.assert_fails(
+            &["undo", "prefix=a/", "--at=1h"],
+            "only an archive has timestamps",
+        );
         setup.assert_fails(
             &["undo", "prefix=a/", "--from", &file, "--at=99"],
             &format!("has revisions 1 to {before_incident}"),
@@ -218,9 +277,17 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
         );
         setup.run(&["undo", "prefix=a/", "--yes", "--from", &file]);
         assert_eq!(setup.keys("a/").await, original);
-        setup.run(&["undo", "key=a/1", "--yes", "--exact", "--from", &file, "--at=2"]);
+        setup.run(&[
+            "undo", "key=a/1", "--yes", "--exact", "--from", &file, "--at=2",
+        ]);
         assert_eq!(setup.keys("a/1").await["a/1"].0, "first");
-        assert_eq!(setup.run(&["log", "prefix=a/", "--from", &file]).lines().count(), 3);
+        assert_eq!(
+            setup
+                .run(&["log", "prefix=a/", "--from", &file])
+                .lines()
+                .count(),
+            3
+        );
 
         let mut damaged = fs::read(&file).unwrap();
         fs::write(&file, &damaged[..damaged.len() - 32]).unwrap();
@@ -253,13 +320,19 @@ async fn an_undo_has_the_permissions_of_its_user() {
             setup.ctl(&command.split(' ').collect::<Vec<_>>());
         }
         setup.assert_fails(&["undo", "prefix=a/", "--yes"], "use --user");
-        setup.assert_fails(&["log", "prefix=b/", "--user=ann:secret"], "permission denied");
+        setup.assert_fails(
+            &["log", "prefix=b/", "--user=ann:secret"],
+            "permission denied",
+        );
         setup.assert_fails(
             &["undo", "prefix=a/", "--yes", "--user=ann:secret"],
             "a/theirs/1: etcdserver: permission denied",
         );
         let log = setup.run(&["log", "prefix=a/", "--user=ann:secret"]);
-        assert!(log.lines().count() == 5 && log.ends_with("a/mine/1\n"), "{log}");
+        assert!(
+            log.lines().count() == 5 && log.ends_with("a/mine/1\n"),
+            "{log}"
+        );
     })
     .await;
 }

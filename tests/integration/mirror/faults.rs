@@ -1,5 +1,5 @@
-//! Failures of a live migration's source, or of the link to it. A write that the mirror rejects must not have been
-//! applied.
+//! Failures of a live migration's source, or of the link to it. A write that the mirror rejects
+//! must not have been applied.
 
 use std::net::{SocketAddr, TcpStream};
 use std::pin::pin;
@@ -26,7 +26,8 @@ const UNREACHABLE_URL: &str = "http://192.0.2.1:2379";
 /// How long a member waits for an etcd endpoint before trying the next one.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Waits until the mirror rejects writes with `reason`, and checks that a rejected write does not reach etcd.
+/// Waits until the mirror rejects writes with `reason`, and checks that a rejected write does not
+/// reach etcd.
 pub async fn assert_rejects_writes(mirror: &Client, etcd: &Client, reason: &str) {
     wait_for_rejected_put(mirror, reason, MIRROR_TIMEOUT).await;
     let before = etcd.get("rejected").await.unwrap().0;
@@ -74,7 +75,11 @@ async fn a_mirror_that_missed_compacted_revisions_forwards_no_write() {
 async fn back_up(member: &mut Member) {
     member.terminate().await;
     let backup = member.data_dir().with_file_name("backup");
-    let cp_status = Command::new("cp").arg("-a").arg(member.data_dir()).arg(backup).status();
+    let cp_status = Command::new("cp")
+        .arg("-a")
+        .arg(member.data_dir())
+        .arg(backup)
+        .status();
     assert!(cp_status.unwrap().success());
     member.restart().await;
 }
@@ -83,7 +88,11 @@ async fn back_up(member: &mut Member) {
 async fn restore_backup(member: &mut Member) {
     member.terminate().await;
     std::fs::remove_dir_all(member.data_dir()).unwrap();
-    std::fs::rename(member.data_dir().with_file_name("backup"), member.data_dir()).unwrap();
+    std::fs::rename(
+        member.data_dir().with_file_name("backup"),
+        member.data_dir(),
+    )
+    .unwrap();
     member.restart().await;
 }
 
@@ -94,8 +103,8 @@ async fn a_restored_source_is_detected() {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("old", "value").await.unwrap();
         back_up(&mut source).await;
-        // One mirror sees the revision go backwards. The other is paused until the restored source has passed the
-        // pre-restore revision.
+        // One mirror sees the revision go backwards. The other is paused until the restored source
+        // has passed the pre-restore revision.
         let running_mirror = start_mirror(&source).await;
         let mut paused_mirror = start_mirror(&source).await;
         for number in 0..10 {
@@ -125,7 +134,10 @@ async fn a_restored_source_is_detected() {
         assert_ctl_succeeds(&paused_mirror, &["cutover", "--accept-data-loss"]);
         let client = paused_mirror.members[0].client();
         client.put("after", "value").await.unwrap();
-        assert_eq!(http::get(&paused_mirror.members[0].address(), "/readyz").status, 200);
+        assert_eq!(
+            http::get(&paused_mirror.members[0].address(), "/readyz").status,
+            200
+        );
     })
     .await;
 }
@@ -142,8 +154,16 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
         restart_with_flag(member, &flag).await;
         let isolated_id = member_id(&cluster.members[isolated]).await;
         let leader = cluster.members[cluster.leader().await].client();
-        let request = pb::MoveLeaderRequest { target_id: isolated_id, ..Default::default() };
-        leader.maintenance.clone().move_leader(request).await.unwrap();
+        let request = pb::MoveLeaderRequest {
+            target_id: isolated_id,
+            ..Default::default()
+        };
+        leader
+            .maintenance
+            .clone()
+            .move_leader(request)
+            .await
+            .unwrap();
 
         let client = cluster.members[(isolated + 1) % 3].client();
         for number in 0..50 {
@@ -151,9 +171,15 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert_ne!(cluster.leader().await, isolated);
-        let put_result = cluster.members[isolated].client().put("lost", "value").await;
+        let put_result = cluster.members[isolated]
+            .client()
+            .put("lost", "value")
+            .await;
         let put_error = put_result.unwrap_err();
-        assert!(put_error.message().contains("is not responding"), "{put_error}");
+        assert!(
+            put_error.message().contains("is not responding"),
+            "{put_error}"
+        );
         assert_eq!(source.client().get("lost").await.unwrap().0, None);
     })
     .await;
@@ -238,28 +264,39 @@ async fn assert_listen_url_is_bound() {
             let urls: Vec<_> = urls.iter().map(|url| url.as_str()).collect();
             format!("--listen-client-urls={}", urls.join(","))
         };
-        let source =
-            etcd_builder.clone().flag(listen_flag(&[&etcd_url, &second_etcd_url])).start().await;
+        let source = etcd_builder
+            .clone()
+            .flag(listen_flag(&[&etcd_url, &second_etcd_url]))
+            .start()
+            .await;
         let builder = MemberBuilder::new(Binary::MetaStore);
         let own_url = format!("http://{}", builder.client_address());
         let builder = builder
-            .flag(format!("--mirror-endpoints={etcd_url},{second_etcd_url},{UNREACHABLE_URL}"))
+            .flag(format!(
+                "--mirror-endpoints={etcd_url},{second_etcd_url},{UNREACHABLE_URL}"
+            ))
             .flag(listen_flag(&[&own_url, &extra_url]));
         let mut member = builder.start().await;
         let client = Client::new(&extra_url);
         retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
-        // Restart etcd without `second_etcd_url`, so that a source endpoint on this machine is unreachable too. The
-        // restarted mirror must still bind its listen URL.
+        // Restart etcd without `second_etcd_url`, so that a source endpoint on this machine is
+        // unreachable too. The restarted mirror must still bind its listen URL.
         drop(source);
         let _source = etcd_builder.start().await;
         member.terminate().await;
         member.restart().await;
-        retry("the address is served again", Duration::from_secs(3), || client.status()).await;
+        retry(
+            "the address is served again",
+            Duration::from_secs(3),
+            || client.status(),
+        )
+        .await;
     })
     .await;
 }
 
-/// With `ip_nonlocal_bind`, a successful bind does not show that an address belongs to this machine.
+/// With `ip_nonlocal_bind`, a successful bind does not show that an address belongs to this
+/// machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn listen_url_is_bound_with_ip_nonlocal_bind() {
@@ -276,9 +313,9 @@ const HASH_TIME: Duration = Duration::from_secs(4);
 /// How long [`slow_proxy`] delays the first compaction. Exceeds the timeout for ordinary RPCs.
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
 
-/// Starts a proxy to `source`, and returns its URL. The proxy acts like an etcd member with a large database: it holds
-/// back all responses during a HashKV. `delayed_frames` counts the KV and watch frames held back. The proxy also shuts
-/// down after a UserAdd.
+/// Starts a proxy to `source`, and returns its URL. The proxy acts like an etcd member with a large
+/// database: it holds back all responses during a HashKV. `delayed_frames` counts the KV and watch
+/// frames held back. The proxy also shuts down after a UserAdd.
 async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> String {
     let delayed_frames = Arc::clone(delayed_frames);
     let (shutdown_sender, mut shutdown) = watch::channel(false);
@@ -354,7 +391,8 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
     url
 }
 
-/// A cutover, even a dry run, calls HashKV on the source to compare the source's history with the mirror's.
+/// A cutover, even a dry run, calls HashKV on the source to compare the source's history with the
+/// mirror's.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_continue_while_an_etcd_member_is_hashing() {
     with_test_timeout(TEST_TIMEOUT, async {
@@ -374,7 +412,11 @@ async fn writes_continue_while_an_etcd_member_is_hashing() {
         }
         let dry_run = dry_run.join().unwrap();
         assert!(dry_run.status.success(), "{dry_run:?}");
-        assert_eq!(delayed_frames.load(Ordering::Relaxed), 0, "writes waited for the hash");
+        assert_eq!(
+            delayed_frames.load(Ordering::Relaxed),
+            0,
+            "writes waited for the hash"
+        );
     })
     .await;
 }
@@ -399,7 +441,8 @@ async fn a_rollback_waits_for_a_slow_etcd() {
     .await;
 }
 
-/// To copy password hashes, the mirror must download a snapshot of the source, which is as large as the whole database.
+/// To copy password hashes, the mirror must download a snapshot of the source, which is as large as
+/// the whole database.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_user_sync_leaves_no_file_behind() {
     with_test_timeout(TEST_TIMEOUT, async {
@@ -425,7 +468,10 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
             if user == "bob:bean" {
                 member.kill();
             }
-            relay.set(Link { refuses_connections: true, ..Link::default() });
+            relay.set(Link {
+                refuses_connections: true,
+                ..Link::default()
+            });
             if user == "bob:bean" {
                 member.restart().await;
             }
@@ -463,7 +509,10 @@ async fn a_mirror_over_its_quota_cannot_cut_over() {
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &flags).await;
         let client = cluster.members[0].client();
         for number in 0..3 {
-            client.put(format!("large{number}"), vec![b'x'; 500_000]).await.unwrap();
+            client
+                .put(format!("large{number}"), vec![b'x'; 500_000])
+                .await
+                .unwrap();
         }
         assert_ctl_fails(&cluster, &["cutover", "--dry-run"], "--quota-backend-bytes");
     })
@@ -503,11 +552,19 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
         let cluster = start_mirror(&source).await;
         let client = cluster.members[0].client();
         for number in 0..60 {
-            client.put(format!("large{number}"), vec![b'x'; 1_000_000]).await.unwrap();
+            client
+                .put(format!("large{number}"), vec![b'x'; 1_000_000])
+                .await
+                .unwrap();
         }
         let endpoint = cluster.members[0].endpoint();
-        let cutovers: Vec<_> = (0..3).map(|_| spawn_ctl(endpoint.clone(), &["cutover"])).collect();
-        let outputs: Vec<_> = cutovers.into_iter().map(|cutover| cutover.join().unwrap()).collect();
+        let cutovers: Vec<_> = (0..3)
+            .map(|_| spawn_ctl(endpoint.clone(), &["cutover"]))
+            .collect();
+        let outputs: Vec<_> = cutovers
+            .into_iter()
+            .map(|cutover| cutover.join().unwrap())
+            .collect();
         let succeeded = outputs.iter().filter(|output| output.status.success());
         assert_eq!(succeeded.count(), 1, "{outputs:?}");
         for output in &outputs {
@@ -521,7 +578,8 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
     .await;
 }
 
-/// The mirror forwards a UserAdd as two RPCs. The source fails after the first, which has already created the user.
+/// The mirror forwards a UserAdd as two RPCs. The source fails after the first, which has already
+/// created the user.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_user_add_reports_an_unknown_outcome() {
     with_test_timeout(TEST_TIMEOUT, async {
@@ -532,13 +590,16 @@ async fn an_interrupted_user_add_reports_an_unknown_outcome() {
             &["user", "add", "alice:apple"],
             "possibly due to connection lost",
         );
-        assert_eq!(ctl_at(&source.endpoint(), &["user", "list"]).stdout, b"alice\n");
+        assert_eq!(
+            ctl_at(&source.endpoint(), &["user", "list"]).stdout,
+            b"alice\n"
+        );
     })
     .await;
 }
 
-/// Transferring the value takes longer than any RPC timeout. It is transferred twice: through the mirror's watch, and
-/// when the restarted mirror compares its history with the source's.
+/// Transferring the value takes longer than any RPC timeout. It is transferred twice: through the
+/// mirror's watch, and when the restarted mirror compares its history with the source's.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_large_value_is_mirrored_over_a_slow_link() {
@@ -560,7 +621,8 @@ async fn a_large_value_is_mirrored_over_a_slow_link() {
     .await;
 }
 
-/// Each 1.2 MB transfer takes longer than the timeout after which the mirror considers etcd unresponsive.
+/// Each 1.2 MB transfer takes longer than the timeout after which the mirror considers etcd
+/// unresponsive.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn forwarded_writes_succeed_over_a_slow_link() {

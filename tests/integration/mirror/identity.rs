@@ -30,34 +30,52 @@ fn mirror_status(cluster: &Cluster) -> String {
 }
 
 async fn wait_for_status(cluster: &Cluster, texts: &[&str]) {
-    eventually(&format!("the mirror status has {texts:?}"), MIRROR_TIMEOUT, || async {
-        let status = mirror_status(cluster);
-        ensure(texts.iter().all(|text| status.contains(text)), status)
-    })
+    eventually(
+        &format!("the mirror status has {texts:?}"),
+        MIRROR_TIMEOUT,
+        || async {
+            let status = mirror_status(cluster);
+            ensure(texts.iter().all(|text| status.contains(text)), status)
+        },
+    )
     .await;
 }
 
 /// Waits until no member reports a problem, which also means that all have checked their endpoints.
 async fn wait_for_endpoint_checks(cluster: &Cluster) {
-    eventually("the mirror status has no problem", MIRROR_TIMEOUT, || async {
-        let status = mirror_status(cluster);
-        ensure(status.starts_with("mirroring") && !status.contains("problem"), status)
-    })
+    eventually(
+        "the mirror status has no problem",
+        MIRROR_TIMEOUT,
+        || async {
+            let status = mirror_status(cluster);
+            ensure(
+                status.starts_with("mirroring") && !status.contains("problem"),
+                status,
+            )
+        },
+    )
     .await;
 }
 
 async fn wait_for_success(member: &Member, arguments: &[&str]) {
-    eventually(&format!("{arguments:?} succeeds"), MIRROR_TIMEOUT, || async {
-        let output = ctl_at(&member.endpoint(), arguments);
-        ensure(output.status.success(), format!("{output:?}"))
-    })
+    eventually(
+        &format!("{arguments:?} succeeds"),
+        MIRROR_TIMEOUT,
+        || async {
+            let output = ctl_at(&member.endpoint(), arguments);
+            ensure(output.status.success(), format!("{output:?}"))
+        },
+    )
     .await;
 }
 
 async fn wait_until_not_ready(member: &Member, reason: &str) {
     eventually("the member is not ready", MIRROR_TIMEOUT, || async {
         let response = http::get(&member.address(), "/readyz");
-        ensure(response.status == 503 && response.text().contains(reason), response.text())
+        ensure(
+            response.status == 503 && response.text().contains(reason),
+            response.text(),
+        )
     })
     .await;
 }
@@ -79,7 +97,10 @@ async fn assert_wrong_source(cluster: &Cluster, index: usize, other: &Member, pr
         client.get("lost"),
         lease_client.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 })
     );
-    assert!(put.is_err() && get.is_err() && grant.is_err(), "{put:?} {get:?} {grant:?}");
+    assert!(
+        put.is_err() && get.is_err() && grant.is_err(),
+        "{put:?} {get:?} {grant:?}"
+    );
     assert_eq!(header(other).await.revision, revision);
     assert!(leases(&other.client()).await.is_empty());
 
@@ -102,9 +123,17 @@ async fn a_follower_sends_no_write_to_another_cluster() {
         let follower = redirect_follower(&mut cluster, &other.endpoint()).await;
         let problem = format!("has the cluster id {:x}", header(&other).await.cluster_id);
         assert_wrong_source(&cluster, follower, &other, &problem).await;
-        cluster.members[(follower + 1) % 3].client().put("kept", "value").await.unwrap();
+        cluster.members[(follower + 1) % 3]
+            .client()
+            .put("kept", "value")
+            .await
+            .unwrap();
 
-        restart_with_flag(&mut cluster.members[follower], &mirror_flag(&source.endpoint())).await;
+        restart_with_flag(
+            &mut cluster.members[follower],
+            &mirror_flag(&source.endpoint()),
+        )
+        .await;
         retry_ctl(&cluster, &["cutover"]).await;
     })
     .await;
@@ -114,7 +143,10 @@ async fn a_follower_sends_no_write_to_another_cluster() {
 async fn start_twin(source: &Member) -> Member {
     let twin = MemberBuilder::new(Binary::Etcd).advertise_peer(source.builder().peer_address());
     let twin = twin.start().await;
-    assert_eq!(header(&twin).await.cluster_id, header(source).await.cluster_id);
+    assert_eq!(
+        header(&twin).await.cluster_id,
+        header(source).await.cluster_id
+    );
     twin
 }
 
@@ -131,7 +163,13 @@ async fn a_follower_sends_no_write_to_another_cluster_with_the_same_id() {
         let mut cluster = start_three_member_mirror(&source).await;
 
         let follower = redirect_follower(&mut cluster, &twin.endpoint()).await;
-        assert_wrong_source(&cluster, follower, &twin, "another cluster with the same id").await;
+        assert_wrong_source(
+            &cluster,
+            follower,
+            &twin,
+            "another cluster with the same id",
+        )
+        .await;
     })
     .await;
 }
@@ -145,7 +183,11 @@ async fn a_new_connection_to_a_known_endpoint_is_verified() {
         let relay = Relay::start(&source.address(), Link::default());
         let address: std::net::SocketAddr = relay.address().parse().unwrap();
         let follower = redirect_follower(&mut cluster, &format!("http://{address}")).await;
-        cluster.members[follower].client().put("kept", "value").await.unwrap();
+        cluster.members[follower]
+            .client()
+            .put("kept", "value")
+            .await
+            .unwrap();
 
         drop(relay);
         let other = MemberBuilder::new(Binary::Etcd).ports(address.port(), free_port());
@@ -166,7 +208,10 @@ async fn wrong_endpoints_among_right_ones_are_skipped_and_reported() {
         // A new mirror cannot know which of the two is meant.
         let builder = MemberBuilder::new(Binary::MetaStore).flag(mirror_flag(&both));
         let (status, log) = builder.run_until_exit().await;
-        assert!(!status.success() && log.contains("must all belong to one"), "{log}");
+        assert!(
+            !status.success() && log.contains("must all belong to one"),
+            "{log}"
+        );
 
         let (mut cluster, second) = tokio::join!(start_mirror(&source), start_mirror(&source));
         let member = &mut cluster.members[0];
@@ -233,12 +278,20 @@ async fn a_source_that_denies_access_is_not_lost() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         let cluster = start_mirror(&source).await;
-        for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        for command in [
+            "user add root:secret",
+            "user grant-role root root",
+            "auth enable",
+        ] {
             let output = ctl_at(&source.endpoint(), &command.split(' ').collect::<Vec<_>>());
             assert!(output.status.success(), "{output:?}");
         }
 
-        assert_ctl_fails(&cluster, &["cutover", "--accept-data-loss"], SOURCE_IS_RUNNING);
+        assert_ctl_fails(
+            &cluster,
+            &["cutover", "--accept-data-loss"],
+            SOURCE_IS_RUNNING,
+        );
         wait_for_status(&cluster, &["revision is unknown", "user name is empty"]).await;
 
         source.kill();
@@ -260,7 +313,9 @@ async fn a_source_that_fails_the_tls_handshake_is_not_lost() {
         let expired = issuer.issue(path, "expired", request("expired").expired());
         let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
 
-        let source = MemberBuilder::new(Binary::Etcd).client_tls().flag("--client-cert-auth");
+        let source = MemberBuilder::new(Binary::Etcd)
+            .client_tls()
+            .flag("--client-cert-auth");
         let source = source.flags(&[
             flag("cert-file", &valid.cert),
             flag("key-file", &valid.key),
@@ -285,12 +340,20 @@ async fn a_source_that_fails_the_tls_handshake_is_not_lost() {
             mirror_flag(&format!("http://{}", source.address())),
         ] {
             restart_with_flag(&mut cluster.members[0], &mistake).await;
-            assert_ctl_fails(&cluster, &["cutover", "--accept-data-loss"], SOURCE_IS_RUNNING);
+            assert_ctl_fails(
+                &cluster,
+                &["cutover", "--accept-data-loss"],
+                SOURCE_IS_RUNNING,
+            );
         }
 
         // Nothing comes back from a paused source, but it may resume.
         source.pause();
-        assert_ctl_fails(&cluster, &["cutover", "--accept-data-loss"], "accepts connections");
+        assert_ctl_fails(
+            &cluster,
+            &["cutover", "--accept-data-loss"],
+            "accepts connections",
+        );
 
         source.kill();
         assert_ctl_succeeds(&cluster, &["cutover", "--accept-data-loss"]);
@@ -344,7 +407,11 @@ async fn a_rollback_writes_nothing_to_an_unrelated_etcd() {
 
         let output = metastorectl(&cluster, &["rollback"]);
         assert_eq!(header(&other).await.revision, revision, "{output:?}");
-        assert_ctl_fails(&cluster, &["rollback"], "not restored from a snapshot of this cluster");
+        assert_ctl_fails(
+            &cluster,
+            &["rollback"],
+            "not restored from a snapshot of this cluster",
+        );
     })
     .await;
 }
@@ -355,9 +422,17 @@ async fn a_member_that_still_names_the_former_source_never_writes_to_it() {
     with_test_timeout(TEST_TIMEOUT, async {
         let former = Member::start(Binary::Etcd).await;
         let mut cluster = start_three_member_mirror(&former).await;
-        cluster.members[0].client().put("key", "value").await.unwrap();
+        cluster.members[0]
+            .client()
+            .put("key", "value")
+            .await
+            .unwrap();
         retry_ctl(&cluster, &["cutover"]).await;
-        assert!(ctl_at(&former.endpoint(), &["alarm", "disarm"]).status.success());
+        assert!(
+            ctl_at(&former.endpoint(), &["alarm", "disarm"])
+                .status
+                .success()
+        );
 
         let directory = tempfile::tempdir().unwrap();
         let target = etcd_from_snapshot(&cluster, directory.path()).start().await;
@@ -407,8 +482,14 @@ async fn a_source_with_a_running_member_that_is_not_listed_is_not_lost() {
 async fn an_advertised_url_that_leads_to_the_mirror_is_not_the_source() {
     with_test_timeout(TEST_TIMEOUT, async {
         let builder = MemberBuilder::new(Binary::MetaStore);
-        let advertise = format!("--advertise-client-urls=http://{}", builder.client_address());
-        let mut source = MemberBuilder::new(Binary::Etcd).flag(advertise).start().await;
+        let advertise = format!(
+            "--advertise-client-urls=http://{}",
+            builder.client_address()
+        );
+        let mut source = MemberBuilder::new(Binary::Etcd)
+            .flag(advertise)
+            .start()
+            .await;
         let member = builder.flag(mirror_flag(&source.endpoint())).start().await;
         wait_for_success(&member, &["cutover", "--dry-run"]).await;
 
@@ -436,7 +517,11 @@ async fn a_leader_sends_no_write_to_a_compacted_cluster_with_the_same_id() {
         let flag = mirror_flag(&format!("{},{}", twin.endpoint(), source.endpoint()));
         restart_with_flag(&mut cluster.members[0], &flag).await;
         for _ in 0..6 {
-            cluster.members[0].client().put("key", "value").await.unwrap();
+            cluster.members[0]
+                .client()
+                .put("key", "value")
+                .await
+                .unwrap();
         }
         assert_eq!(header(&twin).await.revision, revision);
         wait_for_status(&cluster, &["cannot verify", "has compacted"]).await;
@@ -461,7 +546,13 @@ async fn a_follower_that_was_down_sends_no_write_to_a_newer_backup() {
 
         cluster.members[follower].add_flag(&mirror_flag(&twin.endpoint()));
         cluster.members[follower].restart().await;
-        assert_wrong_source(&cluster, follower, &twin, "another cluster with the same id").await;
+        assert_wrong_source(
+            &cluster,
+            follower,
+            &twin,
+            "another cluster with the same id",
+        )
+        .await;
     })
     .await;
 }
@@ -475,7 +566,10 @@ async fn a_copy_of_the_source_is_rejected_once_the_source_changes() {
         let mut cluster = start_three_member_mirror(&source).await;
         let follower = redirect_follower(&mut cluster, &twin.endpoint()).await;
         let client = cluster.members[follower].client();
-        retry("the copy passes for the source", MIRROR_TIMEOUT, || client.get("key")).await;
+        retry("the copy passes for the source", MIRROR_TIMEOUT, || {
+            client.get("key")
+        })
+        .await;
 
         // This write may come before or after the next verification.
         source.client().put("key", "value").await.unwrap();
@@ -506,7 +600,10 @@ async fn one_leader_with_wrong_endpoints_does_not_stall_the_mirror_permanently()
 
         restart_with_flag(leader, &mirror_flag(&source.endpoint())).await;
         let client = leader.client();
-        retry("mirroring resumes", MIRROR_TIMEOUT, || client.put("key", "value")).await;
+        retry("mirroring resumes", MIRROR_TIMEOUT, || {
+            client.put("key", "value")
+        })
+        .await;
     })
     .await;
 }
@@ -538,7 +635,11 @@ async fn an_endpoint_that_cannot_be_verified_is_reported_unless_it_is_down() {
         let endpoint = format!("https://{}", other.address());
         let flag = mirror_flag(&format!("{},{endpoint}", source.endpoint()));
         restart_with_flag(&mut cluster.members[0], &flag).await;
-        cluster.members[0].client().put("key", "value").await.unwrap();
+        cluster.members[0]
+            .client()
+            .put("key", "value")
+            .await
+            .unwrap();
 
         let problem = format!("some endpoints are not usable: {endpoint}");
         wait_for_status(&cluster, &[&problem]).await;
@@ -561,7 +662,10 @@ async fn a_member_without_a_leader_does_not_claim_to_be_mirroring() {
         let mut cluster = start_mirror(&source).await;
         cluster.add_member(false).await;
         let client = cluster.members[1].client();
-        retry("the member serves", MIRROR_TIMEOUT, || client.put("key", "value")).await;
+        retry("the member serves", MIRROR_TIMEOUT, || {
+            client.put("key", "value")
+        })
+        .await;
 
         cluster.members[0].kill();
         wait_for_status(&cluster, &["unknown (this member has seen no cutover)"]).await;
@@ -578,7 +682,10 @@ async fn the_status_shows_a_cutover_without_a_leader() {
         retry_ctl(&cluster, &["cutover"]).await;
         cluster.add_member(false).await;
         let client = cluster.members[1].client();
-        retry("the member serves", MIRROR_TIMEOUT, || client.put("key", "value")).await;
+        retry("the member serves", MIRROR_TIMEOUT, || {
+            client.put("key", "value")
+        })
+        .await;
 
         cluster.members[0].kill();
         wait_for_status(&cluster, &["has cut over", "the leader did not respond"]).await;

@@ -1,4 +1,5 @@
-//! Runs the list-append workload during all stages of a live migration, while the leaders of both clusters fail.
+//! Runs the list-append workload during all stages of a live migration, while the leaders of both
+//! clusters fail.
 
 use std::process::Stdio;
 
@@ -37,8 +38,8 @@ async fn migrate_and_roll_back() {
     etcd.members[leader].resume();
     workload.wait_for_progress().await;
 
-    // A killed member has not reported which of the latest writes it forwarded, so the mirror attributes those writes
-    // to clients that write directly to etcd.
+    // A killed member has not reported which of the latest writes it forwarded, so the mirror
+    // attributes those writes to clients that write directly to etcd.
     let cutover = ["cutover", "--accept-direct-writers", "--max-pause=30s"];
     workload
         .at_full_load(switch_authority_and_kill_leader(
@@ -70,8 +71,8 @@ async fn migrate_and_roll_back() {
     }
 }
 
-/// Pauses etcd's followers, lets the leader send them writes, and kills the leader. The resumed followers commit the
-/// writes, but the mirror gets no response.
+/// Pauses etcd's followers, lets the leader send them writes, and kills the leader. The resumed
+/// followers commit the writes, but the mirror gets no response.
 async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
     let leader = etcd.leader().await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
@@ -79,7 +80,9 @@ async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
     for follower in followers {
         etcd.members[follower].pause();
     }
-    workload.at_full_load(tokio::time::sleep(Duration::from_millis(300))).await;
+    workload
+        .at_full_load(tokio::time::sleep(Duration::from_millis(300)))
+        .await;
     etcd.members[leader].kill();
     for follower in followers {
         etcd.members[follower].resume();
@@ -88,8 +91,8 @@ async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
     etcd.restart_all().await;
 }
 
-/// Runs a cutover or rollback, and kills the leader once it has paused writes. Then retries the command until it
-/// succeeds, or fails with an error that contains `already_done_message`.
+/// Runs a cutover or rollback, and kills the leader once it has paused writes. Then retries the
+/// command until it succeeds, or fails with an error that contains `already_done_message`.
 async fn switch_authority_and_kill_leader(
     cluster: &mut Cluster,
     arguments: &[&str],
@@ -97,14 +100,29 @@ async fn switch_authority_and_kill_leader(
 ) {
     let leader = cluster.leader().await;
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
-    let spawn =
-        || ctl_command().arg(&endpoints).args(arguments).stdout(Stdio::null()).spawn().unwrap();
-    let pause_count = || cluster.members[leader].log().matches("CUTTING_OVER").count();
+    let spawn = || {
+        ctl_command()
+            .arg(&endpoints)
+            .args(arguments)
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap()
+    };
+    let pause_count = || {
+        cluster.members[leader]
+            .log()
+            .matches("CUTTING_OVER")
+            .count()
+    };
     let earlier_pause_count = pause_count();
     let mut command = spawn();
     let wait_for_pause = async {
         while pause_count() == earlier_pause_count {
-            if command.try_wait().unwrap().is_some_and(|status| !status.success()) {
+            if command
+                .try_wait()
+                .unwrap()
+                .is_some_and(|status| !status.success())
+            {
                 command = spawn();
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -117,10 +135,17 @@ async fn switch_authority_and_kill_leader(
     cluster.leader_except(Some(leader)).await;
     cluster.restart_all().await;
     tokio::task::block_in_place(|| command.wait()).unwrap();
-    eventually("the other cluster is authoritative", TEST_TIMEOUT, || async {
-        let output = tokio::task::block_in_place(|| metastorectl(cluster, arguments));
-        let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure(output.status.success() || error.contains(already_done_message), error)
-    })
+    eventually(
+        "the other cluster is authoritative",
+        TEST_TIMEOUT,
+        || async {
+            let output = tokio::task::block_in_place(|| metastorectl(cluster, arguments));
+            let error = String::from_utf8_lossy(&output.stderr).into_owned();
+            ensure(
+                output.status.success() || error.contains(already_done_message),
+                error,
+            )
+        },
+    )
     .await;
 }

@@ -97,8 +97,16 @@ async fn non_utf8_bytes_are_preserved() {
     let lease = grant_output.split(' ').nth(1).unwrap();
     let put = [b"put l\xff x --lease=", lease.as_bytes()].concat();
     assert_eq!(run(&member, &put, b""), b"OK\n");
-    let output = run(&member, format!("lease timetolive {lease} --keys").as_bytes(), b"");
-    assert!(output.ends_with(b", attached keys([l\xff])\n"), "{}", output.escape_ascii());
+    let output = run(
+        &member,
+        format!("lease timetolive {lease} --keys").as_bytes(),
+        b"",
+    );
+    assert!(
+        output.ends_with(b", attached keys([l\xff])\n"),
+        "{}",
+        output.escape_ascii()
+    );
     let output = run(&member, b"lock n\xff printenv ETCD_LOCK_KEY", b"");
     assert!(output.starts_with(b"n\xff/"), "{}", output.escape_ascii());
 

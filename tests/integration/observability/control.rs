@@ -1,4 +1,5 @@
-//! Runs the same commands with metastorectl and etcdctl on two identical etcds, and compares output and exit code.
+//! Runs the same commands with metastorectl and etcdctl on two identical etcds, and compares output
+//! and exit code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -20,8 +21,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Plausible remaining TTLs of a 1000-second lease. They are masked in the output.
 const REMAINING_TTL: std::ops::Range<u64> = 700..1000;
 
-/// Command lines and their stdin. `{lease}` is the last granted lease, `{member}` the member ID, `{dir}` an empty
-/// directory, `{space}` a space within an argument, and `{ff}` a byte that is invalid in UTF-8.
+/// Command lines and their stdin. `{lease}` is the last granted lease, `{member}` the member ID,
+/// `{dir}` an empty directory, `{space}` a space within an argument, and `{ff}` a byte that is
+/// invalid in UTF-8.
 const COMMANDS: &[(&str, &str)] = &[
     ("version", ""),
     ("put greeting hello", ""),
@@ -84,14 +86,20 @@ const COMMANDS: &[(&str, &str)] = &[
     ("get p/ --prefix --stream -w json", ""),
     ("get", ""),
     ("get p/1 --nonsense", ""),
-    ("txn", "mod(\"p/1\") > \"0\"\n\nput p/1 \"over wrote\"\nget p/1\n\nput p/1 no\n\n"),
+    (
+        "txn",
+        "mod(\"p/1\") > \"0\"\n\nput p/1 \"over wrote\"\nget p/1\n\nput p/1 no\n\n",
+    ),
     (
         "txn -w json",
         "ver(\"p/2\") = \"9\"\nval(\"p/2\") != \"2\"\n\nput p/2 no\n\ndel p/2 --prev-kv\nget p/ --prefix\n\n",
     ),
     ("txn -w fields", "\nput p/4 4\nget p/4\ndel p/4\n\n\n"),
     ("txn -i", "create(\"none\") = \"0\"\n\nput p/5 5\n\n\n"),
-    ("txn", "ver(`p/4`) = `0`\n\nput p/4 {ff}\nget p/4\ndel p/4\n\n\n"),
+    (
+        "txn",
+        "ver(`p/4`) = `0`\n\nput p/4 {ff}\nget p/4\ndel p/4\n\n\n",
+    ),
     ("txn", "nonsense\n\n\n\n"),
     ("txn", "mod(\"a\") > \"x\"\n\n\n\n"),
     ("txn", "\nnonsense a\n\n\n"),
@@ -154,11 +162,20 @@ const COMMANDS: &[(&str, &str)] = &[
     ("member promote 1", ""),
     ("member update 1 --peer-urls=http://127.0.0.1:1", ""),
     ("member update {member} --peer-urls=http://127.0.0.1:1", ""),
-    ("member update {member} --peer-urls=http://127.0.0.1:2 -w json", ""),
-    ("member update {member} --peer-urls=http://127.0.0.1:4 -w protobuf", ""),
+    (
+        "member update {member} --peer-urls=http://127.0.0.1:2 -w json",
+        "",
+    ),
+    (
+        "member update {member} --peer-urls=http://127.0.0.1:4 -w protobuf",
+        "",
+    ),
     ("member list -w protobuf --hex", ""),
     ("member update {member}", ""),
-    ("member add learning --learner --peer-urls=http://127.0.0.1:3", ""),
+    (
+        "member add learning --learner --peer-urls=http://127.0.0.1:3",
+        "",
+    ),
     ("endpoint health", ""),
     ("endpoint health -w json", ""),
     ("endpoint health -w fields", ""),
@@ -199,7 +216,10 @@ const COMMANDS: &[(&str, &str)] = &[
     ("elect", ""),
     ("elect -l name proposal", ""),
     ("make-mirror", ""),
-    ("make-mirror --no-dest-prefix --dest-prefix=x 127.0.0.1:1", ""),
+    (
+        "make-mirror --no-dest-prefix --dest-prefix=x 127.0.0.1:1",
+        "",
+    ),
     ("check perf --load=nonsense", ""),
     ("watch", ""),
     ("watch foo --", ""),
@@ -212,7 +232,10 @@ const COMMANDS: &[(&str, &str)] = &[
     ("role grant-permission reader read foo", ""),
     ("role grant-permission reader readwrite bar baz", ""),
     ("role grant-permission reader write pre --prefix", ""),
-    ("role grant-permission reader read from --from-key -w json", ""),
+    (
+        "role grant-permission reader read from --from-key -w json",
+        "",
+    ),
     ("role grant-permission reader read {empty} --prefix", ""),
     ("role grant-permission reader nonsense foo", ""),
     ("role grant-permission reader read", ""),
@@ -311,7 +334,10 @@ const COMMANDS: &[(&str, &str)] = &[
     ("user grant-role messenger messages -w protobuf", ""),
     ("user get messenger -w protobuf", ""),
     ("user list -w protobuf", ""),
-    ("user passwd messenger --interactive=false -w protobuf", "x\n"),
+    (
+        "user passwd messenger --interactive=false -w protobuf",
+        "x\n",
+    ),
     ("user revoke-role messenger messages -w protobuf", ""),
     ("user delete messenger -w protobuf", ""),
     ("role revoke-permission messages a b -w protobuf", ""),
@@ -357,7 +383,8 @@ impl Cli {
         });
         let mut child = Command::new(&self.binary)
             .env("ETCDCTL_ENDPOINTS", &self.endpoint)
-            // A login counts against the dial timeout, and bcrypt can exceed the default timeout on a busy machine.
+            // A login counts against the dial timeout, and bcrypt can exceed the default timeout on
+            // a busy machine.
             .env("ETCDCTL_DIAL_TIMEOUT", "30s")
             .env("ETCDCTL_COMMAND_TIMEOUT", "30s")
             .args(arguments)
@@ -377,7 +404,10 @@ impl Cli {
         {
             self.lease = id.to_owned();
         }
-        let code = output.status.code().map_or("signal".into(), |code| code.to_string());
+        let code = output
+            .status
+            .code()
+            .map_or("signal".into(), |code| code.to_string());
         let printed = if line.contains("-w protobuf") {
             self.normalize_protobuf(line, &output.stdout, &dir)
         } else {
@@ -386,8 +416,8 @@ impl Cli {
         format!("{printed}exit code {code}\n")
     }
 
-    /// Describes a protobuf response: its header revision, and the remaining bytes with IDs and addresses masked.
-    /// Other output is treated as text.
+    /// Describes a protobuf response: its header revision, and the remaining bytes with IDs and
+    /// addresses masked. Other output is treated as text.
     fn normalize_protobuf(&self, command_line: &str, bytes: &[u8], dir: &str) -> String {
         let header = match bytes {
             [0x0a, length, rest @ ..] if rest.len() >= usize::from(*length) => {
@@ -405,8 +435,8 @@ impl Cli {
             };
         };
         assert_eq!(header.cluster_id, self.cluster_id);
-        // Compare member responses as text, because their length prefixes depend on IDs and ports. A MemberUpdate
-        // response also decodes as a MemberList response.
+        // Compare member responses as text, because their length prefixes depend on IDs and ports.
+        // A MemberUpdate response also decodes as a MemberList response.
         if command_line.starts_with("member") {
             let decoded = pb::MemberListResponse::decode(bytes).unwrap();
             return self.normalize(command_line, &format!("{decoded:?}\n"), dir);
@@ -441,22 +471,34 @@ impl Cli {
             .replace(&self.endpoint, "<endpoint>")
             .replace(dir, "<dir>");
         if lease != 0 {
-            text = text.replace(&self.lease, "<lease>").replace(&lease.to_string(), "<lease>");
+            text = text
+                .replace(&self.lease, "<lease>")
+                .replace(&lease.to_string(), "<lease>");
         }
         if command_line.starts_with("lease timetolive") {
             text = REMAINING_TTL.fold(text, |text, ttl| text.replace(&ttl.to_string(), "<ttl>"));
         }
-        // The output of these commands has random IDs, timings, or column widths that depend on an ID or a port.
-        let nondeterministic_commands =
-            ["lease grant 60", "lock name echo", "member add learning", "member update", "hashkv"];
-        if nondeterministic_commands.iter().any(|command| command_line.contains(command)) {
+        // The output of these commands has random IDs, timings, or column widths that depend on an
+        // ID or a port.
+        let nondeterministic_commands = [
+            "lease grant 60",
+            "lock name echo",
+            "member add learning",
+            "member update",
+            "hashkv",
+        ];
+        if nondeterministic_commands
+            .iter()
+            .any(|command| command_line.contains(command))
+        {
             return text
                 .split_inclusive('\n')
                 .map(|output_line| mask_numbers(&sort_initial_cluster(output_line)))
                 .collect();
         }
-        let volatile_markers =
-            ["took", "Took", "dbSize", "DBSize", "peerURLs", "PeerURL", "-w table"];
+        let volatile_markers = [
+            "took", "Took", "dbSize", "DBSize", "peerURLs", "PeerURL", "-w table",
+        ];
         text.split_inclusive('\n')
             .map(|output_line| {
                 let is_volatile = volatile_markers
@@ -487,8 +529,9 @@ fn hex(bytes: &[u8]) -> String {
 /// Sorts the members in an `ETCD_INITIAL_CLUSTER="a=http://…,b=http://…"` line by name. The tools print them in ID
 /// order, and the ID of a new member depends on the time.
 fn sort_initial_cluster(line: &str) -> String {
-    let cluster =
-        line.strip_prefix("ETCD_INITIAL_CLUSTER=\"").and_then(|rest| rest.strip_suffix("\"\n"));
+    let cluster = line
+        .strip_prefix("ETCD_INITIAL_CLUSTER=\"")
+        .and_then(|rest| rest.strip_suffix("\"\n"));
     let Some(cluster) = cluster else {
         return line.to_owned();
     };
@@ -497,7 +540,8 @@ fn sort_initial_cluster(line: &str) -> String {
     format!("ETCD_INITIAL_CLUSTER=\"{}\"\n", members.join(","))
 }
 
-/// Collapses each number and each run of spaces to one character, because IDs, timings and sizes differ.
+/// Collapses each number and each run of spaces to one character, because IDs, timings and sizes
+/// differ.
 fn mask_numbers(text: &str) -> String {
     let mut masked = String::new();
     for character in text.chars() {
@@ -531,11 +575,14 @@ fn wait_or_kill(mut child: std::process::Child) -> std::process::Output {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn metastorectl_output_matches_etcdctl() {
-    // Commands where etcdctl panics or prints Go's parser errors are not tested. For the two commands below,
-    // metastorectl prints an extra line that starts with its name.
+    // Commands where etcdctl panics or prints Go's parser errors are not tested. For the two
+    // commands below, metastorectl prints an extra line that starts with its name.
     let known_differences =
         BTreeMap::from([("version", "a third line"), ("unknown-command", "a hint")]);
-    let members = [Member::start(Binary::Etcd).await, Member::start(Binary::Etcd).await];
+    let members = [
+        Member::start(Binary::Etcd).await,
+        Member::start(Binary::Etcd).await,
+    ];
     let mut etcdctl = Cli::new(tool("etcdctl"), &members[0]).await;
     let mut ours = Cli::new(metastorectl(), &members[1]).await;
     let mut report = String::new();
@@ -549,7 +596,10 @@ async fn metastorectl_output_matches_etcdctl() {
                 .collect();
         }
         if expected != got {
-            let _ = writeln!(report, "\n== {line}\netcdctl:      {expected}\nmetastorectl: {got}");
+            let _ = writeln!(
+                report,
+                "\n== {line}\netcdctl:      {expected}\nmetastorectl: {got}"
+            );
         }
     }
     assert!(report.is_empty(), "{report}");
@@ -559,29 +609,77 @@ async fn metastorectl_output_matches_etcdctl() {
 const ENVIRONMENTS: &[(&[(&str, &str)], &str)] = &[
     (&[("ETCDCTL_ENDPOINTS", "{endpoint}")], "get key"),
     (&[("ETCDCTL_ENDPOINTS", "http://{endpoint}")], "get key"),
-    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1,{endpoint}")], "get key"),
+    (
+        &[("ETCDCTL_ENDPOINTS", "127.0.0.1:1,{endpoint}")],
+        "get key",
+    ),
     (&[("ETCDCTL_ENDPOINTS", "\"{endpoint}\"")], "get key"),
     (&[("ETCDCTL_ENDPOINTS", "HTTP://{endpoint}/x")], "get key"),
-    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_ENDPOINTS", "")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")], "--endpoints={endpoint} endpoint health"),
-    (&[("ETCDCTL_WRITE_OUT", "json")], "--endpoints={endpoint} get key --write-out=fields"),
+    (
+        &[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")],
+        "--endpoints={endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_ENDPOINTS", "")],
+        "--endpoints={endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")],
+        "--endpoints={endpoint} endpoint health",
+    ),
+    (
+        &[("ETCDCTL_WRITE_OUT", "json")],
+        "--endpoints={endpoint} get key --write-out=fields",
+    ),
     (&[("ETCDCTL_WRITE_OUT", "json")], "version -w fields"),
-    (&[("ETCDCTL_WRITE_OUT", "json")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_WRITE_OUT", "nonsense")], "--endpoints={endpoint} get key"),
+    (
+        &[("ETCDCTL_WRITE_OUT", "json")],
+        "--endpoints={endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_WRITE_OUT", "nonsense")],
+        "--endpoints={endpoint} get key",
+    ),
     (&[("ETCDCTL_HEX", "true")], "--endpoints={endpoint} get key"),
     (&[("ETCDCTL_API", "3")], "--endpoints={endpoint} get key"),
     (&[("ETCDCTL_API", "2")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_NO_SUCH", "x")], "--endpoints={endpoint} get key"),
+    (
+        &[("ETCDCTL_NO_SUCH", "x")],
+        "--endpoints={endpoint} get key",
+    ),
     (&[("ETCDCTL_USER", "a:b")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_USER", "a"), ("ETCDCTL_PASSWORD", "b")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_PASSWORD", "b")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_USER", "a:b")], "--endpoints={endpoint} --user=c:d get key"),
-    (&[("ETCDCTL_COMMAND_TIMEOUT", "20s")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_DEBUG", "false")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_CACERT", "/none")], "--endpoints=https://{endpoint} get key"),
-    (&[("ETCDCTL_INSECURE_TRANSPORT", "true")], "--endpoints={endpoint} get key"),
-    (&[("ETCDCTL_PREFIX", "true")], "--endpoints={endpoint} get ke"),
+    (
+        &[("ETCDCTL_USER", "a"), ("ETCDCTL_PASSWORD", "b")],
+        "--endpoints={endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_PASSWORD", "b")],
+        "--endpoints={endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_USER", "a:b")],
+        "--endpoints={endpoint} --user=c:d get key",
+    ),
+    (
+        &[("ETCDCTL_COMMAND_TIMEOUT", "20s")],
+        "--endpoints={endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_DEBUG", "false")],
+        "--endpoints={endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_CACERT", "/none")],
+        "--endpoints=https://{endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_INSECURE_TRANSPORT", "true")],
+        "--endpoints={endpoint} get key",
+    ),
+    (
+        &[("ETCDCTL_PREFIX", "true")],
+        "--endpoints={endpoint} get ke",
+    ),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -612,7 +710,10 @@ async fn environment_variables_match_etcdctl() {
             format!("{:?} {printed}", output.status.code())
         });
         if expected != got {
-            let _ = writeln!(report, "\n== {variables:?} {line}\netcdctl: {expected}\nours: {got}");
+            let _ = writeln!(
+                report,
+                "\n== {variables:?} {line}\netcdctl: {expected}\nours: {got}"
+            );
         }
     }
     assert!(report.is_empty(), "{report}");
@@ -621,7 +722,15 @@ async fn environment_variables_match_etcdctl() {
 /// Watches `key` from revision 1 with `-w protobuf`, and returns the first message with an event.
 fn first_watch_response(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
     let mut child = Command::new(binary)
-        .args(["--endpoints", endpoint, "watch", key, "--rev=1", "-w", "protobuf"])
+        .args([
+            "--endpoints",
+            endpoint,
+            "watch",
+            key,
+            "--rev=1",
+            "-w",
+            "protobuf",
+        ])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -637,7 +746,11 @@ fn first_watch_response(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
     });
     let mut message = Vec::new();
     loop {
-        message.extend(chunks.recv_timeout(scaled_timeout(TIMEOUT)).expect("the event"));
+        message.extend(
+            chunks
+                .recv_timeout(scaled_timeout(TIMEOUT))
+                .expect("the event"),
+        );
         let decoded = pb::WatchResponse::decode(&message[..]);
         if decoded.is_ok_and(|response| !response.events.is_empty()) {
             break;
@@ -660,7 +773,10 @@ async fn protobuf_watch_output_matches_etcdctl() {
 
 fn spawn_ctl(endpoint: &str, arguments: &[&str]) -> RunningCommand {
     let mut command = Command::new(metastorectl());
-    command.env("ETCDCTL_ENDPOINTS", endpoint).args(arguments).stdin(Stdio::piped());
+    command
+        .env("ETCDCTL_ENDPOINTS", endpoint)
+        .args(arguments)
+        .stdin(Stdio::piped());
     RunningCommand::start(&mut command)
 }
 
@@ -671,20 +787,37 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
     let client = member.client();
     client.put("w/a", "1").await.unwrap();
 
-    let watch = spawn_ctl(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
-    assert_eq!([watch.next_line(), watch.next_line(), watch.next_line()], ["PUT", "w/a", "1"]);
+    let watch = spawn_ctl(
+        &endpoint,
+        &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"],
+    );
+    assert_eq!(
+        [watch.next_line(), watch.next_line(), watch.next_line()],
+        ["PUT", "w/a", "1"]
+    );
     let exec = spawn_ctl(
         &endpoint,
-        &["watch", "w/a", "--", "sh", "-c", "echo run $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_VALUE"],
+        &[
+            "watch",
+            "w/a",
+            "--",
+            "sh",
+            "-c",
+            "echo run $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_VALUE",
+        ],
     );
     let mut interactive = spawn_ctl(&endpoint, &["watch", "-i"]);
     let stdin = interactive.child.0.stdin.as_mut().unwrap();
     stdin.write_all(b"watch w/a --rev 2\n").unwrap();
     let lines: Vec<_> = (0..3).map(|_| interactive.next_line()).collect();
     assert_eq!(lines, ["PUT", "w/a", "1"]);
-    // The watch has no start revision and may not be open yet, so keep writing until it reports something.
+    // The watch has no start revision and may not be open yet, so keep writing until it reports
+    // something.
     eventually("the command runs", TIMEOUT, || async {
-        client.put("w/a", "2").await.map_err(|error| error.to_string())?;
+        client
+            .put("w/a", "2")
+            .await
+            .map_err(|error| error.to_string())?;
         let next = exec.lines.recv_timeout(Duration::from_millis(200));
         next.map(drop).map_err(|error| error.to_string())
     })
@@ -733,7 +866,14 @@ async fn make_mirror_copies_keys_and_updates() {
     }
     let _mirror = spawn_ctl(
         &source.address(),
-        &["make-mirror", "--prefix", "m/", "--dest-prefix", "copy/", &target.address()],
+        &[
+            "make-mirror",
+            "--prefix",
+            "m/",
+            "--dest-prefix",
+            "copy/",
+            &target.address(),
+        ],
     );
     wait_for_value(&target.client(), "copy/29", "29", TIMEOUT).await;
     source.client().put("m/00", "changed").await.unwrap();
@@ -741,10 +881,18 @@ async fn make_mirror_copies_keys_and_updates() {
 }
 
 fn help(binary: &Path, command: &[String]) -> String {
-    let output = Command::new(binary).args(command).arg("--help").output().unwrap();
+    let output = Command::new(binary)
+        .args(command)
+        .arg("--help")
+        .output()
+        .unwrap();
     let all = [output.stdout, output.stderr].concat();
     let text = String::from_utf8(all).unwrap();
-    assert!(output.status.success(), "{} {command:?}: {text}", binary.display());
+    assert!(
+        output.status.success(),
+        "{} {command:?}: {text}",
+        binary.display()
+    );
     text
 }
 
@@ -767,7 +915,11 @@ fn subcommands(help: &str) -> Vec<String> {
 fn flags(help: &str) -> BTreeSet<&str> {
     help.split_whitespace()
         .filter_map(|word| word.strip_prefix("--"))
-        .map(|word| word.split(['=', ',', '.', '`', ')', '[']).next().unwrap_or(word))
+        .map(|word| {
+            word.split(['=', ',', '.', '`', ')', '['])
+                .next()
+                .unwrap_or(word)
+        })
         .filter(|name| name.starts_with(char::is_alphabetic))
         .collect()
 }
@@ -777,7 +929,8 @@ fn compare_commands(etcd_tool: &Path, ours: &Path, command: &[String], missing: 
     let etcd_help = help(etcd_tool, command);
     let children: Vec<_> = subcommands(&etcd_help)
         .into_iter()
-        // Skip Cobra's built-in commands, and `migrate`, which means something else in our tool (docs/limitations.md).
+        // Skip Cobra's built-in commands, and `migrate`, which means something else in our tool
+        // (docs/limitations.md).
         .filter(|name| !["help", "completion", "migrate"].contains(&name.as_str()))
         .collect();
     for name in &children {
@@ -793,7 +946,9 @@ fn compare_commands(etcd_tool: &Path, ours: &Path, command: &[String], missing: 
     for flag in flags(&etcd_help).difference(&flags(&our_help)) {
         // A flag is defined at the start of a line. Elsewhere it is only mentioned.
         let is_defined = etcd_help.lines().any(|line| {
-            line.trim_start().trim_start_matches("-w, ").starts_with(&format!("--{flag}"))
+            line.trim_start()
+                .trim_start_matches("-w, ")
+                .starts_with(&format!("--{flag}"))
         });
         if is_defined && !hidden_flags.contains(flag) {
             missing.push(format!("{} --{flag}", command.join(" ")));
@@ -806,7 +961,10 @@ fn compare_commands(etcd_tool: &Path, ours: &Path, command: &[String], missing: 
 fn all_commands_and_flags_of_the_etcd_tools_exist() {
     let mut missing = Vec::new();
     let metastoreutl = metastorectl().with_file_name("metastoreutl");
-    for (etcd_tool, ours) in [(tool("etcdctl"), metastorectl()), (tool("etcdutl"), metastoreutl)] {
+    for (etcd_tool, ours) in [
+        (tool("etcdctl"), metastorectl()),
+        (tool("etcdutl"), metastoreutl),
+    ] {
         compare_commands(&etcd_tool, &ours, &[], &mut missing);
     }
     let options = |binary: &Path| {
@@ -814,6 +972,10 @@ fn all_commands_and_flags_of_the_etcd_tools_exist() {
         String::from_utf8(output.stdout).unwrap()
     };
     let (etcd_help, our_help) = (options(&tool("etcdctl")), options(&metastorectl()));
-    missing.extend(flags(&etcd_help).difference(&flags(&our_help)).map(ToString::to_string));
+    missing.extend(
+        flags(&etcd_help)
+            .difference(&flags(&our_help))
+            .map(ToString::to_string),
+    );
     assert_eq!(missing, Vec::<String>::new());
 }

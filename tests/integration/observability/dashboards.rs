@@ -23,7 +23,10 @@ fn chart_file(name: &str) -> PathBuf {
 
 /// The promtool tests of the rule file `name`.
 fn rule_tests(name: &str) -> PathBuf {
-    root().join("tests/integration/observability").join(name).with_extension("test.yaml")
+    root()
+        .join("tests/integration/observability")
+        .join(name)
+        .with_extension("test.yaml")
 }
 
 /// The names of the series that a server exports.
@@ -33,9 +36,9 @@ fn exported_series() -> BTreeSet<String> {
         .flat_map(|(_, metrics)| *metrics)
         .flat_map(|metric| match metric.kind {
             Kind::Counter | Kind::Gauge => vec![metric.name.to_owned()],
-            Kind::Histogram(_) => {
-                ["bucket", "sum", "count"].map(|part| format!("{}_{part}", metric.name)).to_vec()
-            }
+            Kind::Histogram(_) => ["bucket", "sum", "count"]
+                .map(|part| format!("{}_{part}", metric.name))
+                .to_vec(),
         })
         .collect()
 }
@@ -53,14 +56,25 @@ fn metric_names(expression: &str) -> Vec<String> {
 #[track_caller]
 fn assert_metrics_exist(location: &str, expression: &str) {
     // Labels whose names look like metric names.
-    const LABELS: &[&str] =
-        &["grpc_type", "grpc_service", "grpc_method", "grpc_code", "metastore_cluster"];
-    // Operator metrics are checked by the operator's tests, archiver metrics by tests/e2e/operator/monitoring.sh.
+    const LABELS: &[&str] = &[
+        "grpc_type",
+        "grpc_service",
+        "grpc_method",
+        "grpc_code",
+        "metastore_cluster",
+    ];
+    // Operator metrics are checked by the operator's tests, archiver metrics by
+    // tests/e2e/operator/monitoring.sh.
     let is_server_metric = |name: &String| {
-        !["metastore_operator_", "metastore_history_"].iter().any(|prefix| name.starts_with(prefix))
+        !["metastore_operator_", "metastore_history_"]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
     };
     let series = exported_series();
-    for name in metric_names(expression).into_iter().filter(is_server_metric) {
+    for name in metric_names(expression)
+        .into_iter()
+        .filter(is_server_metric)
+    {
         assert!(
             series.contains(&name) || LABELS.contains(&name.as_str()),
             "{location}: the server does not export {name}: {expression}"
@@ -83,7 +97,10 @@ fn alerts_have_valid_metrics_and_runbooks() {
     let runbooks = fs::read_to_string(root().join("docs/runbooks.md")).unwrap();
     let runbooks = runbooks.to_lowercase();
     let mut alerts = BTreeSet::new();
-    for rule in groups.iter().flat_map(|group| group["rules"].as_array().expect("rules")) {
+    for rule in groups
+        .iter()
+        .flat_map(|group| group["rules"].as_array().expect("rules"))
+    {
         let alert = rule["alert"].as_str().expect("a name");
         assert!(alerts.insert(alert.to_owned()), "{alert} is defined twice");
         assert_metrics_exist(alert, rule["expr"].as_str().expect("an expression"));
@@ -99,7 +116,10 @@ fn alerts_have_valid_metrics_and_runbooks() {
             .split_once("docs/runbooks.md#")
             .expect("a link to a runbook section");
         let heading = format!("\n## {}\n", anchor.replace('-', " "));
-        assert!(runbooks.contains(&heading), "{alert}: missing runbook {heading:?}");
+        assert!(
+            runbooks.contains(&heading),
+            "{alert}: missing runbook {heading:?}"
+        );
     }
     assert!(alerts.len() > 10);
 }
@@ -112,10 +132,18 @@ fn alert_rules_are_valid_and_fire() {
         ("test", rule_tests("rules.yaml")),
         ("test", rule_tests("operator-rules.yaml")),
     ] {
-        let output = Command::new(promtool()).args([command, "rules"]).arg(&file).output().unwrap();
+        let output = Command::new(promtool())
+            .args([command, "rules"])
+            .arg(&file)
+            .output()
+            .unwrap();
         let printed = [output.stdout, output.stderr].concat();
         let printed = String::from_utf8_lossy(&printed);
-        assert!(output.status.success(), "promtool {command} {}: {printed}", file.display());
+        assert!(
+            output.status.success(),
+            "promtool {command} {}: {printed}",
+            file.display()
+        );
     }
 }
 
@@ -134,7 +162,10 @@ fn dashboard_uses_only_exported_metrics() {
             expression_count += 1;
         }
     }
-    for variable in dashboard["templating"]["list"].as_array().expect("variables") {
+    for variable in dashboard["templating"]["list"]
+        .as_array()
+        .expect("variables")
+    {
         if let Some(query) = variable.pointer("/query/query").and_then(Value::as_str) {
             assert_metrics_exist("a variable", query);
         }
@@ -163,8 +194,9 @@ fn every_alert_has_a_rule_test() {
             fired_alerts
                 .extend(samples.map(|sample| sample["labels"].as_str().unwrap().to_owned()));
         }
-        for rule in
-            list(&read(chart_file(name))["groups"]).iter().flat_map(|group| list(&group["rules"]))
+        for rule in list(&read(chart_file(name))["groups"])
+            .iter()
+            .flat_map(|group| list(&group["rules"]))
         {
             assert!(
                 fired_alerts.contains(&rule["alert"].to_string()),

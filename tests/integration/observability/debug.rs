@@ -22,7 +22,10 @@ async fn debug_vars_and_profiles_are_served() {
     assert_eq!(variables["raft.status"]["raftState"], "StateLeader");
     assert!(variables["file_descriptor_limit"].as_u64() > Some(0));
     let post_response = http::request(&member.address(), "POST", "/debug/vars", "");
-    assert_eq!((post_response.status, post_response.header("allow")), (405, Some("GET")));
+    assert_eq!(
+        (post_response.status, post_response.header("allow")),
+        (405, Some("GET"))
+    );
 
     let index = http::get(&member.address(), "/debug/pprof/");
     assert!(index.text().contains("profile"), "{}", index.text());
@@ -30,8 +33,8 @@ async fn debug_vars_and_profiles_are_served() {
     assert_eq!(profile.status, 200, "{}", profile.text());
     // The profile's string table names the sample unit.
     assert!(profile.text().contains("nanoseconds"));
-    // The heap profile already has samples from startup. Keep the member allocating, so that it takes new samples while
-    // it symbolizes the profile.
+    // The heap profile already has samples from startup. Keep the member allocating, so that it
+    // takes new samples while it symbolizes the profile.
     let client = member.client();
     let load = tokio::spawn(async move {
         loop {
@@ -45,7 +48,10 @@ async fn debug_vars_and_profiles_are_served() {
         assert!(heap.text().contains("metastore_"), "{}", heap.text());
     }
     load.abort();
-    for (path, status) in [("/debug/pprof/goroutine", 501), ("/debug/pprof/nonsense", 404)] {
+    for (path, status) in [
+        ("/debug/pprof/goroutine", 501),
+        ("/debug/pprof/nonsense", 404),
+    ] {
         assert_eq!(http::get(&member.address(), path).status, status, "{path}");
     }
 }
@@ -81,9 +87,14 @@ async fn log_rotation_flags_are_applied_and_validated() {
     ] {
         let builder = flags
             .iter()
-            .fold(MemberBuilder::new(Binary::MetaStore), |builder, flag| builder.flag(*flag));
+            .fold(MemberBuilder::new(Binary::MetaStore), |builder, flag| {
+                builder.flag(*flag)
+            });
         let (status, log) = builder.run_until_exit().await;
         assert!(!status.success(), "{flags:?}");
-        assert!(log.contains("log-rotate-config-json") || log.contains("rotation"), "{log}");
+        assert!(
+            log.contains("log-rotate-config-json") || log.contains("rotation"),
+            "{log}"
+        );
     }
 }

@@ -13,7 +13,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn spawn_ctl(endpoints: &str, arguments: &[&str]) -> RunningCommand {
     let mut command = Command::new(metastorectl());
-    command.arg(format!("--endpoints={endpoints}")).args(arguments).stdin(Stdio::null());
+    command
+        .arg(format!("--endpoints={endpoints}"))
+        .args(arguments)
+        .stdin(Stdio::null());
     RunningCommand::start(&mut command)
 }
 
@@ -64,7 +67,11 @@ async fn running_commands_fail_over() {
     // Outlast the lock's TTL, to show that its lease is renewed through another member.
     tokio::time::sleep(Duration::from_secs(8)).await;
     assert!(lock.is_running(), "the lock was lost");
-    let (key, _) = cluster.members[leader].client().get(lock_key).await.unwrap();
+    let (key, _) = cluster.members[leader]
+        .client()
+        .get(lock_key)
+        .await
+        .unwrap();
     assert!(key.is_some(), "the lock key was deleted");
     assert!(watch.is_running() && make_mirror.is_running());
 }
@@ -132,8 +139,10 @@ async fn the_last_error_is_reported_if_all_endpoints_fail() {
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(text.contains("cannot connect to 127.0.0.1:2: "), "{text}");
-    let output =
-        Command::new(metastorectl()).args(["--endpoints=nonsense", "get", "a"]).output().unwrap();
+    let output = Command::new(metastorectl())
+        .args(["--endpoints=nonsense", "get", "a"])
+        .output()
+        .unwrap();
     assert_eq!(output.status.code(), Some(128));
 }
 
@@ -154,10 +163,17 @@ async fn an_unresponsive_endpoint_is_skipped() {
     // This member's port is open, but it is still waiting for a peer.
     let starting_member = MemberBuilder::new(Binary::MetaStore);
     let absent_peer = ("other".to_owned(), "http://127.0.0.1:1".to_owned());
-    let initial_member = (starting_member.member_name().to_owned(), starting_member.peer_url());
-    let starting_member =
-        starting_member.initial_cluster(vec![initial_member, absent_peer]).spawn();
-    retry("the port is open", TIMEOUT, || TcpStream::connect(starting_member.address())).await;
+    let initial_member = (
+        starting_member.member_name().to_owned(),
+        starting_member.peer_url(),
+    );
+    let starting_member = starting_member
+        .initial_cluster(vec![initial_member, absent_peer])
+        .spawn();
+    retry("the port is open", TIMEOUT, || {
+        TcpStream::connect(starting_member.address())
+    })
+    .await;
     for unresponsive in [&paused, &starting_member] {
         let endpoints = format!("{},{}", unresponsive.address(), healthy.address());
         for line in ["put a 1", "get a", "lease grant 10"] {
@@ -190,7 +206,8 @@ async fn a_member_without_a_quorum_is_skipped() {
     .await;
     let endpoints = format!("{},{}", survivor.address(), healthy.address());
     for line in ["put a 1", "get a", "lease grant 10", "member list", "del a"] {
-        // Success shows that the leaderless member was skipped: it would block beyond the command timeout.
+        // Success shows that the leaderless member was skipped: it would block beyond the command
+        // timeout.
         let output = run(&endpoints, line);
         assert!(output.status.success(), "{line}: {output:?}");
     }
@@ -237,8 +254,10 @@ async fn a_lock_is_lost_when_its_lease_expires() {
     let mut lock = spawn_ctl(&endpoint, &["lock", "a", "--ttl=5"]);
     let script =
         "trap 'echo terminated; exit 0' TERM; echo runs; for i in $(seq 600); do sleep 0.1; done";
-    let mut lock_with_script =
-        spawn_ctl(&endpoint, &["lock", "b", "--ttl=5", "--", "sh", "-c", script]);
+    let mut lock_with_script = spawn_ctl(
+        &endpoint,
+        &["lock", "b", "--ttl=5", "--", "sh", "-c", script],
+    );
     let mut keep_alive = spawn_ctl(&endpoint, &["lease", "keep-alive", lease]);
     assert!(lock.next_line().starts_with("a/"));
     assert_eq!(lock_with_script.next_line(), "runs");
@@ -255,8 +274,8 @@ async fn a_lock_is_lost_when_its_lease_expires() {
     assert_eq!(last_line, format!("lease {lease} expired or revoked."));
 }
 
-/// A `lock` command waits by watching the holder's key. When the command reopens that watch after a member restart, the
-/// start revision has been compacted.
+/// A `lock` command waits by watching the holder's key. When the command reopens that watch after a
+/// member restart, the start revision has been compacted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_is_acquired_despite_a_compaction() {
     let mut member = Member::start(Binary::MetaStore).await;
@@ -265,7 +284,11 @@ async fn a_lock_is_acquired_despite_a_compaction() {
     assert!(holder.next_line().starts_with("a/"));
     let waiter = spawn_ctl(&endpoint, &["lock", "a"]);
     let mut lock_keys = run(&endpoint, "get --prefix --keys-only a/");
-    while String::from_utf8_lossy(&lock_keys.stdout).matches("a/").count() < 2 {
+    while String::from_utf8_lossy(&lock_keys.stdout)
+        .matches("a/")
+        .count()
+        < 2
+    {
         lock_keys = run(&endpoint, "get --prefix --keys-only a/");
     }
     // Give the waiting command time to open its watch.
@@ -319,8 +342,16 @@ fn bash_completions(words: &[&str]) -> String {
         quoted[last],
         quoted[last - 1]
     );
-    let output = Command::new("bash").args(["-c", &script]).arg(metastorectl()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("bash")
+        .args(["-c", &script])
+        .arg(metastorectl())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
@@ -332,14 +363,20 @@ fn bash_completes_commands_and_flags() {
         bash_completions(&["metastorectl", "--hex", "get", "--print-v"]),
         "--print-value-only"
     );
-    assert_eq!(bash_completions(&["metastorectl", "user", "re"]), "revoke-role");
+    assert_eq!(
+        bash_completions(&["metastorectl", "user", "re"]),
+        "revoke-role"
+    );
     assert_eq!(bash_completions(&["metastorectl", "nonsense", "x"]), "");
 }
 
 /// Each script must mention the commands, and pass a syntax check if its shell is installed.
 /// Returns the completion script for `shell`, after checking that it has commands and flags.
 fn completion_script(shell: &str) -> String {
-    let output = Command::new(metastorectl()).args(["completion", shell]).output().unwrap();
+    let output = Command::new(metastorectl())
+        .args(["completion", shell])
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{shell}");
     let script = String::from_utf8(output.stdout).unwrap();
     for word in ["snapshot", "grant-permission", "make-mirror", "prev-kv"] {
@@ -351,8 +388,16 @@ fn completion_script(shell: &str) -> String {
 fn assert_completion_script_parses(shell: &str) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), completion_script(shell)).unwrap();
-    let output = Command::new(shell).arg("-n").arg(file.path()).output().unwrap();
-    assert!(output.status.success(), "{shell}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new(shell)
+        .arg("-n")
+        .arg(file.path())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{shell}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 #[test]
@@ -371,6 +416,9 @@ fn completion_scripts_are_valid() {
     for shell in ["zsh", "fish", "powershell"] {
         completion_script(shell);
     }
-    let output = Command::new(metastorectl()).args(["completion", "tcsh"]).output().unwrap();
+    let output = Command::new(metastorectl())
+        .args(["completion", "tcsh"])
+        .output()
+        .unwrap();
     assert_eq!(output.status.code(), Some(1));
 }

@@ -14,9 +14,19 @@ async fn a_log_pipe_that_is_not_read_does_not_stall_the_member() {
     with_test_timeout(Duration::from_secs(180), async {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("pipe");
-        assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+        assert!(
+            Command::new("mkfifo")
+                .arg(&path)
+                .status()
+                .unwrap()
+                .success()
+        );
         // Opening a pipe for both reading and writing does not wait for its other end.
-        let pipe = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+        let pipe = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .unwrap();
         let mut member = MemberBuilder::new(Binary::MetaStore)
             .flag(format!("--log-outputs=stderr,{}", path.display()))
             .flag("--warning-unary-request-duration=1ns")
@@ -44,7 +54,10 @@ async fn a_log_pipe_that_is_not_read_does_not_stall_the_member() {
 
         fill_pipe(&member).await;
         assert!(member.terminate().await.success());
-        assert!(member.log().contains("closed etcd server"), "the other output has every line");
+        assert!(
+            member.log().contains("closed etcd server"),
+            "the other output has every line"
+        );
     })
     .await;
 }

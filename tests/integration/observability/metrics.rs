@@ -17,16 +17,34 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const ETCD_ONLY: &[(&str, &str)] = &[
     ("go_gc_", "there is no garbage collector"),
     ("go_info", "specific to Go"),
-    ("go_memstats_", "the allocator does not track live bytes; see process_resident_memory_bytes"),
+    (
+        "go_memstats_",
+        "the allocator does not track live bytes; see process_resident_memory_bytes",
+    ),
     ("go_sched_", "specific to Go"),
     ("etcd_server_go_version", "specific to Go"),
     ("etcd_grpc_proxy_", "the proxy is not part of the server"),
     ("etcd_debugging_store_", "the v2 store is gone"),
-    ("etcd_debugging_disk_backend_commit_", "phases of a bbolt commit"),
-    ("etcd_debugging_mvcc_index_compaction_pause_", "there is no separate index to compact"),
-    ("etcd_debugging_snap_save_marshalling_", "snapshots consist of the engine's files"),
-    ("etcd_snap_db_fsync_", "a received snapshot is synced file by file as it arrives"),
-    ("etcd_mvcc_db_open_read_transactions", "reads hold no transaction open"),
+    (
+        "etcd_debugging_disk_backend_commit_",
+        "phases of a bbolt commit",
+    ),
+    (
+        "etcd_debugging_mvcc_index_compaction_pause_",
+        "there is no separate index to compact",
+    ),
+    (
+        "etcd_debugging_snap_save_marshalling_",
+        "snapshots consist of the engine's files",
+    ),
+    (
+        "etcd_snap_db_fsync_",
+        "a received snapshot is synced file by file as it arrives",
+    ),
+    (
+        "etcd_mvcc_db_open_read_transactions",
+        "reads hold no transaction open",
+    ),
 ];
 
 fn scrape(member: &Member) -> BTreeMap<String, Family> {
@@ -40,26 +58,38 @@ fn scrape(member: &Member) -> BTreeMap<String, Family> {
 }
 
 fn sum(families: &BTreeMap<String, Family>, name: &str) -> f64 {
-    families.get(name).map_or(0.0, |family| family.samples.values().sum())
+    families
+        .get(name)
+        .map_or(0.0, |family| family.samples.values().sum())
 }
 
 async fn start(binary: Binary) -> Member {
-    MemberBuilder::new(binary).flag("--metrics=extensive").start().await
+    MemberBuilder::new(binary)
+        .flag("--metrics=extensive")
+        .start()
+        .await
 }
 
 /// Runs one operation of every kind.
 async fn run_workload(member: &Member) {
     let client = &member.client();
     use pb::request_op::Request as Op;
-    let op = |request| pb::RequestOp { request: Some(request) };
+    let op = |request| pb::RequestOp {
+        request: Some(request),
+    };
     let put = |key: &'static str, value: &'static str| pb::PutRequest {
         key: key.into(),
         value: value.into(),
         ..Default::default()
     };
-    let range = |key: &'static str| pb::RangeRequest { key: key.into(), ..Default::default() };
-    let delete =
-        |key: &'static str| pb::DeleteRangeRequest { key: key.into(), ..Default::default() };
+    let range = |key: &'static str| pb::RangeRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    let delete = |key: &'static str| pb::DeleteRangeRequest {
+        key: key.into(),
+        ..Default::default()
+    };
     let compare = |key: &'static str, version: i64| pb::Compare {
         key: key.into(),
         target: pb::compare::CompareTarget::Version as i32,
@@ -69,9 +99,24 @@ async fn run_workload(member: &Member) {
     let mut kv = client.kv.clone();
     kv.put(put("a", "1")).await.unwrap();
     kv.put(put("b", "22")).await.unwrap();
-    kv.put(pb::PutRequest { prev_kv: true, ..put("a", "333") }).await.unwrap();
-    kv.put(pb::PutRequest { ignore_value: true, ..put("a", "") }).await.unwrap();
-    kv.put(pb::PutRequest { ignore_value: true, ..put("missing", "") }).await.unwrap_err();
+    kv.put(pb::PutRequest {
+        prev_kv: true,
+        ..put("a", "333")
+    })
+    .await
+    .unwrap();
+    kv.put(pb::PutRequest {
+        ignore_value: true,
+        ..put("a", "")
+    })
+    .await
+    .unwrap();
+    kv.put(pb::PutRequest {
+        ignore_value: true,
+        ..put("missing", "")
+    })
+    .await
+    .unwrap_err();
     kv.put(put("", "rejected")).await.unwrap_err();
     kv.range(range("a")).await.unwrap();
     kv.range(pb::RangeRequest {
@@ -82,9 +127,19 @@ async fn run_workload(member: &Member) {
     })
     .await
     .unwrap();
-    kv.range(pb::RangeRequest { revision: 1_000_000, ..range("a") }).await.unwrap_err();
+    kv.range(pb::RangeRequest {
+        revision: 1_000_000,
+        ..range("a")
+    })
+    .await
+    .unwrap_err();
     kv.delete_range(delete("b")).await.unwrap();
-    kv.delete_range(pb::DeleteRangeRequest { prev_kv: true, ..delete("b") }).await.unwrap();
+    kv.delete_range(pb::DeleteRangeRequest {
+        prev_kv: true,
+        ..delete("b")
+    })
+    .await
+    .unwrap();
     // Transactions: with a passing compare, with a failing one, and with a single operation.
     kv.txn(pb::TxnRequest {
         compare: vec![compare("a", 3), compare("b", 0)],
@@ -119,19 +174,31 @@ async fn run_workload(member: &Member) {
     })
     .await
     .unwrap_err();
-    kv.range_stream(range("c")).await.unwrap().into_inner().collect::<Vec<_>>().await;
+    kv.range_stream(range("c"))
+        .await
+        .unwrap()
+        .into_inner()
+        .collect::<Vec<_>>()
+        .await;
     run_lease_maintenance_and_watch_workload(client, &member.endpoint()).await;
 }
 
 async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &str) {
     let mut lease = client.lease.clone();
     for (id, ttl) in [(7, 100), (8, 5000)] {
-        lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();
+        lease
+            .lease_grant(pb::LeaseGrantRequest { id, ttl })
+            .await
+            .unwrap();
     }
     client
         .kv
         .clone()
-        .put(pb::PutRequest { key: "leased".into(), lease: 8, ..Default::default() })
+        .put(pb::PutRequest {
+            key: "leased".into(),
+            lease: 8,
+            ..Default::default()
+        })
         .await
         .unwrap();
     let renewals = [7, 7, 99].map(|id| pb::LeaseKeepAliveRequest { id });
@@ -146,13 +213,29 @@ async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &st
     for id in [8, 8] {
         let _ = lease.lease_revoke(pb::LeaseRevokeRequest { id }).await;
     }
-    lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: true }).await.unwrap();
+    lease
+        .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: true })
+        .await
+        .unwrap();
     lease.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap();
     client.members().await.unwrap();
     client.status().await.unwrap();
     client.hash_kv(0).await.unwrap();
-    client.maintenance.clone().hash(pb::HashRequest {}).await.unwrap();
-    client.kv.clone().compact(pb::CompactionRequest { revision: 4, physical: true }).await.unwrap();
+    client
+        .maintenance
+        .clone()
+        .hash(pb::HashRequest {})
+        .await
+        .unwrap();
+    client
+        .kv
+        .clone()
+        .compact(pb::CompactionRequest {
+            revision: 4,
+            physical: true,
+        })
+        .await
+        .unwrap();
     let create = pb::WatchCreateRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -162,8 +245,8 @@ async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &st
     watch_and_disconnect(endpoint, create, 7).await;
 }
 
-/// Watches until `event_count` events arrive, then closes the connection. Dropping only the response stream would not
-/// cancel a call whose request stream is still open.
+/// Watches until `event_count` events arrive, then closes the connection. Dropping only the
+/// response stream would not cancel a call whose request stream is still open.
 async fn watch_and_disconnect(endpoint: &str, create: pb::WatchCreateRequest, event_count: usize) {
     let endpoint = endpoint.to_owned();
     let watch = async move {
@@ -175,7 +258,10 @@ async fn watch_and_disconnect(endpoint: &str, create: pb::WatchCreateRequest, ev
         }
     };
     tokio::task::spawn_blocking(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(watch);
     })
     .await
@@ -186,9 +272,12 @@ async fn watch_and_disconnect(endpoint: &str, create: pb::WatchCreateRequest, ev
 async fn wait_for_watch_close(member: &Member) -> BTreeMap<String, Family> {
     eventually("the watch is closed", TIMEOUT, || async {
         let families = scrape(member);
-        let streams =
-            families["etcd_debugging_mvcc_watch_stream_total"].samples.values().sum::<f64>();
-        // The end of the stream counts as a message, which etcd records slightly after removing the watch.
+        let streams = families["etcd_debugging_mvcc_watch_stream_total"]
+            .samples
+            .values()
+            .sum::<f64>();
+        // The end of the stream counts as a message, which etcd records slightly after removing the
+        // watch.
         let received = families["grpc_server_msg_received_total"]
             .samples
             .iter()
@@ -197,7 +286,9 @@ async fn wait_for_watch_close(member: &Member) -> BTreeMap<String, Family> {
             .sum::<f64>();
         match (streams, received) {
             (0.0, 2.0) => Ok(families),
-            _ => Err(format!("{streams} open streams, {received} messages received")),
+            _ => Err(format!(
+                "{streams} open streams, {received} messages received"
+            )),
         }
     })
     .await
@@ -216,7 +307,10 @@ async fn metric_names_types_and_labels_match_etcd() {
     let mut report = String::new();
     for (name, expected) in &expected {
         if ETCD_ONLY.iter().any(|(prefix, _)| name.starts_with(prefix)) {
-            assert!(!got.contains_key(name), "{name} exists now: remove it from ETCD_ONLY");
+            assert!(
+                !got.contains_key(name),
+                "{name} exists now: remove it from ETCD_ONLY"
+            );
             continue;
         }
         let Some(got) = got.get(name) else {
@@ -242,9 +336,9 @@ async fn metric_names_types_and_labels_match_etcd() {
     assert!(report.is_empty(), "{report}");
 }
 
-/// Families whose samples must change by exactly as much as etcd's. For histograms, the counts are compared. Range
-/// durations are excluded: when a RangeStream hits its limit, etcd records an extra read for counting the remaining
-/// keys.
+/// Families whose samples must change by exactly as much as etcd's. For histograms, the counts are
+/// compared. Range durations are excluded: when a RangeStream hits its limit, etcd records an extra
+/// read for counting the remaining keys.
 const COMPARED_FAMILIES: &[&str] = &[
     "etcd_mvcc_range_total",
     "etcd_mvcc_put_total",
@@ -298,7 +392,9 @@ fn deltas(
     let mut deltas = BTreeMap::new();
     for name in COMPARED_FAMILIES {
         let before = before.get(*name).unwrap_or(&empty_family);
-        let after = after.get(*name).unwrap_or_else(|| panic!("{name} is missing"));
+        let after = after
+            .get(*name)
+            .unwrap_or_else(|| panic!("{name} is missing"));
         let is_histogram = after.kind == "histogram";
         for ((sample, labels), value) in &after.samples {
             if is_histogram && !sample.ends_with("_count") {
@@ -356,7 +452,10 @@ async fn two_puts_and_a_cancelled_watch_produce_exact_samples() {
     let client = member.client();
     client.put("a", "1").await.unwrap();
     client.put("a", "2").await.unwrap();
-    let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+    let create = pb::WatchCreateRequest {
+        key: "a".into(),
+        ..Default::default()
+    };
     watch_and_disconnect(&member.endpoint(), create, 0).await;
     wait_for_watch_close(&member).await;
     let text = http::get(&member.address(), "/metrics").text();
@@ -372,7 +471,10 @@ async fn two_puts_and_a_cancelled_watch_produce_exact_samples() {
         "grpc_server_started_total{grpc_method=\"UserAdd\",\
          grpc_service=\"etcdserverpb.Auth\",grpc_type=\"unary\"} 0",
     ] {
-        assert!(text.lines().any(|actual_line| actual_line == line), "{line}\n{text}");
+        assert!(
+            text.lines().any(|actual_line| actual_line == line),
+            "{line}\n{text}"
+        );
     }
     assert!(
         !text.contains("grpc_server_handling_seconds"),
@@ -392,7 +494,9 @@ async fn members_export_peer_metrics() {
             let leaders_seen = sum(&families, "etcd_server_leader_changes_seen_total");
             match sum(&families, "etcd_network_active_peers") {
                 2.0 if leaders_seen > 0.0 => Ok(families),
-                active => Err(format!("{active} active peers, {leaders_seen} leaders seen")),
+                active => Err(format!(
+                    "{active} active peers, {leaders_seen} leaders seen"
+                )),
             }
         })
         .await;

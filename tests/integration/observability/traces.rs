@@ -47,7 +47,10 @@ fn fields(mut bytes: Bytes) -> Vec<(u64, Bytes)> {
 
 /// Returns each occurrence of one field of a protobuf message.
 fn field(message: Bytes, number: u64) -> impl Iterator<Item = Bytes> {
-    fields(message).into_iter().filter(move |(tag, _)| *tag == number).map(|(_, content)| content)
+    fields(message)
+        .into_iter()
+        .filter(move |(tag, _)| *tag == number)
+        .map(|(_, content)| content)
 }
 
 fn text(bytes: &Bytes) -> String {
@@ -91,7 +94,9 @@ fn span(bytes: Bytes) -> Span {
                 let (name, value) = attribute(content);
                 span.attributes.insert(name, value);
             }
-            11 => span.events.extend(field(content, 2).map(|name| text(&name))),
+            11 => span
+                .events
+                .extend(field(content, 2).map(|name| text(&name))),
             _ => {}
         }
     }
@@ -109,10 +114,16 @@ impl Collector {
     fn record(&self, request: Bytes) {
         for (_, resource_spans) in fields(request) {
             for resource in field(resource_spans.clone(), 1) {
-                self.resource.lock().unwrap().extend(field(resource, 1).map(attribute));
+                self.resource
+                    .lock()
+                    .unwrap()
+                    .extend(field(resource, 1).map(attribute));
             }
             for scope_spans in field(resource_spans, 2) {
-                self.spans.lock().unwrap().extend(field(scope_spans, 2).map(span));
+                self.spans
+                    .lock()
+                    .unwrap()
+                    .extend(field(scope_spans, 2).map(span));
             }
         }
     }
@@ -145,7 +156,9 @@ async fn start_collector() -> (String, Collector) {
                             .body(())
                             .unwrap();
                         let mut stream = respond.send_response(head, false).unwrap();
-                        stream.send_data(Bytes::from_static(&[0; 5]), false).unwrap();
+                        stream
+                            .send_data(Bytes::from_static(&[0; 5]), false)
+                            .unwrap();
                         let mut trailers = http::HeaderMap::new();
                         trailers.insert("grpc-status", "0".parse().unwrap());
                         stream.send_trailers(trailers).unwrap();
@@ -176,13 +189,27 @@ async fn sampled_spans_match_etcd() {
         .start()
         .await;
     let mut kv = member.client().kv;
-    let put = pb::PutRequest { key: "traced".into(), value: "1".into(), ..Default::default() };
+    let put = pb::PutRequest {
+        key: "traced".into(),
+        value: "1".into(),
+        ..Default::default()
+    };
     kv.put(with_traceparent(put.clone(), true)).await.unwrap();
-    let range = pb::RangeRequest { key: "traced".into(), limit: 7, ..Default::default() };
+    let range = pb::RangeRequest {
+        key: "traced".into(),
+        limit: 7,
+        ..Default::default()
+    };
     kv.range(with_traceparent(range, true)).await.unwrap();
-    // Neither put is sampled: the first has an unsampled parent span, and the second gets the default rate of 0.
-    let put_request = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
-    kv.put(with_traceparent(put_request("unsampled"), false)).await.unwrap();
+    // Neither put is sampled: the first has an unsampled parent span, and the second gets the
+    // default rate of 0.
+    let put_request = |key: &'static str| pb::PutRequest {
+        key: key.into(),
+        ..put.clone()
+    };
+    kv.put(with_traceparent(put_request("unsampled"), false))
+        .await
+        .unwrap();
     kv.put(put_request("no-parent")).await.unwrap();
 
     let spans = eventually("the spans arrive", TIMEOUT, || async {

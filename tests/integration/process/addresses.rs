@@ -24,7 +24,9 @@ fn black_hole(address: SocketAddr) -> (TcpListener, Vec<TcpStream>) {
 async fn can_put(endpoint: &str, environment: &[(&str, &str)]) -> bool {
     let mut command = Command::new(metastorectl());
     command.env_clear().envs(environment.iter().copied());
-    let output = command.args(["--endpoints", endpoint, "put", "a", "b"]).output();
+    let output = command
+        .args(["--endpoints", endpoint, "put", "a", "b"])
+        .output();
     output.await.unwrap().status.success()
 }
 
@@ -36,8 +38,13 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
     replace_system_file("/etc/hosts", "::1 localhost\n127.0.0.1 localhost\n");
     with_test_timeout(async {
         let to_localhost = |address: String| address.replace("127.0.0.1", "localhost");
-        let resolve =
-            |address: String| to_localhost(address).to_socket_addrs().unwrap().next().unwrap();
+        let resolve = |address: String| {
+            to_localhost(address)
+                .to_socket_addrs()
+                .unwrap()
+                .next()
+                .unwrap()
+        };
         let builders = ["a", "b"].map(|name| {
             let builder = MemberBuilder::new(server_under_test()).name(name);
             let address = to_localhost(builder.peer_address());
@@ -47,9 +54,13 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
             return skip("localhost does not resolve to ::1 first");
         }
         let _black_holes = builders.each_ref().map(|builder| {
-            [builder.peer_address(), builder.client_address()].map(resolve).map(black_hole)
+            [builder.peer_address(), builder.client_address()]
+                .map(resolve)
+                .map(black_hole)
         });
-        let peers = builders.each_ref().map(MemberBuilder::initial_cluster_entry);
+        let peers = builders
+            .each_ref()
+            .map(MemberBuilder::initial_cluster_entry);
         let mut members = builders.map(|builder| builder.initial_cluster(peers.to_vec()).spawn());
         members[0].ready().await;
         assert!(can_put(&to_localhost(members[0].endpoint()), &[]).await);
@@ -61,11 +72,15 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
 async fn equivalent_ipv6_notations_are_equal() {
     with_test_timeout(async {
         let builder = MemberBuilder::new(server_under_test());
-        let ipv4_mapped_address =
-            builder.client_address().replace("127.0.0.1", "[::ffff:127.0.0.1]");
+        let ipv4_mapped_address = builder
+            .client_address()
+            .replace("127.0.0.1", "[::ffff:127.0.0.1]");
         let member = builder
             .advertise_peer("[fd11::1]:2380".to_owned())
-            .initial_cluster(vec![("default".into(), "http://[FD11:0:0::0001]:2380".into())])
+            .initial_cluster(vec![(
+                "default".into(),
+                "http://[FD11:0:0::0001]:2380".into(),
+            )])
             .flag(format!("--listen-client-urls=http://{ipv4_mapped_address}"));
         member.start().await.client().put("a", "b").await.unwrap();
     })
@@ -91,7 +106,13 @@ async fn the_client_honors_the_proxy_environment_variables() {
         let environment = [("HTTPS_PROXY", &*proxy), ("no_proxy", "0.0.0.0")];
         // Loopback addresses and `no_proxy` entries bypass the proxy.
         assert!(can_put(&member.endpoint(), &environment).await);
-        assert!(can_put(&member.endpoint().replace("127.0.0.1", "0.0.0.0"), &environment).await);
+        assert!(
+            can_put(
+                &member.endpoint().replace("127.0.0.1", "0.0.0.0"),
+                &environment
+            )
+            .await
+        );
         assert!(can_put("http://behind.test:2379", &environment).await);
         let head = proxy_task.await.unwrap();
         assert!(head.starts_with("CONNECT behind.test:2379 "), "{head}");

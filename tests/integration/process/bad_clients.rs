@@ -29,18 +29,28 @@ async fn assert_serves(client: &Client, context: &str) {
     let (pair, _) = client.get("a").await.unwrap();
     assert_eq!(pair.unwrap().value, "1", "{context}");
     let duration = start.elapsed();
-    assert!(duration < scaled_timeout(READ_LATENCY_MAX), "{context}: a read took {duration:?}");
+    assert!(
+        duration < scaled_timeout(READ_LATENCY_MAX),
+        "{context}: a read took {duration:?}"
+    );
 }
 
 /// The HEADERS frame of a Range request on this stream.
 fn range_headers(stream: u32, flags: u8) -> Vec<u8> {
-    frame(1, flags, stream, &range_header_block(&header(":authority", "a")))
+    frame(
+        1,
+        flags,
+        stream,
+        &range_header_block(&header(":authority", "a")),
+    )
 }
 
 /// Writes until done, or until the server closes the connection. Returns what the server sent.
 fn attack(member: &Member, chunks: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut stream = connect(member);
-    stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
+    stream
+        .set_write_timeout(Some(Duration::from_secs(5)))
+        .unwrap();
     let mut reader = stream.try_clone().unwrap();
     let responses = std::thread::spawn(move || {
         let mut response = Vec::new();
@@ -96,7 +106,9 @@ async fn frame_floods_do_not_affect_other_clients() {
             let mut chunks = vec![client_preface()];
             chunks.extend(frames.chunks(64).map(|frames| frames.concat()));
             let mut stream = connect(&member);
-            stream.set_write_timeout(Some(Duration::from_secs(3))).unwrap();
+            stream
+                .set_write_timeout(Some(Duration::from_secs(3)))
+                .unwrap();
             let attacker = std::thread::spawn(move || {
                 // The server may close the connection or stop reading.
                 let _ = chunks.iter().try_for_each(|chunk| stream.write_all(chunk));
@@ -109,7 +121,11 @@ async fn frame_floods_do_not_affect_other_clients() {
             assert_serves(&member.client(), name).await;
             if server_under_test() == Binary::MetaStore {
                 let growth = resident_bytes(&member).saturating_sub(rss_before);
-                assert!(growth < RSS_GROWTH_MAX, "{name}: RSS grew by {} MiB", growth >> 20);
+                assert!(
+                    growth < RSS_GROWTH_MAX,
+                    "{name}: RSS grew by {} MiB",
+                    growth >> 20
+                );
             }
         }
         member.assert_log_is_clean();
@@ -161,15 +177,21 @@ async fn oversized_http1_headers_are_rejected() {
 /// Writes `count` values of 1 MiB under the prefix `large/`.
 async fn put_large_values(client: &Client, count: usize) {
     for number in 0..count {
-        client.put(format!("large/{number}"), vec![b'v'; 1 << 20]).await.unwrap();
+        client
+            .put(format!("large/{number}"), vec![b'v'; 1 << 20])
+            .await
+            .unwrap();
     }
 }
 
-/// Encodes an HTTP/2 preface and `count` Range requests for the prefix `large/`. The flow control windows stay at
-/// their default of 64 KiB.
+/// Encodes an HTTP/2 preface and `count` Range requests for the prefix `large/`. The flow control
+/// windows stay at their default of 64 KiB.
 fn list_requests(count: u32) -> Vec<u8> {
-    let request =
-        RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
+    let request = RangeRequest {
+        key: "large/".into(),
+        range_end: "large0".into(),
+        ..Default::default()
+    };
     let mut bytes = client_preface();
     for number in 0..count {
         let stream = number * 2 + 1;
@@ -179,7 +201,8 @@ fn list_requests(count: u32) -> Vec<u8> {
     bytes
 }
 
-/// Slowloris: hundreds of requests that arrive byte by byte, and clients that stop reading a response.
+/// Slowloris: hundreds of requests that arrive byte by byte, and clients that stop reading a
+/// response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_do_not_affect_other_clients() {
     with_test_timeout(async {
@@ -188,7 +211,8 @@ async fn slow_clients_do_not_affect_other_clients() {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        // Each response exceeds both the HTTP/2 flow control window and the socket buffers, so sending it blocks.
+        // Each response exceeds both the HTTP/2 flow control window and the socket buffers, so
+        // sending it blocks.
         put_large_values(&client, 8).await;
         let json = r#"{"key":"bGFyZ2Uv","range_end":"bGFyZ2Uw"}"#;
         let gateway_request = format!(
@@ -201,20 +225,29 @@ async fn slow_clients_do_not_affect_other_clients() {
             let mut stream = connect(&member);
             stream.write_all(request).unwrap();
             // An error response would be shorter than this.
-            stream.read_exact(&mut [0; 4096]).expect("the server starts sending the list");
+            stream
+                .read_exact(&mut [0; 4096])
+                .expect("the server starts sending the list");
             stalled_readers.push(stream);
         }
         let partial_requests: [Vec<u8>; 4] = [
             b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{\"key\":\""
                 .to_vec(),
             b"GET /health HTTP/1.1\r\nHost: a\r\nX-Slow: ".to_vec(),
-            [client_preface(), range_headers(1, 4), vec![0, 0, 100, 0, 0, 0, 0, 0, 1, 0]].concat(),
+            [
+                client_preface(),
+                range_headers(1, 4),
+                vec![0, 0, 100, 0, 0, 0, 0, 0, 1, 0],
+            ]
+            .concat(),
             PREFACE[..12].to_vec(),
         ];
         let mut slow_connections: Vec<TcpStream> = (0..SLOW_CLIENTS)
             .map(|number| {
                 let mut stream = connect(&member);
-                stream.write_all(&partial_requests[number % partial_requests.len()]).unwrap();
+                stream
+                    .write_all(&partial_requests[number % partial_requests.len()])
+                    .unwrap();
                 stream
             })
             .collect();
@@ -233,7 +266,8 @@ async fn slow_clients_do_not_affect_other_clients() {
     .await;
 }
 
-/// Unread responses stay in the server's memory. That memory is bounded, and is taken back for others.
+/// Unread responses stay in the server's memory. That memory is bounded, and is taken back for
+/// others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_list_responses_are_bounded() {
     with_test_timeout(async {
@@ -258,9 +292,17 @@ async fn unread_list_responses_are_bounded() {
         let growth = resident_bytes(&member).saturating_sub(rss_before);
         assert!(growth < 256 << 20, "RSS grew by {} MiB", growth >> 20);
 
-        let list =
-            RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
-        let response = client.kv.clone().max_decoding_message_size(usize::MAX).range(list).await;
+        let list = RangeRequest {
+            key: "large/".into(),
+            range_end: "large0".into(),
+            ..Default::default()
+        };
+        let response = client
+            .kv
+            .clone()
+            .max_decoding_message_size(usize::MAX)
+            .range(list)
+            .await;
         assert_eq!(response.unwrap().into_inner().kvs.len(), 16);
         member.assert_log_is_clean();
     })
@@ -269,11 +311,14 @@ async fn unread_list_responses_are_bounded() {
 
 fn open_file_count(member: &Member) -> usize {
     let pid = member.process_id().unwrap();
-    std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()
+    std::fs::read_dir(format!("/proc/{pid}/fd"))
+        .unwrap()
+        .count()
 }
 
-/// An idle client connection holds a file descriptor for five minutes, and the member exits if the store cannot open a
-/// file. So the member must stop accepting connections before they use up all descriptors.
+/// An idle client connection holds a file descriptor for five minutes, and the member exits if the
+/// store cannot open a file. So the member must stop accepting connections before they use up all
+/// descriptors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_exhaust_file_descriptors() {
     const FILES_MAX: u32 = 400;
@@ -287,19 +332,27 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
         client.put("a", "1").await.unwrap();
         let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         let limit = Some(u64::from(FILES_MAX));
-        let limit = Rlimit { current: limit, maximum: limit };
+        let limit = Rlimit {
+            current: limit,
+            maximum: limit,
+        };
         prlimit(pid, Resource::Nofile, limit).unwrap();
 
         let idle_connections: Vec<_> = (0..FILES_MAX + 100).map(|_| connect(&member)).collect();
         eventually("the connection limit is reached", TIMEOUT, || async {
             let open_count = open_file_count(&member);
             let is_full = open_count + 5 > FILES_MAX as usize / 2;
-            is_full.then_some(()).ok_or(format!("{open_count} open files"))
+            is_full
+                .then_some(())
+                .ok_or(format!("{open_count} open files"))
         })
         .await;
         // Defragmentation and the health check need new file descriptors.
         let mut maintenance = client.maintenance.clone();
-        maintenance.defragment(DefragmentRequest::default()).await.unwrap();
+        maintenance
+            .defragment(DefragmentRequest::default())
+            .await
+            .unwrap();
         client.put("a", "2").await.unwrap();
         assert_eq!(http::get(&metrics_address, "/health").status, 200);
 

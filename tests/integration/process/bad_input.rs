@@ -22,8 +22,15 @@ const OTHER_FILES: u64 = 500;
 
 #[test]
 fn unknown_flags_exit_with_status_2() {
-    for arguments in [&["--no-such-flag"][..], &["--no-such-flag=1"], &["-no-such-flag", "x"]] {
-        let output = Command::new(server_under_test().path()).args(arguments).output().unwrap();
+    for arguments in [
+        &["--no-such-flag"][..],
+        &["--no-such-flag=1"],
+        &["-no-such-flag", "x"],
+    ] {
+        let output = Command::new(server_under_test().path())
+            .args(arguments)
+            .output()
+            .unwrap();
         assert_eq!(output.status.code(), Some(2), "{arguments:?}");
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(text.contains("no-such-flag"), "{text}");
@@ -66,7 +73,12 @@ fn the_version_output_matches_etcd_when_run_as_metastore_or_etcd() {
         let output = Command::new(&binary).arg("--version").output().unwrap();
         assert!(output.status.success());
         let text = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(text.lines().next(), Some("etcd Version: 3.7.5"), "{}", binary.display());
+        assert_eq!(
+            text.lines().next(),
+            Some("etcd Version: 3.7.5"),
+            "{}",
+            binary.display()
+        );
     }
 }
 
@@ -83,7 +95,9 @@ async fn conflicting_environment_variable_and_flag_are_rejected() {
 
 pub fn connect(member: &Member) -> TcpStream {
     let stream = TcpStream::connect(member.address()).unwrap();
-    stream.set_read_timeout(Some(metastore_tests::scaled_timeout(READ_TIMEOUT))).unwrap();
+    stream
+        .set_read_timeout(Some(metastore_tests::scaled_timeout(READ_TIMEOUT)))
+        .unwrap();
     stream
 }
 
@@ -108,7 +122,11 @@ async fn malformed_http2_does_not_affect_other_clients() {
             vec![0xff; 70_000],
             b"GET / HTTP/1.1\r\n\r\n".to_vec(),
             b"GET /\xff\xfe HTTP/9.9\r\nHost\r\n\r\n".to_vec(),
-            format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n", "9".repeat(50)).into_bytes(),
+            format!(
+                "POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n",
+                "9".repeat(50)
+            )
+            .into_bytes(),
             b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(),
             PREFACE[..10].to_vec(),
             PREFACE.to_vec(),
@@ -122,8 +140,13 @@ async fn malformed_http2_does_not_affect_other_clients() {
             with_preface(&[frame(1, 4, 1, &[0xff, 0xff, 0xff, 0xff, 0x7f])]),
             with_preface(&[frame(1, 5, 1, &[0x00, 1, b'x', 1, b'y'])]),
             with_preface(&[frame(9, 4, 1, &[0x82])]),
-            // A PING flood; overflowing and zero window updates; a stray RST_STREAM; PUSH_PROMISE; an unknown type.
-            with_preface(&(0..2000).map(|_| frame(6, 0, 0, &[0; 8])).collect::<Vec<_>>()),
+            // A PING flood; overflowing and zero window updates; a stray RST_STREAM; PUSH_PROMISE;
+            // an unknown type.
+            with_preface(
+                &(0..2000)
+                    .map(|_| frame(6, 0, 0, &[0; 8]))
+                    .collect::<Vec<_>>(),
+            ),
             with_preface(&[frame(8, 0, 0, &[0x7f, 0xff, 0xff, 0xff])]),
             with_preface(&[frame(8, 0, 0, &[0; 4])]),
             with_preface(&[frame(3, 0, 1, &[0; 4])]),
@@ -136,9 +159,19 @@ async fn malformed_http2_does_not_affect_other_clients() {
             let _ = stream.write_all(attack);
             let _ = stream.shutdown(std::net::Shutdown::Write);
             let mut response = stream.take(1 << 20);
-            let error = response.read_to_end(&mut Vec::new()).err().map(|error| error.kind());
-            assert!(response.limit() > 0, "attack {number}: the server never stops sending");
-            assert_ne!(error, Some(std::io::ErrorKind::WouldBlock), "attack {number}: timed out");
+            let error = response
+                .read_to_end(&mut Vec::new())
+                .err()
+                .map(|error| error.kind());
+            assert!(
+                response.limit() > 0,
+                "attack {number}: the server never stops sending"
+            );
+            assert_ne!(
+                error,
+                Some(std::io::ErrorKind::WouldBlock),
+                "attack {number}: timed out"
+            );
             let (pair, _) = client.get("a").await.unwrap();
             assert_eq!(pair.unwrap().value, "1", "after attack {number}");
         }
@@ -151,7 +184,13 @@ async fn malformed_http2_does_not_affect_other_clients() {
 /// Encodes a header as an uncompressed HPACK literal.
 pub fn header(name: &str, value: &str) -> Vec<u8> {
     let length = |text: &str| u8::try_from(text.len()).expect("the length fits in one byte");
-    [&[0, length(name)], name.as_bytes(), &[length(value)], value.as_bytes()].concat()
+    [
+        &[0, length(name)],
+        name.as_bytes(),
+        &[length(value)],
+        value.as_bytes(),
+    ]
+    .concat()
 }
 
 /// The HTTP/2 connection preface, followed by an empty SETTINGS frame.
@@ -191,9 +230,16 @@ fn range_with_authority(
     stream_id: u32,
     authority: &[u8],
 ) -> Result<RangeResponse, Box<dyn std::error::Error>> {
-    let request = RangeRequest { key: "a".into(), ..Default::default() };
+    let request = RangeRequest {
+        key: "a".into(),
+        ..Default::default()
+    };
     let (headers, body) = (range_header_block(authority), grpc_message(&request));
-    let request = [frame(1, 4, stream_id, &headers), frame(0, 1, stream_id, &body)].concat();
+    let request = [
+        frame(1, 4, stream_id, &headers),
+        frame(0, 1, stream_id, &body),
+    ]
+    .concat();
     stream.write_all(&request)?;
     loop {
         let mut head = [0; 9];
@@ -234,7 +280,8 @@ async fn a_malformed_authority_is_accepted() {
     .await;
 }
 
-/// clientv3 3.5.0 sends `:authority` once, Huffman-coded, and then refers to its index in the dynamic table.
+/// clientv3 3.5.0 sends `:authority` once, Huffman-coded, and then refers to its index in the
+/// dynamic table.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_authority_is_accepted_from_the_hpack_table() {
     /// `#initially=[127.0.0.1:2379]`.
@@ -280,17 +327,28 @@ async fn ten_thousand_idle_connections_are_cheap() {
             }
             idle_connections.push(stream);
         }
-        // Connections are accepted in order, so this put waits until all idle connections have been accepted.
+        // Connections are accepted in order, so this put waits until all idle connections have been
+        // accepted.
         member.client().put("a", "2").await.unwrap();
         let start = Instant::now();
         let (pair, _) = client.get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "2");
         let duration = start.elapsed();
-        assert!(duration < scaled_timeout(Duration::from_secs(2)), "took {duration:?}");
+        assert!(
+            duration < scaled_timeout(Duration::from_secs(2)),
+            "took {duration:?}"
+        );
         let growth = super::resident_bytes(&member).saturating_sub(rss_before);
-        eprintln!("{count} idle connections: {} KiB each", growth / 1024 / count.max(1));
+        eprintln!(
+            "{count} idle connections: {} KiB each",
+            growth / 1024 / count.max(1)
+        );
         if server_under_test() == Binary::MetaStore {
-            assert!(growth / count < 64 * 1024, "{} bytes per connection", growth / count);
+            assert!(
+                growth / count < 64 * 1024,
+                "{} bytes per connection",
+                growth / count
+            );
         }
         drop(idle_connections);
         client.put("a", "3").await.unwrap();
@@ -315,7 +373,9 @@ async fn a_low_soft_limit_of_open_files_is_raised() {
             let timeout = Duration::from_secs(10);
             eventually("the limit is raised", timeout, || async {
                 let limits = std::fs::read_to_string(&path).unwrap();
-                let line = limits.lines().find(|line| line.starts_with("Max open files"));
+                let line = limits
+                    .lines()
+                    .find(|line| line.starts_with("Max open files"));
                 let soft = line.and_then(|line| line.split_whitespace().nth(3)?.parse().ok());
                 // Go raises the soft limit to one below the hard limit.
                 let is_raised = soft.is_some_and(|soft: u64| soft >= 1999);
@@ -336,7 +396,11 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
         let dir = tempfile::tempdir().unwrap();
         // Run without CAP_IPC_LOCK and with a tiny memlock limit.
         let drop_capability = "setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock --";
-        let prefix = if has_lock_capability() { drop_capability } else { "" };
+        let prefix = if has_lock_capability() {
+            drop_capability
+        } else {
+            ""
+        };
         let output = Command::new("bash")
             .args(["-c", &format!("ulimit -l 64; exec {prefix} \"$@\""), "bash"])
             .arg(&binary)
@@ -349,13 +413,18 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
             skip(&format!("one case needs to drop a capability: {stderr}"));
         } else {
             assert_eq!(output.status.code(), Some(1), "{stderr}");
-            assert!(stderr.contains("this process may lock only 65536 bytes"), "{stderr}");
+            assert!(
+                stderr.contains("this process may lock only 65536 bytes"),
+                "{stderr}"
+            );
             assert!(stderr.contains("ulimit -l unlimited"), "{stderr}");
         }
 
         let member = MemberBuilder::new(Binary::MetaStore).start().await;
         assert_eq!(memory_bytes(&member, "VmLck:"), 0);
-        let mut member = MemberBuilder::new(Binary::MetaStore).flag("--memory-mlock").spawn();
+        let mut member = MemberBuilder::new(Binary::MetaStore)
+            .flag("--memory-mlock")
+            .spawn();
         if !may_lock_memory() {
             let timeout = Duration::from_secs(10);
             let status = member

@@ -25,13 +25,19 @@ async fn change_served_value(member: &mut Member) {
 
     let directory = member.data_dir().join("member/store/0");
     let engine = RocksDbEngine::open(&directory, &RocksDbOptions::default()).unwrap();
-    let mut row = engine.get_latest(KEY.as_bytes(), RowParts::All).unwrap().unwrap();
+    let mut row = engine
+        .get_latest(KEY.as_bytes(), RowParts::All)
+        .unwrap()
+        .unwrap();
     let pair = row.key_value.as_mut().unwrap();
     let mut bytes = pair.0.to_vec();
     *bytes.last_mut().unwrap() ^= 1;
     pair.0 = bytes.into();
     engine
-        .write(WriteBatch { latest: vec![(KEY.into(), Some(row))], ..Default::default() })
+        .write(WriteBatch {
+            latest: vec![(KEY.into(), Some(row))],
+            ..Default::default()
+        })
         .unwrap();
     engine.flush().unwrap();
 }
@@ -39,7 +45,12 @@ async fn change_served_value(member: &mut Member) {
 /// Returns the output if the scrub fails.
 fn scrub(member: &Member) -> Option<String> {
     let mut command = Command::new(binaries::metastorectl());
-    command.args(["--endpoints", &member.endpoint(), "--command-timeout=60s", "scrub"]);
+    command.args([
+        "--endpoints",
+        &member.endpoint(),
+        "--command-timeout=60s",
+        "scrub",
+    ]);
     let output = command.output().unwrap();
     (!output.status.success()).then(|| format!("{output:?}"))
 }
@@ -53,8 +64,15 @@ async fn a_wrong_value_with_a_valid_checksum_is_detected_and_repaired() {
         change_served_value(member).await;
 
         let mut verify = Command::new(binaries::metastorectl().with_file_name("metastoreutl"));
-        let output = verify.arg("verify").arg(member.data_dir()).output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stderr).contains(PROBLEM), "{output:?}");
+        let output = verify
+            .arg("verify")
+            .arg(member.data_dir())
+            .output()
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains(PROBLEM),
+            "{output:?}"
+        );
 
         member.restart().await;
         assert!(scrub(member).is_some());
@@ -94,16 +112,27 @@ async fn a_wrong_value_does_not_spread_by_snapshot() {
         change_served_value(member).await;
         member.restart().await;
         for number in 0..60 {
-            member.client().put("other", number.to_string()).await.unwrap();
+            member
+                .client()
+                .put("other", number.to_string())
+                .await
+                .unwrap();
         }
         let snapshots = member.data_dir().join("member/snapshot");
         eventually("a snapshot is built", TIMEOUT, || async {
-            ensure(!super::self_healing::files(&snapshots, "COMPLETE").is_empty(), "none")
+            ensure(
+                !super::self_healing::files(&snapshots, "COMPLETE").is_empty(),
+                "none",
+            )
         })
         .await;
 
         let (learner, _) = cluster.spawn_member(true).await;
-        wait_for_log(&cluster.members[0], &["detected storage corruption", PROBLEM]).await;
+        wait_for_log(
+            &cluster.members[0],
+            &["detected storage corruption", PROBLEM],
+        )
+        .await;
         assert!(!cluster.members[learner].log().contains("applied snapshot"));
     })
     .await;
@@ -117,14 +146,22 @@ async fn the_startup_check_does_not_replace_the_periodic_comparison() {
         let (mut cluster, index, _) = crate::maintenance::cluster_with_damaged_member(&flags).await;
         cluster.members.iter_mut().for_each(Member::kill);
         cluster.members[index].respawn();
-        wait_for_log(&cluster.members[index], &["initial corruption checking passed"]).await;
+        wait_for_log(
+            &cluster.members[index],
+            &["initial corruption checking passed"],
+        )
+        .await;
 
         // The others would refuse to start if they compared their hashes with this member's.
         for other in [(index + 1) % 3, (index + 2) % 3] {
             cluster.members[other].add_flag("--feature-gates=InitialCorruptCheck=false");
             cluster.members[other].respawn();
         }
-        wait_for_log(&cluster.members[index], &["detected storage corruption", "Hash"]).await;
+        wait_for_log(
+            &cluster.members[index],
+            &["detected storage corruption", "Hash"],
+        )
+        .await;
     })
     .await;
 }

@@ -17,8 +17,14 @@ use crate::support::{retry, wait_for_rejected_put};
 
 /// Asserts that the process failed with a message that names the problem, and did not panic.
 fn assert_exit_error(status: std::process::ExitStatus, log: &str, words: &[&str]) {
-    assert!(!status.success(), "the member exited successfully; log:\n{log}");
-    assert!(!log.contains("panicked at"), "the member panicked; log:\n{log}");
+    assert!(
+        !status.success(),
+        "the member exited successfully; log:\n{log}"
+    );
+    assert!(
+        !log.contains("panicked at"),
+        "the member panicked; log:\n{log}"
+    );
     let lowercase_log = log.to_lowercase();
     assert!(
         words.iter().any(|word| lowercase_log.contains(word)),
@@ -57,7 +63,8 @@ fn non_private_paths(dir: &Path) -> Vec<(PathBuf, u32)> {
         .collect()
 }
 
-/// The WAL contains client data and auth token prefixes, so it must be private even outside the data directory.
+/// The WAL contains client data and auth token prefixes, so it must be private even outside the
+/// data directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wal_directory_is_private() {
     with_test_timeout(async {
@@ -82,11 +89,14 @@ async fn a_data_directory_from_another_cluster_stays_isolated() {
         outsider.terminate().await;
 
         // Three members are configured; the first one's data directory belongs to another cluster.
-        let first =
-            MemberBuilder::new(server_under_test()).name("m0").data_dir(outsider.data_dir());
+        let first = MemberBuilder::new(server_under_test())
+            .name("m0")
+            .data_dir(outsider.data_dir());
         let second = MemberBuilder::new(server_under_test()).name("m1");
         let third = MemberBuilder::new(server_under_test()).name("m2");
-        let peers = [&first, &second, &third].map(MemberBuilder::initial_cluster_entry).to_vec();
+        let peers = [&first, &second, &third]
+            .map(MemberBuilder::initial_cluster_entry)
+            .to_vec();
         let _first = first.initial_cluster(peers.clone()).spawn();
         let mut second = second.initial_cluster(peers.clone()).spawn();
         let mut third = third.initial_cluster(peers).spawn();
@@ -104,10 +114,14 @@ async fn a_data_directory_from_another_cluster_stays_isolated() {
 
 /// Returns the length of a segment without its preallocated zeros.
 fn used_length(bytes: &[u8]) -> usize {
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1)
+    bytes
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |index| index + 1)
 }
 
-/// Corrupts every WAL file of a stopped member. The member must then either refuse to start or have all its data.
+/// Corrupts every WAL file of a stopped member. The member must then either refuse to start or have
+/// all its data.
 async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     const WRITES: usize = 200;
     if server_under_test() == Binary::Etcd {
@@ -116,7 +130,10 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     let mut member = Member::start(server_under_test()).await;
     let client = member.client();
     for number in 0..WRITES {
-        client.put(format!("k{number}"), "v".repeat(100)).await.unwrap();
+        client
+            .put(format!("k{number}"), "v".repeat(100))
+            .await
+            .unwrap();
     }
     member.kill();
     let wal_files = files(&member.data_dir().join("member/raft"), "");
@@ -133,7 +150,10 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
             assert!(!status.success(), "{status}");
             let log = member.log();
             assert!(!log.contains("panicked at"), "the member panicked:\n{log}");
-            assert!(log.contains("member/raft"), "the error omits the log path:\n{log}");
+            assert!(
+                log.contains("member/raft"),
+                "the error omits the log path:\n{log}"
+            );
             return;
         }
         if let Ok((_, revision)) = client.get("k0").await {
@@ -144,7 +164,10 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
             );
             return;
         }
-        assert!(std::time::Instant::now() < deadline, "the member neither serves nor exits");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "the member neither serves nor exits"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -225,8 +248,14 @@ impl SmallDisk {
         }
         let dir = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
-        let output = mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(dir.path()).output();
-        assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
+        let output = mount
+            .args(["-t", "tmpfs", "-o", options, "tmpfs"])
+            .arg(dir.path())
+            .output();
+        assert!(
+            output.as_ref().is_ok_and(|output| output.status.success()),
+            "{output:?}"
+        );
         Some(Self(dir))
     }
 
@@ -240,14 +269,20 @@ impl SmallDisk {
             .args(["--options-mode=ignore", "-o", &format!("remount,{options}")])
             .arg(self.dir())
             .status();
-        assert!(result.is_ok_and(|status| status.success()), "remount with {options}");
+        assert!(
+            result.is_ok_and(|status| status.success()),
+            "remount with {options}"
+        );
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily, since the member may still have files open.
-        let _ = Command::new("umount").arg("--lazy").arg(self.dir()).status();
+        let _ = Command::new("umount")
+            .arg("--lazy")
+            .arg(self.dir())
+            .status();
     }
 }
 
@@ -301,39 +336,81 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
             return;
         };
         let data_dir = disk.dir().join("data");
-        let mut member = MemberBuilder::new(Binary::MetaStore).data_dir(&data_dir).start().await;
+        let mut member = MemberBuilder::new(Binary::MetaStore)
+            .data_dir(&data_dir)
+            .start()
+            .await;
         for number in 0..20 {
-            member.client().put(format!("k{number}"), vec![b'x'; 500_000]).await.unwrap();
+            member
+                .client()
+                .put(format!("k{number}"), vec![b'x'; 500_000])
+                .await
+                .unwrap();
         }
         let filler_path = disk.dir().join("other");
         let mut filler = std::fs::File::create(&filler_path).unwrap();
         let mut fill = |bytes| std::io::copy(&mut std::io::repeat(0).take(bytes), &mut filler);
         fill(u64::MAX).unwrap_err();
         let defragment = pb::DefragmentRequest::default();
-        member.client().maintenance.defragment(defragment).await.unwrap_err();
+        member
+            .client()
+            .maintenance
+            .defragment(defragment)
+            .await
+            .unwrap_err();
         // This put fits into the WAL's preallocated space.
         member.client().put("small", "1").await.unwrap();
         member.kill();
         member.restart().await;
 
-        // When the disk is nearly full, the member rejects puts, so that clients cannot use up the remaining space.
+        // When the disk is nearly full, the member rejects puts, so that clients cannot use up the
+        // remaining space.
         fill(30 << 20).unwrap();
         let mut client = member.client();
         let timeout = Duration::from_secs(10);
         wait_for_rejected_put(&client, "space exceeded", timeout).await;
-        let delete_all =
-            pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
-        let response = client.kv.delete_range(delete_all).await.unwrap().into_inner();
+        let delete_all = pb::DeleteRangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            prev_kv: false,
+        };
+        let response = client
+            .kv
+            .delete_range(delete_all)
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!(response.deleted, 20);
         let revision = response.header.unwrap().revision;
-        client.kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
-        client.maintenance.defragment(pb::DefragmentRequest::default()).await.unwrap();
+        client
+            .kv
+            .compact(pb::CompactionRequest {
+                revision,
+                physical: true,
+            })
+            .await
+            .unwrap();
+        client
+            .maintenance
+            .defragment(pb::DefragmentRequest::default())
+            .await
+            .unwrap();
 
         filler.set_len(0).unwrap();
-        eventually("puts succeed and the disk reserve file is recreated", timeout, || async {
-            client.put("small", "1").await.map_err(|status| status.to_string())?;
-            data_dir.join("member/reserve").metadata().map_err(|error| error.to_string())
-        })
+        eventually(
+            "puts succeed and the disk reserve file is recreated",
+            timeout,
+            || async {
+                client
+                    .put("small", "1")
+                    .await
+                    .map_err(|status| status.to_string())?;
+                data_dir
+                    .join("member/reserve")
+                    .metadata()
+                    .map_err(|error| error.to_string())
+            },
+        )
         .await;
     })
     .await;
@@ -361,14 +438,19 @@ async fn mirroring_users_does_not_fill_the_disk() {
         client.put("before", "1").await.unwrap();
 
         let filler_path = disk.dir().join("other");
-        // Retry, since the free space may shrink: the member preallocates a reserve file in the background.
-        eventually("the disk is nearly full", Duration::from_secs(30), || async {
-            std::fs::write(&filler_path, []).unwrap();
-            let free = rustix::fs::statvfs(disk.dir()).unwrap();
-            let free = usize::try_from(free.f_bavail * free.f_frsize).unwrap();
-            let filler = vec![0; free - SOURCE_BYTES * 3 / 2];
-            std::fs::write(&filler_path, filler).map_err(|error| error.to_string())
-        })
+        // Retry, since the free space may shrink: the member preallocates a reserve file in the
+        // background.
+        eventually(
+            "the disk is nearly full",
+            Duration::from_secs(30),
+            || async {
+                std::fs::write(&filler_path, []).unwrap();
+                let free = rustix::fs::statvfs(disk.dir()).unwrap();
+                let free = usize::try_from(free.f_bavail * free.f_frsize).unwrap();
+                let filler = vec![0; free - SOURCE_BYTES * 3 / 2];
+                std::fs::write(&filler_path, filler).map_err(|error| error.to_string())
+            },
+        )
         .await;
         let output = Command::new(binaries::metastorectl())
             .arg(format!("--endpoints={}", source.endpoint()))

@@ -14,15 +14,21 @@ async fn the_log_reports_the_outcome_of_a_restart() {
         cluster.members[0].kill();
         cluster.members[0].respawn();
         let restarted_member = &cluster.members[0];
-        wait_for_log(restarted_member, &["established TCP streaming connection with remote peer"])
-            .await;
+        wait_for_log(
+            restarted_member,
+            &["established TCP streaming connection with remote peer"],
+        )
+        .await;
 
         let (_, log) = restarted_member.builder().clone().run_until_exit().await;
         assert!(log.contains(r#""level":"fatal""#), "{log}");
 
         cluster.members[1].kill();
         let builder = cluster.members[1].builder().clone();
-        let _outsider = builder.data_dir_name("other").initial_cluster(Vec::new()).spawn();
+        let _outsider = builder
+            .data_dir_name("other")
+            .initial_cluster(Vec::new())
+            .spawn();
         wait_for_log(&cluster.members[0], &[r#""error":"cluster ID mismatch""#]).await;
     })
     .await;

@@ -29,9 +29,24 @@ struct ExtremeValues {
 }
 
 const EXTREMES: &[ExtremeValues] = &[
-    ExtremeValues { unsigned: "0", unsigned32: "0", signed: "0", duration: "0" },
-    ExtremeValues { unsigned: "1", unsigned32: "1", signed: "1", duration: "1ns" },
-    ExtremeValues { unsigned: "0", unsigned32: "0", signed: "-1", duration: "-1s" },
+    ExtremeValues {
+        unsigned: "0",
+        unsigned32: "0",
+        signed: "0",
+        duration: "0",
+    },
+    ExtremeValues {
+        unsigned: "1",
+        unsigned32: "1",
+        signed: "1",
+        duration: "1ns",
+    },
+    ExtremeValues {
+        unsigned: "0",
+        unsigned32: "0",
+        signed: "-1",
+        duration: "-1s",
+    },
     ExtremeValues {
         unsigned: U64_MAX,
         unsigned32: "4294967295",
@@ -71,7 +86,8 @@ async fn extreme_values_that_etcd_accepts_are_accepted() {
                         member = member.flag(format!("--{}={value}", option.name));
                     }
                 }
-                // With some of these values, etcd never sets the storage version that `start` waits for.
+                // With some of these values, etcd never sets the storage version that `start` waits
+                // for.
                 let mut member = member.spawn();
                 member.wait_for_ready_log().await;
                 member.client().put("a", "b").await.unwrap();

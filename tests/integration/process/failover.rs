@@ -21,8 +21,11 @@ const LARGE_BYTES: usize = 100_000;
 
 async fn start_behind_relays(binary: Binary, flags: &[&str]) -> Cluster {
     let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-    let options =
-        ClusterOptions { flags, link: Some(Link::default()), ..ClusterOptions::new(binary) };
+    let options = ClusterOptions {
+        flags,
+        link: Some(Link::default()),
+        ..ClusterOptions::new(binary)
+    };
     Cluster::start_with_options(options, 3).await
 }
 
@@ -30,20 +33,31 @@ async fn start_behind_relays(binary: Binary, flags: &[&str]) -> Cluster {
 async fn block_new_connections(relays: &[Relay]) {
     tokio::time::sleep(scaled_timeout(SETTLING_TIME)).await;
     for relay in relays {
-        relay.set(Link { established_only: true, ..Link::default() });
+        relay.set(Link {
+            established_only: true,
+            ..Link::default()
+        });
     }
 }
 
 async fn put_via(member: &Member, bytes: usize) {
     let client = Client::with_timeout(&member.endpoint(), TIMEOUT);
-    retry("a write succeeds", TIMEOUT, || client.put("key", vec![b'x'; bytes])).await;
+    retry("a write succeeds", TIMEOUT, || {
+        client.put("key", vec![b'x'; bytes])
+    })
+    .await;
 }
 
 async fn move_leader(cluster: &Cluster, to: usize) {
     let target_id = member_id(&cluster.members[to]).await;
     eventually("the leadership moves", TIMEOUT, || async {
         let mut leader = cluster.members[cluster.leader().await].client().maintenance;
-        let result = leader.move_leader(pb::MoveLeaderRequest { target_id, member: 0 }).await;
+        let result = leader
+            .move_leader(pb::MoveLeaderRequest {
+                target_id,
+                member: 0,
+            })
+            .await;
         result.map_err(|status| status.to_string())
     })
     .await;
@@ -54,7 +68,8 @@ async fn a_failover_needs_no_new_connection() {
     with_test_timeout(async {
         let mut cluster = start_behind_relays(server_under_test(), &[]).await;
         block_new_connections(&cluster.relays).await;
-        // Make more leadership transfers than there are standby connections, to show that connections are reused.
+        // Make more leadership transfers than there are standby connections, to show that
+        // connections are reused.
         for round in 0..9 {
             move_leader(&cluster, round % 3).await;
             for member in &cluster.members {
@@ -75,24 +90,38 @@ async fn a_new_leader_mirrors_without_a_new_connection() {
     with_test_timeout(async {
         let source = Member::start(Binary::MetaStore).await;
         let relays = [(); 2].map(|()| Relay::start(&source.address(), Link::default()));
-        let endpoints = relays.each_ref().map(|relay| format!("http://{}", relay.address()));
+        let endpoints = relays
+            .each_ref()
+            .map(|relay| format!("http://{}", relay.address()));
         let flag = format!("--mirror-endpoints={}", endpoints.join(","));
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&flag]).await;
         let (second, _) = cluster.add_member(false).await;
-        // Break the connections to the second endpoint. The members must reopen them before a failover needs them.
+        // Break the connections to the second endpoint. The members must reopen them before a
+        // failover needs them.
         for refuses_connections in [true, false] {
-            relays[1].set(Link { refuses_connections, ..Link::default() });
+            relays[1].set(Link {
+                refuses_connections,
+                ..Link::default()
+            });
             tokio::time::sleep(SETTLING_TIME).await;
         }
         block_new_connections(&relays).await;
-        relays[0].set(Link { refuses_connections: true, ..Link::default() });
+        relays[0].set(Link {
+            refuses_connections: true,
+            ..Link::default()
+        });
         move_leader(&cluster, second).await;
         let revision = source.client().put("mirrored", "1").await.unwrap();
         // Check with a hash, because a read could be forwarded to the source.
         let client = cluster.members[second].client();
         eventually("the write is mirrored", TIMEOUT, || async {
-            let hash = client.hash_kv(0).await.map_err(|status| status.to_string())?;
-            (hash.hash_revision >= revision).then_some(()).ok_or(format!("{hash:?}"))
+            let hash = client
+                .hash_kv(0)
+                .await
+                .map_err(|status| status.to_string())?;
+            (hash.hash_revision >= revision)
+                .then_some(())
+                .ok_or(format!("{hash:?}"))
         })
         .await;
         assert_eq!(
@@ -111,11 +140,18 @@ async fn a_leader_whose_entries_reach_no_follower_steps_down() {
         let cluster = start_behind_relays(Binary::MetaStore, &[]).await;
         let (leader, term) = cluster.leader_except(None).await;
         for relay in &cluster.relays {
-            relay.set(Link { stalls_at_bytes: Some(1500), ..Link::default() });
+            relay.set(Link {
+                stalls_at_bytes: Some(1500),
+                ..Link::default()
+            });
         }
         let client = cluster.members[leader].client();
-        client.put("large", vec![b'x'; LARGE_BYTES]).await.unwrap_err();
-        // These small writes succeed only if the leader steps down. Until then, they queue behind the large write.
+        client
+            .put("large", vec![b'x'; LARGE_BYTES])
+            .await
+            .unwrap_err();
+        // These small writes succeed only if the leader steps down. Until then, they queue behind
+        // the large write.
         for member in &cluster.members {
             put_via(member, 1).await;
         }
@@ -139,8 +175,11 @@ async fn a_restarted_member_serves_only_when_it_has_caught_up() {
         }
         cluster.relays[lagging].set(Link::with_bandwidth(1_000_000));
         cluster.members[lagging].restart().await;
-        let (_, served_revision) =
-            cluster.members[lagging].client().get_serializable("key").await.unwrap();
+        let (_, served_revision) = cluster.members[lagging]
+            .client()
+            .get_serializable("key")
+            .await
+            .unwrap();
         assert_eq!(served_revision, revision);
     })
     .await;
@@ -174,12 +213,23 @@ async fn a_member_that_is_catching_up_raises_no_alarm() {
         for _ in 0..30 {
             revision = client.put("key", vec![b'x'; LARGE_BYTES]).await.unwrap();
         }
-        client.kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+        client
+            .kv
+            .compact(pb::CompactionRequest {
+                revision,
+                physical: true,
+            })
+            .await
+            .unwrap();
         cluster.relays[lagging].set(Link::with_bandwidth(2_000_000));
         cluster.members[lagging].add_flag("--quota-backend-bytes=500000");
         cluster.members[lagging].restart().await;
         cluster.members[lagging].wait_until_serving().await;
-        cluster.members[lagging].client().put("small", "1").await.unwrap();
+        cluster.members[lagging]
+            .client()
+            .put("small", "1")
+            .await
+            .unwrap();
         assert_eq!(client.status().await.unwrap().errors, [""; 0]);
     })
     .await;

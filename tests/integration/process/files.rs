@@ -23,7 +23,11 @@ const DISPOSABLE: &str = r"-type f \( -iname '*.log' -o -iname '*.log.*' -o -ina
 /// Runs a shell command in the member's data directory.
 fn shell(member: &Member, script: &str) {
     let mut command = Command::new("sh");
-    let output = command.args(["-c", script]).current_dir(member.data_dir()).output().unwrap();
+    let output = command
+        .args(["-c", script])
+        .current_dir(member.data_dir())
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{script}: {output:?}");
 }
 
@@ -56,7 +60,10 @@ fn describe_files(directory: &Path) -> BTreeMap<PathBuf, (u64, i64, i64, u64)> {
         let file = path.metadata().unwrap();
         // The placeholder for etcd's database cannot be read.
         let checksum = BuildHasherDefault::<DefaultHasher>::new().hash_one(fs::read(&path).ok());
-        (path, (file.ino(), file.mtime(), file.mtime_nsec(), checksum))
+        (
+            path,
+            (file.ino(), file.mtime(), file.mtime_nsec(), checksum),
+        )
     };
     files(directory, "").into_iter().map(describe).collect()
 }
@@ -66,13 +73,20 @@ async fn clean_up_jobs_destroy_nothing() {
     with_test_timeout(async {
         let flags = ["--snapshot-count=25", "--snapshot-catchup-entries=5"];
         let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &flags).await;
-        let actions = ["-delete", "-exec truncate -s 0 {} +", r"-exec sh -c 'echo >$0' {} \;"];
+        let actions = [
+            "-delete",
+            "-exec truncate -s 0 {} +",
+            r"-exec sh -c 'echo >$0' {} \;",
+        ];
 
         put_keys(&cluster.members[0], 0..40).await;
         for (member, action) in cluster.members.iter().zip(actions) {
             // Temporary files only exist for a moment, so a job that checks their age skips them.
             // `find` fails if a file disappears under it.
-            shell(member, &format!("find . {DISPOSABLE} ! -path '*tmp*' {action} || true"));
+            shell(
+                member,
+                &format!("find . {DISPOSABLE} ! -path '*tmp*' {action} || true"),
+            );
         }
         put_keys(&cluster.members[0], 40..80).await;
 
@@ -95,13 +109,19 @@ async fn a_directory_with_the_earlier_layout_is_rejected_and_left_untouched() {
     with_test_timeout(async {
         let mut member = Member::start(Binary::MetaStore).await;
         member.terminate().await;
-        shell(&member, "cd member && mv raft log && mv log/*.seg log/0000000000000001.log");
+        shell(
+            &member,
+            "cd member && mv raft log && mv log/*.seg log/0000000000000001.log",
+        );
         let before = describe_files(member.data_dir());
 
         for flags in [&[][..], &["--force-new-cluster"]] {
             let builder = MemberBuilder::new(Binary::MetaStore).data_dir(member.data_dir());
             let (status, log) = builder.flags(flags).run_until_exit().await;
-            assert!(!status.success() && log.contains("development build"), "{log}");
+            assert!(
+                !status.success() && log.contains("development build"),
+                "{log}"
+            );
         }
         let output = metastoreutl("verify", member.data_dir());
         assert!(String::from_utf8_lossy(&output.stderr).contains("development build"));
@@ -116,7 +136,10 @@ async fn a_directory_with_the_earlier_layout_is_rejected_and_left_untouched() {
 async fn obsolete_files_are_never_truncated() {
     with_test_timeout(async {
         let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=1"];
-        let member = MemberBuilder::new(Binary::MetaStore).flags(&flags).start().await;
+        let member = MemberBuilder::new(Binary::MetaStore)
+            .flags(&flags)
+            .start()
+            .await;
         let client = member.client();
         let mut open_files = BTreeMap::new();
         let mut revision = 0;
@@ -126,7 +149,9 @@ async fn obsolete_files_are_never_truncated() {
             rand::fill(&mut value[..]);
             revision = client.put(format!("large{revision}"), value).await.unwrap();
             for path in files(member.data_dir(), "") {
-                let Ok(file) = fs::File::open(&path) else { continue };
+                let Ok(file) = fs::File::open(&path) else {
+                    continue;
+                };
                 let bytes = file.metadata().unwrap().len();
                 if bytes > 4 << 20 {
                     open_files.insert(path, (bytes, file));
@@ -138,12 +163,21 @@ async fn obsolete_files_are_never_truncated() {
         crate::support::compact(&client, revision + 1).await;
         put_keys(&member, 0..60).await;
         let mut defragment = Command::new(binaries::metastorectl());
-        defragment.args(["--endpoints", &member.endpoint(), "--command-timeout=60s", "defrag"]);
+        defragment.args([
+            "--endpoints",
+            &member.endpoint(),
+            "--command-timeout=60s",
+            "defrag",
+        ]);
         assert!(defragment.output().unwrap().status.success());
 
         assert!(open_files.keys().any(|path| !path.exists()));
         for (path, (bytes, file)) in open_files {
-            assert!(file.metadata().unwrap().len() >= bytes, "{} was truncated", path.display());
+            assert!(
+                file.metadata().unwrap().len() >= bytes,
+                "{} was truncated",
+                path.display()
+            );
         }
     })
     .await;
@@ -154,9 +188,15 @@ async fn wait_until_first_segment_is_replaced(member: &Member) {
     eventually("the lost segment is purged", TIMEOUT, || async {
         // The member closes the file once the purge is durable.
         let descriptors = fs::read_dir(format!("/proc/{}/fd", member.process_id().unwrap()));
-        let targets = descriptors.unwrap().flatten().flat_map(|entry| fs::read_link(entry.path()));
+        let targets = descriptors
+            .unwrap()
+            .flatten()
+            .flat_map(|entry| fs::read_link(entry.path()));
         let targets: Vec<_> = targets.map(|target| target.display().to_string()).collect();
-        ensure(!targets.iter().any(|target| target.contains("01.seg")), targets.join(" "))
+        ensure(
+            !targets.iter().any(|target| target.contains("01.seg")),
+            targets.join(" "),
+        )
     })
     .await;
 }
@@ -166,7 +206,11 @@ async fn running_members_survive_the_loss_of_all_their_logs() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         put_keys(&cluster.members[0], 0..20).await;
-        let scripts = ["rm member/raft/*.seg", "truncate -s 0 member/raft/*", "rm -r member/raft"];
+        let scripts = [
+            "rm member/raft/*.seg",
+            "truncate -s 0 member/raft/*",
+            "rm -r member/raft",
+        ];
         for (member, script) in cluster.members.iter().zip(scripts) {
             shell(member, script);
         }
@@ -174,7 +218,10 @@ async fn running_members_survive_the_loss_of_all_their_logs() {
         for member in &cluster.members {
             wait_until_first_segment_is_replaced(member).await;
             let output = metastoreutl("verify", member.data_dir());
-            assert!(String::from_utf8_lossy(&output.stderr).contains("is locked"), "{output:?}");
+            assert!(
+                String::from_utf8_lossy(&output.stderr).contains("is locked"),
+                "{output:?}"
+            );
         }
         put_keys(&cluster.members[0], 40..60).await;
 
@@ -192,7 +239,10 @@ async fn running_members_survive_the_loss_of_all_their_logs() {
 async fn an_idle_single_member_survives_the_loss_of_its_log() {
     with_test_timeout(async {
         for engine in ["--engine=rocksdb", "--engine=memory"] {
-            let mut member = MemberBuilder::new(Binary::MetaStore).flag(engine).start().await;
+            let mut member = MemberBuilder::new(Binary::MetaStore)
+                .flag(engine)
+                .start()
+                .await;
             put_keys(&member, 0..20).await;
             shell(&member, "truncate -s 0 member/raft/*.seg");
             wait_until_first_segment_is_replaced(&member).await;
@@ -225,18 +275,32 @@ async fn a_member_exits_without_writing_to_a_directory_that_replaced_its_own() {
             // Pause the member, so that it never finds the path empty.
             member.pause();
             let source = other.data_dir().join(name);
-            shell(&member, &format!("{removal} && cp -a '{}' {name}", source.display()));
+            shell(
+                &member,
+                &format!("{removal} && cp -a '{}' {name}", source.display()),
+            );
             // A segment with another name looks like the loss of the member's own.
-            shell(&member, "mv member/raft/*01.seg member/raft/0000000000000009.seg");
+            shell(
+                &member,
+                "mv member/raft/*01.seg member/raft/0000000000000009.seg",
+            );
             let before = describe_files(&directory);
             if is_terminated {
                 member.signal(rustix::process::Signal::TERM);
             }
             member.resume();
 
-            let status = member.wait_for_exit("its directory was replaced", TIMEOUT).await;
-            let (log, message) = (member.log(), format!("{name} was moved, deleted or replaced"));
-            assert!(!status.success() && log.contains(&message), "{removal}: {log}");
+            let status = member
+                .wait_for_exit("its directory was replaced", TIMEOUT)
+                .await;
+            let (log, message) = (
+                member.log(),
+                format!("{name} was moved, deleted or replaced"),
+            );
+            assert!(
+                !status.success() && log.contains(&message),
+                "{removal}: {log}"
+            );
             assert_eq!(describe_files(&directory), before, "{removal}");
         }
     })
@@ -250,7 +314,14 @@ async fn a_quiet_store_is_flushed() {
         let mut member = Member::start(Binary::MetaStore).await;
         put_keys(&member, 0..20).await;
         let store = member.data_dir().join("member/store");
-        let manifest_bytes = || files(&store, "MANIFEST").pop().unwrap().metadata().unwrap().len();
+        let manifest_bytes = || {
+            files(&store, "MANIFEST")
+                .pop()
+                .unwrap()
+                .metadata()
+                .unwrap()
+                .len()
+        };
         let before = manifest_bytes();
         // A flush appends several records, and counts only once the last one is written.
         eventually("the store is flushed", Duration::from_secs(150), || async {
@@ -274,10 +345,16 @@ async fn read_only_commands_write_nothing() {
     with_test_timeout(async {
         for engine in ["--engine=rocksdb", "--engine=memory"] {
             let flags = [engine, "--snapshot-count=15"];
-            let mut member = MemberBuilder::new(Binary::MetaStore).flags(&flags).start().await;
+            let mut member = MemberBuilder::new(Binary::MetaStore)
+                .flags(&flags)
+                .start()
+                .await;
             put_keys(&member, 0..20).await;
             let output = metastoreutl("verify", member.data_dir());
-            assert!(String::from_utf8_lossy(&output.stderr).contains("is locked"), "{output:?}");
+            assert!(
+                String::from_utf8_lossy(&output.stderr).contains("is locked"),
+                "{output:?}"
+            );
 
             member.kill();
             // A member would restore this copy.
@@ -286,7 +363,11 @@ async fn read_only_commands_write_nothing() {
             for command in ["verify", "hashkv", "inspect"] {
                 let output = metastoreutl(command, member.data_dir());
                 assert!(output.status.success(), "{output:?}");
-                assert_eq!(describe_files(member.data_dir()), before, "{command} {engine}");
+                assert_eq!(
+                    describe_files(member.data_dir()),
+                    before,
+                    "{command} {engine}"
+                );
             }
         }
     })
@@ -302,13 +383,24 @@ async fn a_run_as_root_warns_and_gives_no_file_away() {
         let mut member = Member::start(Binary::MetaStore).await;
         member.terminate().await;
         assert!(!member.log().contains("running as root"));
-        shell(&member, "chown -R 65534:65534 member && touch secret && ln secret member/link");
+        shell(
+            &member,
+            "chown -R 65534:65534 member && touch secret && ln secret member/link",
+        );
 
         member.restart().await;
         put_keys(&member, 0..5).await;
         member.terminate().await;
-        let command = format!("chown -R 65534:65534 '{}/member'", member.data_dir().display());
-        assert_eq!(member.log().matches(&command).count(), 1, "{}", member.log());
+        let command = format!(
+            "chown -R 65534:65534 '{}/member'",
+            member.data_dir().display()
+        );
+        assert_eq!(
+            member.log().matches(&command).count(),
+            1,
+            "{}",
+            member.log()
+        );
         shell(&member, "find secret -user 0 | grep .");
     })
     .await;
@@ -321,23 +413,43 @@ async fn a_file_system_that_lacks_an_operation_is_rejected_at_startup() {
             ("?link,linkat", "EPERM", "hard links"),
             ("flock", "ENOLCK", "file locks"),
             ("fsync", "EINVAL", "syncing directories"),
-            ("?rename,?renameat,renameat2", "ENOSYS", "renaming directories"),
+            (
+                "?rename,?renameat,renameat2",
+                "ENOSYS",
+                "renaming directories",
+            ),
         ] {
             let directory = tempfile::tempdir().unwrap();
             let builder = MemberBuilder::new(Binary::MetaStore).data_dir(directory.path());
             let output = Command::new("timeout")
                 .arg("60")
                 .arg(binaries::strace())
-                .args(["--follow-forks", "--seccomp-bpf", "--quiet=all", "--output=/dev/null"])
-                .args([format!("--trace={calls}"), format!("--inject={calls}:error={error}")])
+                .args([
+                    "--follow-forks",
+                    "--seccomp-bpf",
+                    "--quiet=all",
+                    "--output=/dev/null",
+                ])
+                .args([
+                    format!("--trace={calls}"),
+                    format!("--inject={calls}:error={error}"),
+                ])
                 .arg(Binary::MetaStore.path())
                 .args(builder.command_line())
                 .output()
                 .unwrap();
 
             let log = String::from_utf8_lossy(&output.stderr);
-            assert!(log.contains(&format!("does not support {operation}")), "{log}");
-            assert_eq!(fs::read_dir(directory.path().join("member")).unwrap().count(), 0);
+            assert!(
+                log.contains(&format!("does not support {operation}")),
+                "{log}"
+            );
+            assert_eq!(
+                fs::read_dir(directory.path().join("member"))
+                    .unwrap()
+                    .count(),
+                0
+            );
         }
     })
     .await;
@@ -348,7 +460,10 @@ async fn a_file_system_that_lacks_an_operation_is_rejected_at_startup() {
 async fn the_advice_for_a_repeated_copy_restores_all_keys() {
     with_test_timeout(async {
         let flags = ["--snapshot-count=15", "--snapshot-catchup-entries=1"];
-        let mut member = MemberBuilder::new(Binary::MetaStore).flags(&flags).start().await;
+        let mut member = MemberBuilder::new(Binary::MetaStore)
+            .flags(&flags)
+            .start()
+            .await;
         for keys in [0..20, 20..60] {
             put_keys(&member, keys).await;
             member.terminate().await;
@@ -357,12 +472,18 @@ async fn the_advice_for_a_repeated_copy_restores_all_keys() {
         }
         member.terminate().await;
 
-        let copy = member.builder().clone().data_dir(&member.data_dir().join("copy"));
+        let copy = member
+            .builder()
+            .clone()
+            .data_dir(&member.data_dir().join("copy"));
         let (_, log) = copy.clone().run_until_exit().await;
         let [older, newer] = &files(&member.data_dir().join("copy"), "marker-")[..] else {
             panic!("expected two markers");
         };
-        assert!(log.contains(&format!("delete all markers except {}", newer.display())), "{log}");
+        assert!(
+            log.contains(&format!("delete all markers except {}", newer.display())),
+            "{log}"
+        );
 
         fs::remove_file(older).unwrap();
         let member = copy.start().await;

@@ -1,4 +1,5 @@
-//! Scaling up a cluster. Each new member is initialized from a snapshot and then becomes the leader.
+//! Scaling up a cluster. Each new member is initialized from a snapshot and then becomes the
+//! leader.
 
 use std::time::{Duration, Instant};
 
@@ -16,9 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// A follower that is more than a few dozen entries behind gets a snapshot.
 const FLAGS: [&str; 2] = ["--snapshot-count=30", "--snapshot-catchup-entries=5"];
 
-/// At least every half second, a leader retries replication to a member that is down. During each attempt, the leader
-/// retains the entries that the member needs, so a test must write for at least this long before those entries are
-/// purged.
+/// At least every half second, a leader retries replication to a member that is down. During each
+/// attempt, the leader retains the entries that the member needs, so a test must write for at least
+/// this long before those entries are purged.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes until the leader has purged every entry currently in its Raft log.
@@ -26,7 +27,8 @@ async fn write_until_log_is_purged(cluster: &Cluster) {
     let leader = &cluster.members[cluster.leader().await];
     let client = leader.client();
     let snapshot_count = || leader.metric("etcd_debugging_snap_save_total_duration_seconds_count");
-    // A snapshot in progress may lack the newest entries, and the log is retained back to the second-to-last snapshot.
+    // A snapshot in progress may lack the newest entries, and the log is retained back to the
+    // second-to-last snapshot.
     let target = snapshot_count() + 3.0;
     let started = Instant::now();
     eventually("three snapshots are built", TIMEOUT, || async {
@@ -56,7 +58,9 @@ async fn wait_for_store_cleanup(member: &Member) {
     eventually("replaced stores are removed", TIMEOUT, || async {
         let entries = store.read_dir().into_iter().flatten().flatten();
         let stores = entries.filter(|entry| entry.path().is_dir()).count();
-        (stores <= 1).then_some(()).ok_or(format!("{stores} stores"))
+        (stores <= 1)
+            .then_some(())
+            .ok_or(format!("{stores} stores"))
     })
     .await;
 }
@@ -70,7 +74,10 @@ async fn make_leader(cluster: &Cluster, index: usize) {
         }
         let mut maintenance = cluster.members[leader].client().maintenance.clone();
         let result = maintenance
-            .move_leader(pb::MoveLeaderRequest { target_id, ..Default::default() })
+            .move_leader(pb::MoveLeaderRequest {
+                target_id,
+                ..Default::default()
+            })
             .await;
         result.map(drop).map_err(|error| error.to_string())
     })
@@ -90,7 +97,8 @@ async fn scale_up_to_five(engine: &str) {
         let (newest, _) = cluster.add_member(false).await;
         wait_for_snapshot(&cluster.members[newest]).await;
         if size == 3 {
-            // The new member builds its own snapshot, receives a newer one, and is killed before it becomes leader.
+            // The new member builds its own snapshot, receives a newer one, and is killed before it
+            // becomes leader.
             write_until_log_is_purged(&cluster).await;
             cluster.members[newest].kill();
             write_until_log_is_purged(&cluster).await;
@@ -140,25 +148,40 @@ async fn a_new_member_votes_as_soon_as_it_is_ready() {
 async fn a_removal_does_not_rely_on_a_member_that_cannot_vote_yet() {
     with_test_timeout(async {
         let link = Some(Link::default());
-        let options = ClusterOptions { link, ..ClusterOptions::new(Binary::MetaStore) };
+        let options = ClusterOptions {
+            link,
+            ..ClusterOptions::new(Binary::MetaStore)
+        };
         let mut cluster = Cluster::start_with_options(options, 3).await;
-        cluster.members[0].client().put("large", "v".repeat(1 << 20)).await.unwrap();
+        cluster.members[0]
+            .client()
+            .put("large", "v".repeat(1 << 20))
+            .await
+            .unwrap();
         // The new member responds to heartbeats, but never receives the large entry.
         let (newest, _) = cluster.spawn_member(false).await;
-        cluster.relays[newest].set(Link { stalls_at_bytes: Some(8192), ..Link::default() });
+        cluster.relays[newest].set(Link {
+            stalls_at_bytes: Some(8192),
+            ..Link::default()
+        });
         let leader = cluster.leader_except(Some(newest)).await.0;
         cluster.members[(leader + 1) % 3].kill();
         // A member counts as connected after five seconds.
         tokio::time::sleep(Duration::from_secs(8)).await;
         let id = member_id(&cluster.members[(leader + 2) % 3]).await;
         let mut client = cluster.members[leader].client();
-        let error = client.cluster.member_remove(pb::MemberRemoveRequest { id }).await.unwrap_err();
+        let error = client
+            .cluster
+            .member_remove(pb::MemberRemoveRequest { id })
+            .await
+            .unwrap_err();
         assert_eq!(error.message(), "etcdserver: unhealthy cluster");
     })
     .await;
 }
 
-/// To replace a member, operators add a new one, wait until it responds, and transfer leadership to it.
+/// To replace a member, operators add a new one, wait until it responds, and transfer leadership to
+/// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_new_member_can_become_leader_as_soon_as_it_responds() {
@@ -172,7 +195,10 @@ async fn a_new_member_can_become_leader_as_soon_as_it_responds() {
             let target_id = status.header.unwrap().member_id;
             let leader = cluster.members[cluster.leader().await].client();
             let mut maintenance = leader.maintenance.clone();
-            let request = pb::MoveLeaderRequest { target_id, ..Default::default() };
+            let request = pb::MoveLeaderRequest {
+                target_id,
+                ..Default::default()
+            };
             maintenance.move_leader(request).await.unwrap();
         }
     })

@@ -48,7 +48,10 @@ impl Proxy {
             .stderr(log)
             .spawn()
             .unwrap();
-        Self { process: KillOnDrop(child), address }
+        Self {
+            process: KillOnDrop(child),
+            address,
+        }
     }
 
     pub async fn start(binary: Binary, endpoints: &str, flags: &[&str]) -> Self {
@@ -78,7 +81,9 @@ impl Proxy {
         let text = String::from_utf8(text).unwrap();
         // Drop the client's own log lines, which contain timestamps.
         let lines = text.lines().filter(|line| !line.starts_with("{\"level\":"));
-        let lines: Vec<_> = lines.map(|line| line.replace(&self.address, "PROXY")).collect();
+        let lines: Vec<_> = lines
+            .map(|line| line.replace(&self.address, "PROXY"))
+            .collect();
         format!("{}\n{}", output.status, lines.join("\n"))
     }
 }
@@ -101,7 +106,9 @@ async fn start_both_proxies(flags: &[&str]) -> [(Proxy, Member); 2] {
         let proxy = Proxy::start(binary, &member.address(), flags).await;
         proxies.push((proxy, member));
     }
-    proxies.try_into().unwrap_or_else(|_| panic!("expected two proxies"))
+    proxies
+        .try_into()
+        .unwrap_or_else(|_| panic!("expected two proxies"))
 }
 
 /// Commands with deterministic output.
@@ -175,8 +182,11 @@ async fn a_namespace_isolates_its_keys() {
             assert_eq!(found.unwrap().value, "inside");
 
             // An open-ended range stops at the end of the namespace.
-            let all =
-                pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+            let all = pb::RangeRequest {
+                key: "\0".into(),
+                range_end: "\0".into(),
+                ..Default::default()
+            };
             let found = proxied.kv.clone().range(all).await.unwrap().into_inner();
             let keys: Vec<_> = found.kvs.iter().map(|pair| decode(pair).key).collect();
             assert_eq!(keys, ["a"]);
@@ -187,11 +197,20 @@ async fn a_namespace_isolates_its_keys() {
                 target_union: Some(pb::compare::TargetUnion::Value("inside".into())),
                 ..Default::default()
             };
-            let delete =
-                pb::DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
-            let operation = |request| pb::RequestOp { request: Some(request) };
+            let delete = pb::DeleteRangeRequest {
+                key: "a".into(),
+                prev_kv: true,
+                ..Default::default()
+            };
+            let operation = |request| pb::RequestOp {
+                request: Some(request),
+            };
             grant(&proxied, 77, 100).await;
-            let put = pb::PutRequest { key: "leased".into(), lease: 77, ..Default::default() };
+            let put = pb::PutRequest {
+                key: "leased".into(),
+                lease: 77,
+                ..Default::default()
+            };
             let txn = pb::TxnRequest {
                 compare: vec![compare],
                 success: vec![
@@ -210,7 +229,12 @@ async fn a_namespace_isolates_its_keys() {
             assert_eq!(decode(&deleted.prev_kvs[0]).key, "a");
 
             let ttl_request = pb::LeaseTimeToLiveRequest { id: 77, keys: true };
-            let response = proxied.lease.clone().lease_time_to_live(ttl_request).await.unwrap();
+            let response = proxied
+                .lease
+                .clone()
+                .lease_time_to_live(ttl_request)
+                .await
+                .unwrap();
             assert_eq!(response.into_inner().keys, ["leased"]);
 
             let mut watch = open_watch(
@@ -258,7 +282,9 @@ struct WatchStream {
 
 impl WatchStream {
     fn request(&self, request: RequestUnion) {
-        let request = pb::WatchRequest { request_union: Some(request) };
+        let request = pb::WatchRequest {
+            request_union: Some(request),
+        };
         self.requests.send(request).unwrap();
     }
 }
@@ -269,8 +295,15 @@ async fn open_stream(client: &Client, watches: Vec<pb::WatchCreateRequest>) -> W
     for watch in watches {
         requests.send(pb::WatchRequest::create(watch)).unwrap();
     }
-    let responses = client.watch.clone().watch(UnboundedReceiverStream::new(queue)).await;
-    WatchStream { responses: responses.unwrap().into_inner(), requests }
+    let responses = client
+        .watch
+        .clone()
+        .watch(UnboundedReceiverStream::new(queue))
+        .await;
+    WatchStream {
+        responses: responses.unwrap().into_inner(),
+        requests,
+    }
 }
 
 async fn next(watch: &mut WatchStream) -> pb::WatchResponse {
@@ -279,7 +312,11 @@ async fn next(watch: &mut WatchStream) -> pb::WatchResponse {
 
 async fn next_response(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
     let response = tokio::time::timeout(metastore_tests::scaled_timeout(TIMEOUT), responses.next());
-    response.await.expect("response timed out").unwrap().unwrap()
+    response
+        .await
+        .expect("response timed out")
+        .unwrap()
+        .unwrap()
 }
 
 async fn read_events(watch: &mut WatchStream, count: usize) -> Vec<metastore_proto::mvccpb::Event> {
@@ -295,15 +332,31 @@ async fn read_events(watch: &mut WatchStream, count: usize) -> Vec<metastore_pro
 /// The value of a metric without labels.
 fn metric(address: &str, path: &str, name: &str) -> f64 {
     let text = http::get(address, path).text();
-    let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));
-    line.unwrap_or_else(|| panic!("no {name} in {text}")).parse().unwrap()
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(&format!("{name} ")));
+    line.unwrap_or_else(|| panic!("no {name} in {text}"))
+        .parse()
+        .unwrap()
 }
 
 async fn wait_for_watchers(member: &Member, expected: std::ops::RangeInclusive<f64>) {
-    eventually(&format!("the member has {expected:?} watchers"), TIMEOUT, || async {
-        let watchers = metric(&member.address(), "/metrics", "etcd_debugging_mvcc_watcher_total");
-        if expected.contains(&watchers) { Ok(()) } else { Err(format!("{watchers} watchers")) }
-    })
+    eventually(
+        &format!("the member has {expected:?} watchers"),
+        TIMEOUT,
+        || async {
+            let watchers = metric(
+                &member.address(),
+                "/metrics",
+                "etcd_debugging_mvcc_watcher_total",
+            );
+            if expected.contains(&watchers) {
+                Ok(())
+            } else {
+                Err(format!("{watchers} watchers"))
+            }
+        },
+    )
     .await;
 }
 
@@ -328,8 +381,11 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 1 => first_revision,
                 _ => first_revision + 2,
             };
-            let create =
-                pb::WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
+            let create = pb::WatchCreateRequest {
+                key: "k".into(),
+                start_revision,
+                ..Default::default()
+            };
             watches.push((start_revision, open_watch(&client, create).await));
         }
         let mut revisions = vec![first_revision];
@@ -345,8 +401,11 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 0 => first_revision + 1,
                 revision => revision,
             };
-            let expected: Vec<_> =
-                revisions.iter().copied().filter(|item| *item >= first_expected_revision).collect();
+            let expected: Vec<_> = revisions
+                .iter()
+                .copied()
+                .filter(|item| *item >= first_expected_revision)
+                .collect();
             let events = read_events(watch, expected.len()).await;
             let observed: Vec<_> = events
                 .iter()
@@ -355,12 +414,18 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
             assert_eq!(observed, expected, "from {start_revision}");
         }
         wait_for_watchers(&member, 1.0..=1.0).await;
-        let coalesced =
-            metric(&proxy.address, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total");
+        let coalesced = metric(
+            &proxy.address,
+            "/proxy/metrics",
+            "etcd_grpc_proxy_watchers_coalescing_total",
+        );
         assert_eq!(coalesced, (WATCHES - 1) as f64);
         assert!(
-            metric(&proxy.address, "/proxy/metrics", "etcd_grpc_proxy_events_coalescing_total",)
-                > 0.0
+            metric(
+                &proxy.address,
+                "/proxy/metrics",
+                "etcd_grpc_proxy_events_coalescing_total",
+            ) > 0.0
         );
         drop(watches);
         wait_for_watchers(&member, 0.0..=0.0).await;
@@ -372,7 +437,11 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
 fn summarize(response: &pb::WatchResponse) -> (i64, bool, bool, i64, String, Vec<String>) {
     let events = response.events.iter().map(|event| {
         let has_prev_kv = event.prev_kv.is_some();
-        format!("{} {} {has_prev_kv}", event.r#type().as_str_name(), key(event))
+        format!(
+            "{} {} {has_prev_kv}",
+            event.r#type().as_str_name(),
+            key(event)
+        )
     });
     (
         response.watch_id,
@@ -402,23 +471,35 @@ async fn proxy_watch_responses_match_etcd() {
             let mut responses = Vec::new();
             // Use one stream at a time, since concurrent streams have no defined order.
             let filters = vec![pb::watch_create_request::FilterType::Noput.into()];
-            let without_puts = pb::WatchCreateRequest { filters, ..watch("b") };
-            let with_prev_kv = pb::WatchCreateRequest { prev_kv: true, ..watch("b") };
+            let without_puts = pb::WatchCreateRequest {
+                filters,
+                ..watch("b")
+            };
+            let with_prev_kv = pb::WatchCreateRequest {
+                prev_kv: true,
+                ..watch("b")
+            };
             let mut two_watch_stream = open_stream(&client, vec![without_puts, with_prev_kv]).await;
-            let mut created =
-                [next(&mut two_watch_stream).await, next(&mut two_watch_stream).await];
+            let mut created = [
+                next(&mut two_watch_stream).await,
+                next(&mut two_watch_stream).await,
+            ];
             created.sort_by_key(|response| response.watch_id);
             responses.extend(created.iter().map(summarize));
             client.put("b", "1").await.unwrap();
             responses.push(summarize(&next(&mut two_watch_stream).await));
             delete(&client, "b", "").await;
-            let mut deleted =
-                [next(&mut two_watch_stream).await, next(&mut two_watch_stream).await];
+            let mut deleted = [
+                next(&mut two_watch_stream).await,
+                next(&mut two_watch_stream).await,
+            ];
             deleted.sort_by_key(|response| response.watch_id);
             responses.extend(deleted.iter().map(summarize));
 
-            let watch_from =
-                |start_revision| pb::WatchCreateRequest { start_revision, ..watch("a") };
+            let watch_from = |start_revision| pb::WatchCreateRequest {
+                start_revision,
+                ..watch("a")
+            };
             let mut historical_stream = open_stream(&client, vec![watch_from(5)]).await;
             for _ in 0..2 {
                 responses.push(summarize(&next(&mut historical_stream).await));
@@ -431,7 +512,8 @@ async fn proxy_watch_responses_match_etcd() {
             // etcd's proxy omits the cancel reason.
             assert!(last.canceled && last.compact_revision == 4, "{last:?}");
 
-            // etcd's proxy can cancel a watch before creating it, so wait for each response before the next request.
+            // etcd's proxy can cancel a watch before creating it, so wait for each response before
+            // the next request.
             let mut canceled_stream = open_stream(&client, vec![watch("c")]).await;
             responses.push(summarize(&next(&mut canceled_stream).await));
             for request in [
@@ -451,14 +533,28 @@ async fn proxy_watch_responses_match_etcd() {
 /// Waits until MemberList returns exactly these proxies.
 async fn wait_for_member_list(client: &Client, proxies: &[&Proxy]) {
     let expected: BTreeSet<_> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
-    eventually(&format!("the listed proxies are {expected:?}"), TIMEOUT, || async {
-        let members = client.members().await.map_err(|error| error.to_string())?;
-        let names: BTreeSet<_> = members.iter().map(|member| &member.name).collect();
-        assert_eq!(names.len(), 1, "all proxies should report the same host name: {members:?}");
-        let found: BTreeSet<_> =
-            members.iter().map(|member| member.client_ur_ls[0].clone()).collect();
-        if found == expected { Ok(()) } else { Err(format!("{found:?}")) }
-    })
+    eventually(
+        &format!("the listed proxies are {expected:?}"),
+        TIMEOUT,
+        || async {
+            let members = client.members().await.map_err(|error| error.to_string())?;
+            let names: BTreeSet<_> = members.iter().map(|member| &member.name).collect();
+            assert_eq!(
+                names.len(),
+                1,
+                "all proxies should report the same host name: {members:?}"
+            );
+            let found: BTreeSet<_> = members
+                .iter()
+                .map(|member| member.client_ur_ls[0].clone())
+                .collect();
+            if found == expected {
+                Ok(())
+            } else {
+                Err(format!("{found:?}"))
+            }
+        },
+    )
     .await;
 }
 
@@ -481,7 +577,12 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
             ..Default::default()
         };
         let found = member.client().kv.clone().range(range).await.unwrap();
-        let mut entries = found.into_inner().kvs.iter().map(decode).collect::<Vec<_>>();
+        let mut entries = found
+            .into_inner()
+            .kvs
+            .iter()
+            .map(decode)
+            .collect::<Vec<_>>();
         for entry in &mut entries {
             for proxy in [&etcd, &ours] {
                 let text = String::from_utf8(entry.value.to_vec()).unwrap();
@@ -514,7 +615,11 @@ async fn serializable_reads_are_cached_until_a_write() {
             assert_eq!(value(client.get_serializable("a").await.unwrap()), "2");
             client.put("a", "3").await.unwrap();
             assert_eq!(value(client.get_serializable("a").await.unwrap()), "3");
-            let hits = metric(&proxy.address, "/proxy/metrics", "etcd_grpc_proxy_cache_hits_total");
+            let hits = metric(
+                &proxy.address,
+                "/proxy/metrics",
+                "etcd_grpc_proxy_cache_hits_total",
+            );
             assert!(hits >= 2.0, "{hits}");
         }
     })
@@ -523,14 +628,19 @@ async fn serializable_reads_are_cached_until_a_write() {
 
 /// Logs in with the password `secret`, and returns the token.
 async fn log_in(client: &Client, name: &str) -> String {
-    let request = pb::AuthenticateRequest { name: name.to_owned(), password: "secret".to_owned() };
+    let request = pb::AuthenticateRequest {
+        name: name.to_owned(),
+        password: "secret".to_owned(),
+    };
     let mut auth = AuthClient::new(client.channel.clone());
     auth.authenticate(request).await.unwrap().into_inner().token
 }
 
 fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("token", token.parse().unwrap());
+    request
+        .metadata_mut()
+        .insert("token", token.parse().unwrap());
     request
 }
 
@@ -569,17 +679,27 @@ async fn the_cache_and_watches_are_not_shared_between_users() {
         // Responses cached for root are not served to other users.
         kv.range(with_token(range("v"), &root_token)).await.unwrap();
         kv.range(with_token(range("u"), &user_token)).await.unwrap();
-        let denied = kv.range(with_token(range("v"), &user_token)).await.unwrap_err();
+        let denied = kv
+            .range(with_token(range("v"), &user_token))
+            .await
+            .unwrap_err();
         assert_eq!(denied.message(), "etcdserver: permission denied");
         let anonymous = kv.range(range("v")).await.unwrap_err();
         assert_eq!(anonymous.message(), "etcdserver: user name is empty");
 
         // Root's watches are not shared with other users either.
-        let create = pb::WatchCreateRequest { key: "v".into(), ..Default::default() };
+        let create = pb::WatchCreateRequest {
+            key: "v".into(),
+            ..Default::default()
+        };
         let mut streams = Vec::new();
         for token in [&root_token, &user_token] {
             let requests = watch_requests(create.clone());
-            let stream = client.watch.clone().watch(with_token(requests, token)).await;
+            let stream = client
+                .watch
+                .clone()
+                .watch(with_token(requests, token))
+                .await;
             let mut responses = stream.unwrap().into_inner();
             streams.push((next_response(&mut responses).await, responses));
         }
@@ -610,12 +730,19 @@ async fn every_service_is_proxied() {
         }
 
         let mut locks = LockClient::new(client.channel.clone());
-        let lock = LockRequest { name: "l".into(), lease: 5 };
+        let lock = LockRequest {
+            name: "l".into(),
+            lease: 5,
+        };
         let key = locks.lock(lock).await.unwrap().into_inner().key;
         locks.unlock(UnlockRequest { key }).await.unwrap();
 
         let mut maintenance = client.maintenance.clone();
-        let mut snapshot = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+        let mut snapshot = maintenance
+            .snapshot(pb::SnapshotRequest {})
+            .await
+            .unwrap()
+            .into_inner();
         let mut bytes = 0;
         while let Some(chunk) = snapshot.next().await {
             bytes += chunk.unwrap().blob.len();
@@ -629,17 +756,27 @@ async fn every_service_is_proxied() {
 
         let mut kv = client.kv.clone();
         client.put("a", "1").await.unwrap();
-        let range = pb::RangeRequest { key: "a".into(), ..Default::default() };
+        let range = pb::RangeRequest {
+            key: "a".into(),
+            ..Default::default()
+        };
         let mut chunks = kv.range_stream(range).await.unwrap().into_inner();
         let mut pairs = 0;
         while let Some(chunk) = chunks.next().await {
-            pairs += chunk.unwrap().range_response.map_or(0, |item| item.kvs.len());
+            pairs += chunk
+                .unwrap()
+                .range_response
+                .map_or(0, |item| item.kvs.len());
         }
         assert_eq!(pairs, 1);
 
         let too_large = client.put("large", vec![0; 1_600_000]).await.unwrap_err();
         assert_eq!(too_large.code(), Code::ResourceExhausted);
-        assert!(too_large.message().contains("trying to send message larger than max"));
+        assert!(
+            too_large
+                .message()
+                .contains("trying to send message larger than max")
+        );
     })
     .await;
 }
@@ -650,13 +787,17 @@ async fn a_call_may_outlast_the_keepalive_interval() {
         let member = Member::start(server_under_test()).await;
         let flags = ["--dial-keepalive-time=1s"];
         let proxy = Proxy::start(server_under_test(), &member.address(), &flags).await;
-        let lock = LockRequest { name: "l".into(), lease: 0 };
+        let lock = LockRequest {
+            name: "l".into(),
+            lease: 0,
+        };
         let mut direct = LockClient::new(member.client().channel);
         let held_lock = direct.lock(lock.clone()).await.unwrap().into_inner();
         let mut proxied = LockClient::new(proxy.client().channel);
         let pending_lock = tokio::spawn(async move { proxied.lock(lock).await });
-        // A member closes the connection after three pings that violate its minimum interval of five seconds. Wait long
-        // enough for that to happen if the proxy pings every second.
+        // A member closes the connection after three pings that violate its minimum interval of
+        // five seconds. Wait long enough for that to happen if the proxy pings every
+        // second.
         tokio::time::sleep(Duration::from_secs(6)).await;
         let key = held_lock.key;
         direct.unlock(UnlockRequest { key }).await.unwrap();
@@ -673,12 +814,17 @@ async fn the_proxy_fails_over_between_members() {
         let proxy = Proxy::start(server_under_test(), &endpoints.join(","), &[]).await;
         let client = proxy.client();
         client.put("a", "1").await.unwrap();
-        let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+        let create = pb::WatchCreateRequest {
+            key: "a".into(),
+            ..Default::default()
+        };
         let mut watch = open_watch(&client, create).await;
         for victim in 0..3 {
             cluster.members[victim].kill();
-            let put_revision =
-                retry("the remaining members serve writes", TIMEOUT, || client.put("a", "2")).await;
+            let put_revision = retry("the remaining members serve writes", TIMEOUT, || {
+                client.put("a", "2")
+            })
+            .await;
             loop {
                 let event = read_events(&mut watch, 1).await.pop().unwrap();
                 if decode(event.kv.as_ref().unwrap()).mod_revision == put_revision {
@@ -704,7 +850,9 @@ async fn an_unresponsive_member_does_not_block_calls() {
         let proxy = Proxy::start(server_under_test(), &endpoints, &[]).await;
         let client = proxy.client();
         for _ in 0..20 {
-            within_secs(2, "the put returns", client.put("a", "1")).await.unwrap();
+            within_secs(2, "the put returns", client.put("a", "1"))
+                .await
+                .unwrap();
         }
     })
     .await;
@@ -717,8 +865,10 @@ async fn proxy_health_and_metrics_match_etcd() {
         let mut metric_families = Vec::new();
         for (proxy, mut member) in start_both_proxies(&["--enable-pprof"]).await {
             let address = &proxy.address;
-            let (health, proxy_health) =
-                (http::get(address, "/health"), http::get(address, "/proxy/health"));
+            let (health, proxy_health) = (
+                http::get(address, "/health"),
+                http::get(address, "/proxy/health"),
+            );
             for response in [&health, &proxy_health] {
                 assert_eq!(response.status, 200, "{}", response.text());
                 assert_eq!(response.text(), r#"{"health":"true","reason":""}"#);
@@ -765,8 +915,11 @@ async fn proxy_uses_tls_to_clients_and_members() {
         let issue = |name: &str, common_name: &str| -> CertPair {
             issuer.issue(dir.path(), name, request(common_name))
         };
-        let (server, client, without_cn) =
-            (issue("server", "server"), issue("client", "client"), issue("nameless", ""));
+        let (server, client, without_cn) = (
+            issue("server", "server"),
+            issue("client", "client"),
+            issue("nameless", ""),
+        );
         let flag = |name: &str, path: &std::path::Path| format!("--{name}={}", path.display());
         let member = MemberBuilder::new(server_under_test())
             .client_tls()
@@ -786,7 +939,8 @@ async fn proxy_uses_tls_to_clients_and_members() {
         ];
         let with_cn = [flag("cert", &client.cert), flag("key", &client.key)];
         let endpoint = format!("https://{}", member.address());
-        // With a common name in the proxy's certificate, the cluster would treat all clients as that user.
+        // With a common name in the proxy's certificate, the cluster would treat all clients as
+        // that user.
         let bad_flags = [&flags[..], &with_cn[..]].concat();
         let bad_flags: Vec<&str> = bad_flags.iter().map(String::as_str).collect();
         for binary in [Binary::Etcd, server_under_test()] {
@@ -826,8 +980,11 @@ async fn auto_tls_generates_a_proxy_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("proxy");
         let data_flag = format!("--data-dir={}", data.display());
-        let proxy =
-            Proxy::spawn(server_under_test(), &member.address(), &["--auto-tls", &data_flag]);
+        let proxy = Proxy::spawn(
+            server_under_test(),
+            &member.address(),
+            &["--auto-tls", &data_flag],
+        );
         let certificate = data.join("fixtures/proxy/cert.pem");
         let ca = certificate.to_str().unwrap();
         eventually("the proxy responds", TIMEOUT, || async {
@@ -836,15 +993,19 @@ async fn auto_tls_generates_a_proxy_certificate() {
                 .args(["put", "a", "1"])
                 .output()
                 .unwrap();
-            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+            if output.status.success() {
+                Ok(())
+            } else {
+                Err(format!("{output:?}"))
+            }
         })
         .await;
     })
     .await;
 }
 
-/// Extracts the logged calls: message, service, method, error and content. Masks headers and the fields that either
-/// proxy omits.
+/// Extracts the logged calls: message, service, method, error and content. Masks headers and the
+/// fields that either proxy omits.
 fn logged_calls(log: &str) -> Vec<String> {
     fn mask(value: &mut serde_json::Value) {
         match value {
@@ -868,11 +1029,21 @@ fn logged_calls(log: &str) -> Vec<String> {
         if !text.contains("payload logged as") || line["grpc.method"] == "Check" {
             continue;
         }
-        let side = if text.starts_with("received") { "request" } else { "response" };
+        let side = if text.starts_with("received") {
+            "request"
+        } else {
+            "response"
+        };
         let content = line[format!("grpc.{side}.content")].as_str().unwrap();
         let mut content: serde_json::Value = serde_json::from_str(content).unwrap_or_default();
         mask(&mut content);
-        assert!(line["peer.address"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
+        assert!(
+            line["peer.address"]
+                .as_str()
+                .unwrap()
+                .starts_with("127.0.0.1:"),
+            "{line}"
+        );
         calls.push(format!(
             "{text}: {} {} {} {content}",
             line["grpc.service"],
@@ -896,8 +1067,9 @@ async fn synced_endpoints_are_logged() {
     );
     eventually("the advertised URL is logged", TIMEOUT, || async {
         let log = std::fs::read_to_string(log.path()).unwrap();
-        let is_logged =
-            log.lines().any(|line| line.contains("autoSync") && line.contains(&member.endpoint()));
+        let is_logged = log
+            .lines()
+            .any(|line| line.contains("autoSync") && line.contains(&member.endpoint()));
         if is_logged { Ok(()) } else { Err(log) }
     })
     .await;
@@ -941,7 +1113,10 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
         let [etcd_calls, our_calls] = [&logs[0], &logs[1]].map(|log| logged_calls(log));
         // Ignore the readiness polls before the first Put.
         let from_first_put = |calls: Vec<String>| -> Vec<String> {
-            calls.into_iter().skip_while(|call| !call.contains("\"Put\"")).collect()
+            calls
+                .into_iter()
+                .skip_while(|call| !call.contains("\"Put\""))
+                .collect()
         };
         let (etcd_calls, our_calls) = (from_first_put(etcd_calls), from_first_put(our_calls));
         assert!(etcd_calls.len() >= 24, "{etcd_calls:#?}");
@@ -967,9 +1142,20 @@ fn invalid_proxy_flags_are_rejected() {
             (&["grpc-proxy", "start", "--resolver-prefix=a"], 1),
             (&["grpc-proxy", "start", "--resolver-ttl=1"], 1),
             (&["grpc-proxy", "start", "--tls-min-version=TLS1.1"], 1),
-            (&["grpc-proxy", "start", "--cert-file=/none", "--key-file=/none"], 1),
+            (
+                &[
+                    "grpc-proxy",
+                    "start",
+                    "--cert-file=/none",
+                    "--key-file=/none",
+                ],
+                1,
+            ),
             (&["grpc-proxy", "start", "--listen-addr=nonsense"], 1),
-            (&["grpc-proxy", "start", "--cacert=/none", "--cert=/none"], 1),
+            (
+                &["grpc-proxy", "start", "--cacert=/none", "--cert=/none"],
+                1,
+            ),
         ] {
             let output = Command::new(binary.path()).args(arguments).output();
             let code = output.unwrap().status.code();
@@ -980,13 +1166,18 @@ fn invalid_proxy_flags_are_rejected() {
 
 /// Returns the flag names in the proxy's help text.
 fn proxy_flag_names(binary: Binary) -> BTreeSet<String> {
-    let output =
-        Command::new(binary.path()).args(["grpc-proxy", "start", "--help"]).output().unwrap();
+    let output = Command::new(binary.path())
+        .args(["grpc-proxy", "start", "--help"])
+        .output()
+        .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     text.split_whitespace()
         .filter_map(|word| word.strip_prefix("--"))
         .map(|word| word.split(['=', '[']).next().unwrap().to_owned())
-        .filter(|name| name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '-'))
+        .filter(|name| {
+            name.chars()
+                .all(|letter| letter.is_ascii_lowercase() || letter == '-')
+        })
         .collect()
 }
 

@@ -1,4 +1,5 @@
-//! Range deletions too large to buffer in memory, which are spilled to the store before they commit.
+//! Range deletions too large to buffer in memory, which are spilled to the store before they
+//! commit.
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::client::revision;
@@ -24,8 +25,13 @@ async fn large_deletion_is_watchable_and_durable() {
         let mut cluster =
             Cluster::start_with(Binary::MetaStore, 3, &["--memory-budget-bytes=256"]).await;
         let log = cluster.members[0].log();
-        let warning = log.lines().find(|line| line.contains("adjusted --memory-budget-bytes"));
-        assert!(warning.unwrap().contains("67108864"), "the minimum budget applies");
+        let warning = log
+            .lines()
+            .find(|line| line.contains("adjusted --memory-budget-bytes"));
+        assert!(
+            warning.unwrap().contains("67108864"),
+            "the minimum budget applies"
+        );
         let client = cluster.clients().remove(cluster.leader().await);
         put_long_keys(&client, "/pods/").await;
         let mut watch = watch(&client).await;
@@ -34,22 +40,38 @@ async fn large_deletion_is_watchable_and_durable() {
             range_end: "/pods0".into(),
             prev_kv: false,
         };
-        let delete_response =
-            client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
+        let delete_response = client
+            .kv
+            .clone()
+            .delete_range(delete.clone())
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!(delete_response.deleted, KEYS as i64);
         compact(&client, client.put("other", "").await.unwrap()).await;
         assert_eq!(watch.message().await.unwrap().unwrap().events.len(), KEYS);
 
         put_long_keys(&client, "/pods/").await;
-        let delete_response =
-            client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
+        let delete_response = client
+            .kv
+            .clone()
+            .delete_range(delete.clone())
+            .await
+            .unwrap()
+            .into_inner();
         cluster.members.iter_mut().for_each(|member| member.kill());
         cluster.restart_all().await;
-        let list =
-            pb::RangeRequest { key: delete.key, range_end: delete.range_end, ..Default::default() };
+        let list = pb::RangeRequest {
+            key: delete.key,
+            range_end: delete.range_end,
+            ..Default::default()
+        };
         for client in cluster.clients() {
             for (revision, keys) in [(0, 0), (revision(delete_response.header) - 1, KEYS)] {
-                let request = pb::RangeRequest { revision, ..list.clone() };
+                let request = pb::RangeRequest {
+                    revision,
+                    ..list.clone()
+                };
                 let response = client.kv.clone().range(request).await.unwrap().into_inner();
                 assert_eq!((response.kvs.len(), response.count), (keys, keys as i64));
             }

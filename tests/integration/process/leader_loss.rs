@@ -27,7 +27,11 @@ async fn writes_through_followers_survive_killing_the_leader() {
                     version += 1;
                 }
                 let (pair, _) = client.get(key).await.unwrap();
-                assert_eq!(pair.unwrap().version, version, "each write is applied exactly once");
+                assert_eq!(
+                    pair.unwrap().version,
+                    version,
+                    "each write is applied exactly once"
+                );
             };
             let kill_leader = async {
                 for _ in 0..10 {
@@ -37,7 +41,10 @@ async fn writes_through_followers_survive_killing_the_leader() {
                 client.put("some", "").await.unwrap();
                 stop.store(true, Ordering::Relaxed);
             };
-            tokio::join!(futures::future::join_all((0..WRITERS).map(write)), kill_leader);
+            tokio::join!(
+                futures::future::join_all((0..WRITERS).map(write)),
+                kill_leader
+            );
             cluster.members[leader].restart().await;
         }
         cluster.assert_equal_hashes().await;

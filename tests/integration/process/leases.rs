@@ -32,8 +32,8 @@ async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
     }
 }
 
-/// Keeps a lease alive like clientv3. Returns the reason when a client would give up: the lease has expired, or there
-/// was no response for a whole TTL.
+/// Keeps a lease alive like clientv3. Returns the reason when a client would give up: the lease has
+/// expired, or there was no response for a whole TTL.
 async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
     let ttl_duration = Duration::from_secs(ttl.unsigned_abs());
     let mut renewed_at = Instant::now();
@@ -89,8 +89,11 @@ async fn renewed_leases_survive_and_others_expire() {
         let client = cluster.members[(leader + 1) % 3].client();
         let grant_with_key = async |id| {
             grant(&client, id, TTL).await;
-            let put =
-                pb::PutRequest { key: format!("k{id}").into(), lease: id, ..Default::default() };
+            let put = pb::PutRequest {
+                key: format!("k{id}").into(),
+                lease: id,
+                ..Default::default()
+            };
             client.kv.clone().put(put).await.unwrap();
         };
         grant_with_key(1).await;
@@ -106,12 +109,19 @@ async fn renewed_leases_survive_and_others_expire() {
             }
         })
         .await;
-        assert!(requested_at.elapsed() >= ttl, "expired early, after {:?}", requested_at.elapsed());
+        assert!(
+            requested_at.elapsed() >= ttl,
+            "expired early, after {:?}",
+            requested_at.elapsed()
+        );
         // Without renewals, lease 1 would have expired together with lease 2.
         if let Ok(reason) = tokio::time::timeout(ttl / 2, &mut renewer).await {
             panic!("keep-alive failed: {reason:?}");
         }
-        assert!(client.get("k1").await.unwrap().0.is_some(), "the renewed lease expired");
+        assert!(
+            client.get("k1").await.unwrap().0.is_some(),
+            "the renewed lease expired"
+        );
         cluster.members[leader].restart().await;
         cluster.assert_equal_hashes().await;
     })
@@ -126,7 +136,10 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let holder = cluster.members[0].client();
         grant(&holder, 1, TTL).await;
-        let lock = |lease| LockRequest { name: "lock".into(), lease };
+        let lock = |lease| LockRequest {
+            name: "lock".into(),
+            lease,
+        };
         let mut locks = LockClient::new(holder.channel.clone());
         locks.lock(lock(1)).await.unwrap();
         let mut renewer = tokio::spawn(keep_alive(holder.clone(), 1, TTL));
@@ -150,7 +163,8 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
                 "killed" => cluster.members[leader].kill(),
                 "paused" => cluster.members[leader].pause(),
                 _ => {
-                    // Give the leader a tenth of its CPU time: too little to keep up, but enough to stay leader.
+                    // Give the leader a tenth of its CPU time: too little to keep up, but enough to
+                    // stay leader.
                     for _ in 0..20 {
                         cluster.members[leader].pause();
                         tokio::time::sleep(Duration::from_millis(180)).await;
@@ -164,7 +178,10 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
             if let Ok(reason) = tokio::time::timeout(two_ttls, &mut renewer).await {
                 panic!("the lock was lost when the leader was {fault}: {reason:?}");
             }
-            assert!(!contender.is_finished(), "{fault}: two clients hold the lock");
+            assert!(
+                !contender.is_finished(),
+                "{fault}: two clients hold the lock"
+            );
             match fault {
                 "killed" => cluster.members[leader].restart().await,
                 "paused" => cluster.members[leader].resume(),
@@ -178,15 +195,19 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
     .await;
 }
 
-/// A new leader does not know the remaining TTLs right away. It must not report a lease as missing in the meantime,
-/// because clients would conclude that the lease has expired.
+/// A new leader does not know the remaining TTLs right away. It must not report a lease as missing
+/// in the meantime, because clients would conclude that the lease has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
     with_test_timeout(async {
         const TTL: i64 = 600;
         let cluster = Cluster::start(server_under_test(), 3).await;
         grant(&cluster.members[0].client(), 1, TTL).await;
-        let put = pb::PutRequest { key: "a".into(), lease: 1, ..Default::default() };
+        let put = pb::PutRequest {
+            key: "a".into(),
+            lease: 1,
+            ..Default::default()
+        };
         let mut kv = cluster.members[0].client().kv;
         kv.put(put).await.unwrap();
         let stop = AtomicBool::new(false);
@@ -231,16 +252,22 @@ async fn put_many(client: &Client, keys: usize, lease: i64) {
     for first in (0..keys).step_by(KEYS_PER_TXN) {
         let numbers = first..keys.min(first + KEYS_PER_TXN);
         let txn = put_txn(numbers.map(|number| format!("many/{number:08}")), lease);
-        // An unoptimized build on a busy machine can exceed the request timeout. The puts are idempotent, so retry.
+        // An unoptimized build on a busy machine can exceed the request timeout. The puts are
+        // idempotent, so retry.
         eventually("the keys are written", Duration::from_secs(30), || async {
-            client.kv.clone().txn(txn.clone()).await.map_err(|error| error.to_string())
+            client
+                .kv
+                .clone()
+                .txn(txn.clone())
+                .await
+                .map_err(|error| error.to_string())
         })
         .await;
     }
 }
 
-/// A leader with a long apply backlog rejects a renewal. The follower that forwarded the renewal must not report the
-/// lease as expired.
+/// A leader with a long apply backlog rejects a renewal. The follower that forwarded the renewal
+/// must not report the lease as expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_follower_does_not_report_a_lease_as_expired_while_the_leader_is_busy() {

@@ -20,18 +20,30 @@ const MEBIBYTE: usize = 1 << 20;
 
 /// A connection gets 12 MiB each for requests, for watches and for lists.
 async fn start_small_member() -> Member {
-    MemberBuilder::new(Binary::MetaStore).flag("--memory-budget-bytes=67108864").start().await
+    MemberBuilder::new(Binary::MetaStore)
+        .flag("--memory-budget-bytes=67108864")
+        .start()
+        .await
 }
 
 async fn put_values(client: &Client, count: usize, bytes: usize) -> pb::RangeRequest {
     for number in 0..count {
-        client.put(format!("k/{number}"), vec![b'v'; bytes]).await.unwrap();
+        client
+            .put(format!("k/{number}"), vec![b'v'; bytes])
+            .await
+            .unwrap();
     }
-    pb::RangeRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() }
+    pb::RangeRequest {
+        key: "k/".into(),
+        range_end: "k0".into(),
+        ..Default::default()
+    }
 }
 
 fn operation(request: pb::request_op::Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
+    pb::RequestOp {
+        request: Some(request),
+    }
 }
 
 struct WatchStream {
@@ -42,12 +54,21 @@ struct WatchStream {
 impl WatchStream {
     async fn open(client: &Client) -> Self {
         let (requests, receiver) = mpsc::channel(64);
-        let responses = client.watch.clone().watch(ReceiverStream::new(receiver)).await;
-        Self { requests, responses: responses.unwrap().into_inner() }
+        let responses = client
+            .watch
+            .clone()
+            .watch(ReceiverStream::new(receiver))
+            .await;
+        Self {
+            requests,
+            responses: responses.unwrap().into_inner(),
+        }
     }
 
     async fn request(&mut self, union: RequestUnion) -> pb::WatchResponse {
-        let request = pb::WatchRequest { request_union: Some(union) };
+        let request = pb::WatchRequest {
+            request_union: Some(union),
+        };
         self.requests.send(request).await.unwrap();
         let response = tokio::time::timeout(scaled_timeout(TIMEOUT), self.responses.next()).await;
         response.expect("response timed out").unwrap().unwrap()
@@ -56,10 +77,18 @@ impl WatchStream {
     /// Creates a watch on a key of 1 MiB. Returns its ID, or the cancel reason.
     async fn create(&mut self, start_revision: i64) -> Result<i64, String> {
         let key = vec![b'k'; MEBIBYTE].into();
-        let create = pb::WatchCreateRequest { key, start_revision, ..Default::default() };
+        let create = pb::WatchCreateRequest {
+            key,
+            start_revision,
+            ..Default::default()
+        };
         let response = self.request(RequestUnion::CreateRequest(create)).await;
         assert!(response.created);
-        if response.canceled { Err(response.cancel_reason) } else { Ok(response.watch_id) }
+        if response.canceled {
+            Err(response.cancel_reason)
+        } else {
+            Ok(response.watch_id)
+        }
     }
 
     /// Creates watches until one is rejected, and returns how many were created.
@@ -75,7 +104,11 @@ impl WatchStream {
 
     async fn cancel(&mut self, watch_id: i64) {
         let cancel = pb::WatchCancelRequest { watch_id };
-        assert!(self.request(RequestUnion::CancelRequest(cancel)).await.canceled);
+        assert!(
+            self.request(RequestUnion::CancelRequest(cancel))
+                .await
+                .canceled
+        );
     }
 }
 
@@ -89,7 +122,16 @@ async fn the_watches_of_one_connection_leave_memory_for_others() {
 
         let mut stream = WatchStream::open(&client).await;
         let compacted = stream.create(1).await.unwrap();
-        assert_eq!(stream.responses.next().await.unwrap().unwrap().compact_revision, 2);
+        assert_eq!(
+            stream
+                .responses
+                .next()
+                .await
+                .unwrap()
+                .unwrap()
+                .compact_revision,
+            2
+        );
         assert!(stream.create(-1).await.unwrap_err().contains("compacted"));
         let first = stream.create(0).await.unwrap();
         assert_eq!(stream.fill().await, 10);
@@ -101,12 +143,20 @@ async fn the_watches_of_one_connection_leave_memory_for_others() {
         assert_eq!(stream.fill().await, 1);
 
         client.put("a", vec![b'v'; MEBIBYTE]).await.unwrap();
-        WatchStream::open(&member.client()).await.create(0).await.unwrap();
+        WatchStream::open(&member.client())
+            .await
+            .create(0)
+            .await
+            .unwrap();
 
         drop(stream);
         retry("closing a stream releases its watches", TIMEOUT, || async {
             let created = WatchStream::open(&client).await.fill().await;
-            if created == 11 { Ok(()) } else { Err(tonic::Status::unknown(created.to_string())) }
+            if created == 11 {
+                Ok(())
+            } else {
+                Err(tonic::Status::unknown(created.to_string()))
+            }
         })
         .await;
     })
@@ -138,11 +188,17 @@ async fn a_flood_of_writes_is_shed_reported_and_not_applied() {
             }
         }
 
-        assert_eq!(other.get("flood").await.unwrap().0.unwrap().version, applied);
+        assert_eq!(
+            other.get("flood").await.unwrap().0.unwrap().version,
+            applied
+        );
         assert!(member.metric("metastore_throttled_requests_total") >= f64::from(rejected));
         assert!(member.log().contains(r#""heaviest-client":"127.0.0.1:"#));
         let events = http::get(&member.address(), "/recent.json").text();
-        assert!(events.contains("the heaviest client is 127.0.0.1:"), "{events}");
+        assert!(
+            events.contains("the heaviest client is 127.0.0.1:"),
+            "{events}"
+        );
     })
     .await;
 }
@@ -159,14 +215,26 @@ async fn reads_over_the_memory_budget_wait_and_return_all_keys() {
         let lists = join_all((0..4).map(|_| async { kv().range(list.clone()).await }));
         let gets = join_all((0..30).map(|_| client.get("k/1")));
         let (lists, gets) = tokio::join!(lists, gets);
-        assert!(lists.into_iter().all(|list| list.unwrap().into_inner().kvs.len() == 40));
+        assert!(
+            lists
+                .into_iter()
+                .all(|list| list.unwrap().into_inner().kvs.len() == 40)
+        );
         assert!(gets.into_iter().all(|get| get.unwrap().0.is_some()));
 
         let read = operation(pb::request_op::Request::RequestRange(list.clone()));
-        let put = pb::PutRequest { key: "other".into(), ..Default::default() };
+        let put = pb::PutRequest {
+            key: "other".into(),
+            ..Default::default()
+        };
         let put = operation(pb::request_op::Request::RequestPut(put));
         for success in [vec![read.clone()], vec![read, put]] {
-            let response = kv().txn(pb::TxnRequest { success, ..Default::default() }).await;
+            let response = kv()
+                .txn(pb::TxnRequest {
+                    success,
+                    ..Default::default()
+                })
+                .await;
             let response = response.unwrap().into_inner().responses.remove(0).response;
             let Some(pb::response_op::Response::ResponseRange(page)) = response else {
                 panic!("expected a range response");

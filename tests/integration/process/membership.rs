@@ -22,7 +22,12 @@ async fn remove(cluster: &Cluster, via_index: usize, id: u64) {
     let client = cluster.members[via_index].client();
     eventually("the member is removed", CHANGE_TIMEOUT, || async {
         let request = pb::MemberRemoveRequest { id };
-        client.cluster.clone().member_remove(request).await.map_err(|error| error.to_string())
+        client
+            .cluster
+            .clone()
+            .member_remove(request)
+            .await
+            .map_err(|error| error.to_string())
     })
     .await;
 }
@@ -31,7 +36,12 @@ async fn promote(cluster: &Cluster, id: u64) {
     let client = cluster.members[0].client();
     eventually("the learner is promoted", CHANGE_TIMEOUT, || async {
         let request = pb::MemberPromoteRequest { id };
-        client.cluster.clone().member_promote(request).await.map_err(|error| error.to_string())
+        client
+            .cluster
+            .clone()
+            .member_promote(request)
+            .await
+            .map_err(|error| error.to_string())
     })
     .await;
 }
@@ -41,7 +51,8 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(server_under_test(), 1).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
-        load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
+        load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
+            .await;
         let mut added_members = Vec::new();
         for is_learner in [true, false] {
             let (index, id) = cluster.add_member(is_learner).await;
@@ -50,13 +61,18 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 assert!(status.is_learner);
                 promote(&cluster, id).await;
             }
-            load.wait_for_progress(PROGRESS_WRITES, "writes succeed after scaling up").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed after scaling up")
+                .await;
             added_members.push((index, id));
         }
 
         let members = cluster.members[0].client().members().await.unwrap();
         assert_eq!(members.len(), 3);
-        assert!(members.iter().all(|member| !member.is_learner && !member.name.is_empty()));
+        assert!(
+            members
+                .iter()
+                .all(|member| !member.is_learner && !member.name.is_empty())
+        );
 
         for (index, id) in added_members {
             remove(&cluster, 0, id).await;
@@ -64,7 +80,8 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 .wait_for_exit("it was removed from the cluster", CHANGE_TIMEOUT)
                 .await;
             eprintln!("the removed member exited with {status}");
-            load.wait_for_progress(PROGRESS_WRITES, "writes succeed after scaling down").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed after scaling down")
+                .await;
             let remaining = cluster.members[0].client().members().await.unwrap();
             assert!(remaining.iter().all(|member| member.id != id));
         }
@@ -87,15 +104,18 @@ async fn a_removed_member_cannot_rejoin() {
         // The removed member must exit without accepting a write.
         cluster.members[victim].respawn();
         let client = cluster.members[victim].client();
-        let message =
-            eventually("the removed member exits or rejects the write", CHANGE_TIMEOUT, || async {
+        let message = eventually(
+            "the removed member exits or rejects the write",
+            CHANGE_TIMEOUT,
+            || async {
                 match tokio::time::timeout(Duration::from_secs(1), client.put("a", "2")).await {
                     Ok(Ok(revision)) => panic!("a removed member wrote revision {revision}"),
                     Ok(Err(error)) => Ok(error.to_string()),
                     Err(_) => Err("timed out".to_owned()),
                 }
-            })
-            .await;
+            },
+        )
+        .await;
         eprintln!("the removed member returned: {message}");
         let status = cluster.members[victim]
             .wait_for_exit("it was removed while it was down", CHANGE_TIMEOUT)
@@ -103,7 +123,15 @@ async fn a_removed_member_cannot_rejoin() {
         assert_eq!(status.code(), Some(1), "startup must fail");
         let (pair, _) = cluster.members[other].client().get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "1");
-        assert_eq!(cluster.members[other].client().members().await.unwrap().len(), 2);
+        assert_eq!(
+            cluster.members[other]
+                .client()
+                .members()
+                .await
+                .unwrap()
+                .len(),
+            2
+        );
     })
     .await;
 }
@@ -141,7 +169,9 @@ async fn member_and_cluster_ids_match_etcd() {
         let members = etcd.client().members().await.unwrap();
         etcd.kill();
 
-        let subject_builder = subject_builder.binary(server_under_test()).data_dir_name("own-data");
+        let subject_builder = subject_builder
+            .binary(server_under_test())
+            .data_dir_name("own-data");
         let member: Member = subject_builder.start().await;
         let actual = member.client().status().await.unwrap().header.unwrap();
         assert_eq!(
@@ -153,7 +183,8 @@ async fn member_and_cluster_ids_match_etcd() {
     .await;
 }
 
-/// Members that start together ask each other whether the cluster already exists, so they must not block each other.
+/// Members that start together ask each other whether the cluster already exists, so they must not
+/// block each other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bootstrapping_member_does_not_block_its_peers() {
     with_test_timeout(async {
@@ -161,14 +192,19 @@ async fn a_bootstrapping_member_does_not_block_its_peers() {
         let silent_peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent_url = format!("http://{}", silent_peer.local_addr().unwrap());
         let builder = MemberBuilder::new(Binary::MetaStore);
-        let cluster = vec![builder.initial_cluster_entry(), ("silent".to_owned(), silent_url)];
+        let cluster = vec![
+            builder.initial_cluster_entry(),
+            ("silent".to_owned(), silent_url),
+        ];
         let peer_address = builder.peer_address();
         let member = builder.initial_cluster(cluster).spawn();
         let (_probe, _) = silent_peer.accept().await.unwrap();
 
         let mut connection = tokio::net::TcpStream::connect(peer_address).await.unwrap();
         let response = tokio::time::timeout(scaled_timeout(Duration::from_secs(2)), async {
-            connection.write_all(b"GET /members HTTP/1.1\r\n\r\n").await?;
+            connection
+                .write_all(b"GET /members HTTP/1.1\r\n\r\n")
+                .await?;
             connection.read(&mut [0; 100]).await
         });
         let response = response.await.expect("the connection is closed");
@@ -178,7 +214,8 @@ async fn a_bootstrapping_member_does_not_block_its_peers() {
     .await;
 }
 
-/// Starts a fake peer that reports this cluster version, and configures a member to join its cluster.
+/// Starts a fake peer that reports this cluster version, and configures a member to join its
+/// cluster.
 async fn join_fake_peer(
     binary: Binary,
     version: &'static str,
@@ -216,7 +253,10 @@ async fn join_fake_peer(
             });
         }
     });
-    builder.joining(vec![("old".to_owned(), fake_url), ("joining".to_owned(), joining_url)])
+    builder.joining(vec![
+        ("old".to_owned(), fake_url),
+        ("joining".to_owned(), joining_url),
+    ])
 }
 
 /// As in etcd, a member does not join a cluster whose version it does not support.
@@ -244,14 +284,20 @@ async fn a_member_does_not_join_a_cluster_with_an_incompatible_version() {
             }
         }
         // A supported version passes the check, and the member initializes its data directory.
-        let mut member = join_fake_peer(server_under_test(), "3.7.0", "false").await.spawn();
+        let mut member = join_fake_peer(server_under_test(), "3.7.0", "false")
+            .await
+            .spawn();
         let first_file = match server_under_test() {
             Binary::Etcd => "member/wal",
             Binary::MetaStore => "member/identity.json",
         };
         let path = member.data_dir().join(first_file);
-        retry("the version check passes", Duration::from_secs(20), || async { path.metadata() })
-            .await;
+        retry(
+            "the version check passes",
+            Duration::from_secs(20),
+            || async { path.metadata() },
+        )
+        .await;
         assert!(member.try_wait().is_none(), "{}", member.log());
         member.kill();
     })
@@ -273,7 +319,9 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             assert_eq!(add_response.members.len(), 2, "{binary:?}");
             assert!(add_response.members.iter().all(|member| !member.is_learner));
             // A third member cannot be added until the second has started.
-            let error = add_voter(&client, "http://127.0.0.1:1".to_owned()).await.unwrap_err();
+            let error = add_voter(&client, "http://127.0.0.1:1".to_owned())
+                .await
+                .unwrap_err();
             assert_eq!(
                 error.message(),
                 "etcdserver: re-configuration failed due to not enough started members",
@@ -283,10 +331,15 @@ async fn a_second_voter_can_be_added_before_it_starts() {
                 ("m0".to_owned(), cluster.members[0].builder().peer_url()),
                 ("m1".to_owned(), builder.peer_url()),
             ];
-            cluster.members.push(builder.joining(initial_cluster).start().await);
+            cluster
+                .members
+                .push(builder.joining(initial_cluster).start().await);
             let second = cluster.members[1].client();
             eventually("both members write and read", CHANGE_TIMEOUT, || async {
-                second.put("a", "1").await.map_err(|error| error.to_string())?;
+                second
+                    .put("a", "1")
+                    .await
+                    .map_err(|error| error.to_string())?;
                 let (pair, _) = client.get("a").await.map_err(|error| error.to_string())?;
                 pair.map(drop).ok_or("key not found".to_owned())
             })
@@ -302,9 +355,15 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             let put = client.put("alone", "1");
             let without_quorum =
                 tokio::time::timeout(scaled_timeout(Duration::from_secs(3)), put).await;
-            assert!(!matches!(without_quorum, Ok(Ok(_))), "{binary:?} wrote without quorum");
+            assert!(
+                !matches!(without_quorum, Ok(Ok(_))),
+                "{binary:?} wrote without quorum"
+            );
             cluster.members[1].restart().await;
-            retry("quorum is restored", CHANGE_TIMEOUT, || client.put("a", "2")).await;
+            retry("quorum is restored", CHANGE_TIMEOUT, || {
+                client.put("a", "2")
+            })
+            .await;
         }
     })
     .await;
@@ -322,8 +381,12 @@ async fn a_voter_is_added_while_another_is_down() {
             cluster.members[victim].kill();
             let (index, _) = cluster.add_member(false).await;
             let client = cluster.members[index].client();
-            retry("three of four members form a quorum", CHANGE_TIMEOUT, || client.put("a", "1"))
-                .await;
+            retry(
+                "three of four members form a quorum",
+                CHANGE_TIMEOUT,
+                || client.put("a", "1"),
+            )
+            .await;
             cluster.members[victim].restart().await;
             cluster.assert_equal_hashes().await;
         }
@@ -331,8 +394,8 @@ async fn a_voter_is_added_while_another_is_down() {
     .await;
 }
 
-/// As in etcd, a joining member is identified by the URLs under its name in `--initial-cluster`, not by those it
-/// advertises. All other members must be listed too.
+/// As in etcd, a joining member is identified by the URLs under its name in `--initial-cluster`,
+/// not by those it advertises. All other members must be listed too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_joining_member_is_identified_by_the_initial_cluster() {
@@ -343,8 +406,10 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
                 .name("joining")
                 .flag("--initial-advertise-peer-urls=http://127.0.0.1:1");
             let client = cluster.members[0].client();
-            let request =
-                pb::MemberAddRequest { peer_ur_ls: vec![builder.peer_url()], is_learner: true };
+            let request = pb::MemberAddRequest {
+                peer_ur_ls: vec![builder.peer_url()],
+                is_learner: true,
+            };
             let response = retry("the learner is added", CHANGE_TIMEOUT, || async {
                 client.cluster.clone().member_add(request.clone()).await
             })
@@ -399,7 +464,11 @@ async fn wait_for_log(member: &Member, times: usize, expected: &[&str]) {
         let log = member.log();
         let has_all = |line: &&str| expected.iter().all(|text| line.contains(text));
         let found = log.lines().filter(has_all).count();
-        if found >= times { Ok(()) } else { Err(format!("{found}")) }
+        if found >= times {
+            Ok(())
+        } else {
+            Err(format!("{found}"))
+        }
     })
     .await;
 }
@@ -415,7 +484,10 @@ async fn wait_until_healthy(member: &Member, peer_count: usize) {
 
 /// Adds a voter without starting it.
 async fn add_voter(client: &Client, peer_url: String) -> Result<pb::MemberAddResponse, Status> {
-    let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner: false };
+    let request = pb::MemberAddRequest {
+        peer_ur_ls: vec![peer_url],
+        is_learner: false,
+    };
     let response = client.cluster.clone().member_add(request).await?;
     Ok(response.into_inner())
 }
@@ -428,7 +500,13 @@ async fn membership_changes_are_allowed_after_five_healthy_seconds() {
         for binary in [Binary::Etcd, server_under_test()] {
             let changes = (0..3).map(|via_index| async move {
                 let cluster = Cluster::start_with(binary, 3, &STABLE_LEADER_FLAGS).await;
-                join_all(cluster.members.iter().map(|member| wait_until_healthy(member, 2))).await;
+                join_all(
+                    cluster
+                        .members
+                        .iter()
+                        .map(|member| wait_until_healthy(member, 2)),
+                )
+                .await;
                 let client = cluster.members[via_index].client();
                 let add_response = add_voter(&client, "http://127.0.0.1:1".to_owned()).await;
                 let add_response = add_response.unwrap_or_else(|status| {
@@ -460,14 +538,21 @@ async fn a_cluster_grows_by_one_member_every_five_seconds() {
         for binary in [Binary::Etcd, server_under_test()] {
             let mut members = vec![MemberBuilder::new(binary).name("m0").start().await];
             for number in 1..5 {
-                join_all(members.iter().map(|member| wait_until_healthy(member, number - 1))).await;
+                join_all(
+                    members
+                        .iter()
+                        .map(|member| wait_until_healthy(member, number - 1)),
+                )
+                .await;
                 let builder = MemberBuilder::new(binary).name(&format!("m{number}"));
                 let add_response =
                     add_voter(&members[number - 1].client(), builder.peer_url()).await;
                 add_response
                     .unwrap_or_else(|status| panic!("{binary:?}: member {number}: {status}"));
-                let mut initial_cluster: Vec<_> =
-                    members.iter().map(|member| member.builder().initial_cluster_entry()).collect();
+                let mut initial_cluster: Vec<_> = members
+                    .iter()
+                    .map(|member| member.builder().initial_cluster_entry())
+                    .collect();
                 initial_cluster.push(builder.initial_cluster_entry());
                 members.push(builder.joining(initial_cluster).start().await);
             }
@@ -502,17 +587,30 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
             let id = add_response.member.unwrap().id;
             let mut members = follower.cluster.clone();
             let remove_response = members.member_remove(pb::MemberRemoveRequest { id }).await;
-            let remove_response = remove_response.expect("the member was removed").into_inner();
+            let remove_response = remove_response
+                .expect("the member was removed")
+                .into_inner();
             assert_eq!(remove_response.members.len(), 3);
         };
         let heal = async {
             for expected in [4, 3] {
-                eventually("the leader has applied the change", CHANGE_TIMEOUT, || async {
-                    let request = pb::MemberListRequest::default();
-                    let result = leader_client.cluster.clone().member_list(request).await;
-                    let list = result.map_err(|error| error.to_string())?.into_inner().members;
-                    if list.len() == expected { Ok(()) } else { Err(format!("{list:?}")) }
-                })
+                eventually(
+                    "the leader has applied the change",
+                    CHANGE_TIMEOUT,
+                    || async {
+                        let request = pb::MemberListRequest::default();
+                        let result = leader_client.cluster.clone().member_list(request).await;
+                        let list = result
+                            .map_err(|error| error.to_string())?
+                            .into_inner()
+                            .members;
+                        if list.len() == expected {
+                            Ok(())
+                        } else {
+                            Err(format!("{list:?}"))
+                        }
+                    },
+                )
                 .await;
                 // Long enough for the follower to drop the connection.
                 tokio::time::sleep(Duration::from_secs(2)).await;
@@ -527,7 +625,10 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
 /// Adds a voter through `via` without starting it. Returns a builder that joins `members`.
 async fn add_unstarted_voter(via: &Member, members: &[Member]) -> MemberBuilder {
     let builder = MemberBuilder::new(Binary::MetaStore).name("added");
-    let request = pb::MemberAddRequest { peer_ur_ls: vec![builder.peer_url()], is_learner: false };
+    let request = pb::MemberAddRequest {
+        peer_ur_ls: vec![builder.peer_url()],
+        is_learner: false,
+    };
     let client = via.client();
     retry("the member is added", CHANGE_TIMEOUT, || async {
         client.cluster.clone().member_add(request.clone()).await
@@ -547,7 +648,11 @@ async fn a_wiped_voter_cannot_rejoin_through_a_lagging_peer() {
         let builder = add_unstarted_voter(&cluster.members[2], &cluster.members).await;
         cluster.members[2].terminate().await;
         let mut wiped = builder.start().await;
-        cluster.members[0].client().put("acknowledged", "1").await.unwrap();
+        cluster.members[0]
+            .client()
+            .put("acknowledged", "1")
+            .await
+            .unwrap();
 
         cluster.members[0].kill();
         cluster.members[1].kill();
@@ -560,9 +665,19 @@ async fn a_wiped_voter_cannot_rejoin_through_a_lagging_peer() {
         assert!(!wiped.data_dir().join("member/identity.json").exists());
 
         cluster.restart_all().await;
-        let status = wiped.wait_for_exit("it has run before", CHANGE_TIMEOUT).await;
+        let status = wiped
+            .wait_for_exit("it has run before", CHANGE_TIMEOUT)
+            .await;
         assert!(!status.success() && wiped.log().contains("has already been bootstrapped"));
-        assert!(cluster.members[2].client().get("acknowledged").await.unwrap().0.is_some());
+        assert!(
+            cluster.members[2]
+                .client()
+                .get("acknowledged")
+                .await
+                .unwrap()
+                .0
+                .is_some()
+        );
     })
     .await;
 }
@@ -579,7 +694,10 @@ async fn only_a_current_member_list_can_contradict_the_initial_cluster() {
         let too_few = [cluster.members[0].builder(), &builder];
         let too_few = too_few.map(MemberBuilder::initial_cluster_entry).to_vec();
         let (status, log) = builder.clone().joining(too_few).run_until_exit().await;
-        assert!(!status.success() && log.contains("member count is unequal"), "{log}");
+        assert!(
+            !status.success() && log.contains("member count is unequal"),
+            "{log}"
+        );
 
         cluster.members[0].kill();
         cluster.members[1].kill();
@@ -610,7 +728,10 @@ async fn a_second_voter_that_etcd_added_can_join() {
         let too_many = [first.builder(), &builder, &unknown];
         let too_many = too_many.map(MemberBuilder::initial_cluster_entry).to_vec();
         let (status, log) = builder.clone().joining(too_many).run_until_exit().await;
-        assert!(!status.success() && log.contains("member count is unequal"), "{log}");
+        assert!(
+            !status.success() && log.contains("member count is unequal"),
+            "{log}"
+        );
 
         let second = builder.start().await;
         assert!(second.client().get("key").await.unwrap().0.is_some());

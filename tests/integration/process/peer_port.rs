@@ -48,7 +48,12 @@ impl RoguePeer {
             target: header.member_id,
             channel: channel.into(),
         });
-        assert_eq!(welcome.rejection(), Rejection::Accepted, "{}", welcome.reason);
+        assert_eq!(
+            welcome.rejection(),
+            Rejection::Accepted,
+            "{}",
+            welcome.reason
+        );
         rogue
     }
 
@@ -68,7 +73,11 @@ impl RoguePeer {
         let mut body = BytesMut::new();
         body.put_u64(term);
         body.put_slice(command);
-        self.call(&CallRequest { id: 1, method: PROPOSE, body: body.freeze() })
+        self.call(&CallRequest {
+            id: 1,
+            method: PROPOSE,
+            body: body.freeze(),
+        })
     }
 }
 
@@ -85,18 +94,29 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
             })),
             ..Default::default()
         };
-        let for_another_keyspace = Command { keyspace: 7, ..put.clone() };
+        let for_another_keyspace = Command {
+            keyspace: 7,
+            ..put.clone()
+        };
         // Field 59: a request type from a future version.
         let unknown_command = [0xda, 0x03, 0x00];
         let mut rogue = RoguePeer::handshake(&client, &member, Channel::Application).await;
-        for command in [&[0xff][..], &for_another_keyspace.encode_to_vec(), &unknown_command, &[]] {
+        for command in [
+            &[0xff][..],
+            &for_another_keyspace.encode_to_vec(),
+            &unknown_command,
+            &[],
+        ] {
             let response = rogue.propose(term, command).result;
             let is_rejected = matches!(response, Some(CallResult::Error(_)));
             assert!(is_rejected, "{command:?}: {response:?}");
             client.put("b", "1").await.unwrap();
         }
         let valid_response = rogue.propose(term, &put.encode_to_vec()).result;
-        assert_eq!(valid_response, Some(CallResult::Body(Bytes::from_static(&[1]))));
+        assert_eq!(
+            valid_response,
+            Some(CallResult::Body(Bytes::from_static(&[1])))
+        );
         assert!(client.get("a").await.unwrap().0.is_some());
         member.assert_log_is_clean();
     })
@@ -108,21 +128,35 @@ async fn idle_connections_do_not_lock_out_peers() {
     with_test_timeout(async {
         let file_limit = getrlimit(Resource::Nofile);
         let current = file_limit.maximum;
-        setrlimit(Resource::Nofile, Rlimit { current, ..file_limit }).unwrap();
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current,
+                ..file_limit
+            },
+        )
+        .unwrap();
         let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         for files_max in [current, Some(FILES_MAX)] {
-            let limit = Rlimit { current: files_max, maximum: files_max };
+            let limit = Rlimit {
+                current: files_max,
+                maximum: files_max,
+            };
             prlimit(pid, Resource::Nofile, limit).unwrap();
             let address = member.builder().peer_address();
-            let idle_connections: Vec<_> =
-                (0..IDLE_CONNECTIONS).map(|_| TcpStream::connect(&address).unwrap()).collect();
+            let idle_connections: Vec<_> = (0..IDLE_CONNECTIONS)
+                .map(|_| TcpStream::connect(&address).unwrap())
+                .collect();
             let started = Instant::now();
             RoguePeer::handshake(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
-            assert!(duration < scaled_timeout(HANDSHAKE_TIMEOUT), "handshake took {duration:?}");
+            assert!(
+                duration < scaled_timeout(HANDSHAKE_TIMEOUT),
+                "handshake took {duration:?}"
+            );
             drop(idle_connections);
         }
     })
@@ -135,13 +169,17 @@ async fn large_frames_are_rejected_before_the_handshake() {
         let member = Member::start(Binary::MetaStore).await;
         let mut stream = TcpStream::connect(member.builder().peer_address()).unwrap();
         stream.write_all(PEER_MAGIC).unwrap();
-        // Shorter than the listener's handshake timeout, so that the test passes only if the member disconnects
-        // immediately.
+        // Shorter than the listener's handshake timeout, so that the test passes only if the member
+        // disconnects immediately.
         let timeout = Some(RESPONSE_TIMEOUT / 2);
         stream.set_read_timeout(timeout).unwrap();
         // The header of a 1 MiB frame.
         stream.write_all(&[0, 0, 0x10, 0, 0, 0, 0, 0]).unwrap();
-        assert_eq!(stream.read(&mut [0]).unwrap(), 0, "the connection is closed");
+        assert_eq!(
+            stream.read(&mut [0]).unwrap(),
+            0,
+            "the connection is closed"
+        );
     })
     .await;
 }
@@ -151,12 +189,17 @@ async fn unfinished_http_requests_do_not_lock_out_peers() {
     with_test_timeout(async {
         let metrics_address = format!("127.0.0.1:{}", metastore_tests::member::free_port());
         let builder = metastore_tests::MemberBuilder::new(Binary::MetaStore);
-        let member =
-            builder.flag(format!("--listen-metrics-urls=http://{metrics_address}")).start().await;
+        let member = builder
+            .flag(format!("--listen-metrics-urls=http://{metrics_address}"))
+            .start()
+            .await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
-        let limit = Rlimit { current: Some(FILES_MAX), maximum: Some(FILES_MAX) };
+        let limit = Rlimit {
+            current: Some(FILES_MAX),
+            maximum: Some(FILES_MAX),
+        };
         prlimit(pid, Resource::Nofile, limit).unwrap();
         for address in [member.builder().peer_address(), metrics_address] {
             let mut stalled_connections = Vec::new();
@@ -196,7 +239,11 @@ async fn an_http_proxy_at_a_peer_url_is_named_in_the_log() {
         let peer = ("proxied".to_owned(), format!("http://{address}"));
         let members = vec![builder.initial_cluster_entry(), peer];
         let member = builder.initial_cluster(members).spawn();
-        wait_for_log(&member, &[&address, "an HTTP server responded", "TCP proxy"]).await;
+        wait_for_log(
+            &member,
+            &[&address, "an HTTP server responded", "TCP proxy"],
+        )
+        .await;
     })
     .await;
 }

@@ -22,8 +22,8 @@ use crate::support::wait_for_log;
 mod keeping_data;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Purges the log early, so that a rebuilt member needs a snapshot. [`fill`] triggers exactly one snapshot: a second
-/// would replace the files that a test is corrupting.
+/// Purges the log early, so that a rebuilt member needs a snapshot. [`fill`] triggers exactly one
+/// snapshot: a second would replace the files that a test is corrupting.
 const EARLY_PURGE_FLAGS: &[&str] = &["--snapshot-count=40", "--snapshot-catchup-entries=5"];
 /// Effectively disables the periodic hash check, which reads every key.
 const NO_HASH_CHECK: &str = "--corrupt-check-time=1h";
@@ -52,13 +52,16 @@ async fn fill(member: &Member) {
 async fn wait_for_snapshot(member: &Member) {
     let directory = member.data_dir().join("member/snapshot");
     eventually("a snapshot is built", TIMEOUT, || async {
-        files(&directory, "COMPLETE").pop().map(drop).ok_or_else(String::new)
+        files(&directory, "COMPLETE")
+            .pop()
+            .map(drop)
+            .ok_or_else(String::new)
     })
     .await;
 }
 
-/// The files under `directory` whose names contain `substring`, sorted. Skips the `damaged-*` directories, where a
-/// repair keeps the corrupt files.
+/// The files under `directory` whose names contain `substring`, sorted. Skips the `damaged-*`
+/// directories, where a repair keeps the corrupt files.
 pub(super) fn files(directory: &Path, substring: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -81,7 +84,11 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn flip_bit(path: &Path, offset: usize) {
-    let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
+    let file = fs::OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(path)
+        .unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset as u64).unwrap();
     file.write_all_at(&[byte[0] ^ 2], offset as u64).unwrap();
@@ -99,27 +106,39 @@ fn remove(path: &Path) {
     fs::remove_file(path).unwrap();
 }
 
-/// The files under `directory` that contain the cold value, each with an offset into that value. There are several if
-/// a compaction was interrupted, or a replaced store has not been removed yet.
+/// The files under `directory` that contain the cold value, each with an offset into that value.
+/// There are several if a compaction was interrupted, or a replaced store has not been removed yet.
 fn find_cold_value(directory: &Path) -> Vec<(PathBuf, usize)> {
     let needle = &cold_value()[BLOCK_BYTES..BLOCK_BYTES + 32];
     let found = files(directory, "").into_iter().filter_map(|path| {
-        let offset = fs::read(&path).ok()?.windows(needle.len()).position(|item| item == needle)?;
+        let offset = fs::read(&path)
+            .ok()?
+            .windows(needle.len())
+            .position(|item| item == needle)?;
         Some((path, offset))
     });
     // Corrupt each inode only once, even if it has several hard links.
-    let found: BTreeMap<u64, _> =
-        found.filter_map(|item| Some((item.0.metadata().ok()?.ino(), item))).collect();
-    assert!(!found.is_empty(), "no file in {} has the value", directory.display());
+    let found: BTreeMap<u64, _> = found
+        .filter_map(|item| Some((item.0.metadata().ok()?.ino(), item)))
+        .collect();
+    assert!(
+        !found.is_empty(),
+        "no file in {} has the value",
+        directory.display()
+    );
     found.into_values().collect()
 }
 
 fn damage_sst_files(member_dir: &Path, damage: fn(&Path)) {
-    find_cold_value(&member_dir.join("store")).iter().for_each(|(table, _)| damage(table));
+    find_cold_value(&member_dir.join("store"))
+        .iter()
+        .for_each(|(table, _)| damage(table));
 }
 
 fn corrupt_cold_value(directory: &Path) {
-    find_cold_value(directory).iter().for_each(|(path, offset)| flip_bit(path, *offset));
+    find_cold_value(directory)
+        .iter()
+        .for_each(|(path, offset)| flip_bit(path, *offset));
 }
 
 fn zero_cold_value(directory: &Path) {
@@ -144,7 +163,9 @@ fn log_end(member_dir: &Path) -> usize {
 
 fn zero_last_block(member_dir: &Path) {
     let block_start = (log_end(member_dir) - 1) / 512 * 512;
-    edit(&newest_segment(member_dir), |bytes| bytes[block_start..].fill(0));
+    edit(&newest_segment(member_dir), |bytes| {
+        bytes[block_start..].fill(0)
+    });
 }
 
 /// Returns the newest file with `substring` in its name, from the newest RocksDB directory.
@@ -154,32 +175,57 @@ fn database_file(member_dir: &Path, substring: &str) -> PathBuf {
 }
 
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .arg("-aT")
+            .args([from, to])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 fn scrub(member: &Member) -> Output {
     let mut command = Command::new(binaries::metastorectl());
     command
-        .args(["--endpoints", &member.endpoint(), "--command-timeout=60s", "scrub"])
+        .args([
+            "--endpoints",
+            &member.endpoint(),
+            "--command-timeout=60s",
+            "scrub",
+        ])
         .output()
         .unwrap()
 }
 
-/// Makes a system call on these files fail with `EIO`, from when strace has attached until the returned process exits.
+/// Makes a system call on these files fail with `EIO`, from when strace has attached until the
+/// returned process exits.
 fn inject_eio(member: &Member, syscall: &str, paths: &[PathBuf]) -> Child {
     Command::new(binaries::strace())
         .args(["--follow-forks", "--quiet=all", "--output=/dev/null"])
-        .args([format!("--trace={syscall}"), format!("--inject={syscall}:error=EIO")])
+        .args([
+            format!("--trace={syscall}"),
+            format!("--inject={syscall}:error=EIO"),
+        ])
         .arg(format!("--attach={}", member.process_id().unwrap()))
-        .args(paths.iter().map(|path| format!("--trace-path={}", path.display())))
+        .args(
+            paths
+                .iter()
+                .map(|path| format!("--trace-path={}", path.display())),
+        )
         .spawn()
         .unwrap()
 }
 
 /// Waits until the member exits with an error, and asserts that it logged `message`.
 async fn assert_exits_with(member: &mut Member, message: &str) {
-    let status = member.wait_for_exit(&format!("of {message:?}"), TIMEOUT).await;
-    assert!(!status.success() && member.log().contains(message), "{status}, expected {message:?}");
+    let status = member
+        .wait_for_exit(&format!("of {message:?}"), TIMEOUT)
+        .await;
+    assert!(
+        !status.success() && member.log().contains(message),
+        "{status}, expected {message:?}"
+    );
 }
 
 fn readyz(member: &Member) -> u16 {
@@ -190,31 +236,49 @@ async fn status_errors(member: &Member) -> Vec<String> {
     member.client().status().await.unwrap().errors
 }
 
-/// Waits until the member reports no errors and serves the cold value. It must never serve a wrong value.
+/// Waits until the member reports no errors and serves the cold value. It must never serve a wrong
+/// value.
 async fn assert_heals(member: &Member, case_name: &str) {
-    eventually(&format!("the member heals: {case_name}"), TIMEOUT, || async {
-        let client = member.client();
-        let (pair, _) = client.get(COLD_KEY).await.map_err(|error| error.to_string())?;
-        assert!(
-            pair.is_some_and(|pair| pair.value == cold_value()),
-            "{case_name}: the member served a wrong value"
-        );
-        let errors = client.status().await.map_err(|error| error.to_string())?.errors;
-        errors.is_empty().then_some(()).ok_or_else(|| format!("{errors:?}"))
-    })
+    eventually(
+        &format!("the member heals: {case_name}"),
+        TIMEOUT,
+        || async {
+            let client = member.client();
+            let (pair, _) = client
+                .get(COLD_KEY)
+                .await
+                .map_err(|error| error.to_string())?;
+            assert!(
+                pair.is_some_and(|pair| pair.value == cold_value()),
+                "{case_name}: the member served a wrong value"
+            );
+            let errors = client
+                .status()
+                .await
+                .map_err(|error| error.to_string())?
+                .errors;
+            errors
+                .is_empty()
+                .then_some(())
+                .ok_or_else(|| format!("{errors:?}"))
+        },
+    )
     .await;
     assert_eq!(readyz(member), 200, "{case_name}");
     assert!(!member.log().contains("panicked"), "{case_name}");
 }
 
-/// A test case: its name, whether it increments `metastore_storage_repairs_total`, and a function that corrupts
-/// `<data-dir>/member`.
+/// A test case: its name, whether it increments `metastore_storage_repairs_total`, and a function
+/// that corrupts `<data-dir>/member`.
 type Case = (&'static str, bool, fn(&Path));
 
 /// Stops and corrupts each member in turn, under a load that is checked for linearizability.
 async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
-    let options =
-        LoadOptions { clients: 2, pause: Duration::from_millis(50), ..LoadOptions::default() };
+    let options = LoadOptions {
+        clients: 2,
+        pause: Duration::from_millis(50),
+        ..LoadOptions::default()
+    };
     let load = Load::start(cluster.endpoints(), options);
     for (number, (case_name, needs_repair, damage)) in cases.iter().enumerate() {
         let member = &mut cluster.members[number % 3];
@@ -228,18 +292,40 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
         // After a slow restart, a snapshot can replace the store before its corrupt block is read.
         let log = member.log();
         if log.contains("detected storage corruption") || !log.contains("applied snapshot") {
-            assert_eq!(new_repairs, f64::from(u8::from(*needs_repair)), "{case_name}");
+            assert_eq!(
+                new_repairs,
+                f64::from(u8::from(*needs_repair)),
+                "{case_name}"
+            );
         }
     }
     // The longest write outage depends on the machine, so it is only printed.
     let history = load.stop_and_check().await;
-    let is_acknowledged =
-        |item: &&RecordedOp| matches!(item.action, Action::Put { revision: Some(_), .. });
-    let mut ack_times: Vec<_> =
-        history.operations.iter().filter(is_acknowledged).map(|item| item.end).collect();
+    let is_acknowledged = |item: &&RecordedOp| {
+        matches!(
+            item.action,
+            Action::Put {
+                revision: Some(_),
+                ..
+            }
+        )
+    };
+    let mut ack_times: Vec<_> = history
+        .operations
+        .iter()
+        .filter(is_acknowledged)
+        .map(|item| item.end)
+        .collect();
     ack_times.sort_unstable();
-    let longest_gap = ack_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
-    eprintln!("longest time without an acknowledged put: {} ms", longest_gap / 1_000_000);
+    let longest_gap = ack_times
+        .windows(2)
+        .map(|pair| pair[1] - pair[0])
+        .max()
+        .unwrap();
+    eprintln!(
+        "longest time without an acknowledged put: {} ms",
+        longest_gap / 1_000_000
+    );
     cluster.assert_equal_hashes().await;
     for member in &cluster.members {
         assert!(scrub(member).status.success());
@@ -264,7 +350,11 @@ async fn a_damaged_log_heals() {
         let cluster = filled_cluster(&[]).await;
         // The first segment is 4 MiB.
         for _ in 0..5 {
-            cluster.members[0].client().put("large", vec![0; 1 << 20]).await.unwrap();
+            cluster.members[0]
+                .client()
+                .put("large", vec![0; 1 << 20])
+                .await
+                .unwrap();
         }
         cluster.assert_equal_hashes().await;
         let cases: &[Case] = &[
@@ -272,16 +362,26 @@ async fn a_damaged_log_heals() {
                 assert!(segments(dir).len() > 1);
                 remove(&newest_segment(dir));
             }),
-            ("oldest segment deleted", true, |dir| remove(&segments(dir)[0])),
-            ("zeroed block in an old segment", true, |dir| zero_cold_value(&dir.join("raft"))),
-            ("flipped bit in an old entry", true, |dir| corrupt_cold_value(&dir.join("raft"))),
+            ("oldest segment deleted", true, |dir| {
+                remove(&segments(dir)[0])
+            }),
+            ("zeroed block in an old segment", true, |dir| {
+                zero_cold_value(&dir.join("raft"))
+            }),
+            ("flipped bit in an old entry", true, |dir| {
+                corrupt_cold_value(&dir.join("raft"))
+            }),
             ("flipped bit in the last entry", true, |dir| {
                 flip_bit(&newest_segment(dir), log_end(dir) - 1);
             }),
             ("zeroed last block", true, zero_last_block),
             ("file truncated", true, |dir| truncate(&newest_segment(dir))),
-            ("flipped bit in the header", true, |dir| flip_bit(&newest_segment(dir), 8)),
-            ("log deleted", true, |dir| fs::remove_dir_all(dir.join("raft")).unwrap()),
+            ("flipped bit in the header", true, |dir| {
+                flip_bit(&newest_segment(dir), 8)
+            }),
+            ("log deleted", true, |dir| {
+                fs::remove_dir_all(dir.join("raft")).unwrap()
+            }),
         ];
         assert_cases_heal(cluster, cases).await;
     })
@@ -293,16 +393,30 @@ async fn a_damaged_log_heals() {
 async fn a_damaged_store_heals() {
     with_test_timeout(async {
         let cases: &[Case] = &[
-            ("flipped bit in a value", true, |dir| corrupt_cold_value(&dir.join("store"))),
-            ("zeroed block", true, |dir| zero_cold_value(&dir.join("store"))),
-            ("table file truncated", true, |dir| damage_sst_files(dir, truncate)),
-            ("table file deleted", true, |dir| damage_sst_files(dir, remove)),
-            ("flipped bit in MANIFEST", true, |dir| flip_bit(&database_file(dir, "MANIFEST"), 20)),
-            ("MANIFEST deleted", true, |dir| remove(&database_file(dir, "MANIFEST"))),
+            ("flipped bit in a value", true, |dir| {
+                corrupt_cold_value(&dir.join("store"))
+            }),
+            ("zeroed block", true, |dir| {
+                zero_cold_value(&dir.join("store"))
+            }),
+            ("table file truncated", true, |dir| {
+                damage_sst_files(dir, truncate)
+            }),
+            ("table file deleted", true, |dir| {
+                damage_sst_files(dir, remove)
+            }),
+            ("flipped bit in MANIFEST", true, |dir| {
+                flip_bit(&database_file(dir, "MANIFEST"), 20)
+            }),
+            ("MANIFEST deleted", true, |dir| {
+                remove(&database_file(dir, "MANIFEST"))
+            }),
             ("flipped bit in RocksDB's CURRENT", true, |dir| {
                 flip_middle_bit(&database_file(dir, "CURRENT"))
             }),
-            ("RocksDB's CURRENT deleted", true, |dir| remove(&database_file(dir, "CURRENT"))),
+            ("RocksDB's CURRENT deleted", true, |dir| {
+                remove(&database_file(dir, "CURRENT"))
+            }),
             ("store and snapshot deleted", true, |dir| {
                 fs::remove_dir_all(dir.join("store")).unwrap();
                 fs::remove_dir_all(dir.join("snapshot")).unwrap();
@@ -337,27 +451,40 @@ async fn a_snapshot_install_heals_undetected_corruption_on_a_lagging_member() {
 async fn damaged_metadata_heals_without_a_repair() {
     with_test_timeout(async {
         let cases: &[Case] = &[
-            // Cases rotate over three members. This one creates store/CURRENT, which the 4th and 7th cases damage.
-            ("store deleted", false, |dir| fs::remove_dir_all(dir.join("store")).unwrap()),
+            // Cases rotate over three members. This one creates store/CURRENT, which the 4th and
+            // 7th cases damage.
+            ("store deleted", false, |dir| {
+                fs::remove_dir_all(dir.join("store")).unwrap()
+            }),
             ("flipped digit in the identity", false, |dir| {
                 edit(&dir.join("identity.json"), |bytes| {
                     let first_digit = bytes.iter().position(u8::is_ascii_digit).unwrap();
                     bytes[first_digit + 9] ^= 1;
                 });
             }),
-            ("identity truncated", false, |dir| truncate(&dir.join("identity.json"))),
+            ("identity truncated", false, |dir| {
+                truncate(&dir.join("identity.json"))
+            }),
             ("flipped bit in store/CURRENT", false, |dir| {
                 flip_middle_bit(&dir.join("store/CURRENT"))
             }),
-            ("identity deleted", false, |dir| remove(&dir.join("identity.json"))),
+            ("identity deleted", false, |dir| {
+                remove(&dir.join("identity.json"))
+            }),
             ("flipped bit in COMPLETE", false, |dir| {
                 files(&dir.join("snapshot"), "COMPLETE")
                     .iter()
                     .for_each(|marker| flip_bit(marker, 3));
             }),
-            ("store/CURRENT deleted", false, |dir| remove(&dir.join("store/CURRENT"))),
-            ("health record truncated", false, |dir| truncate(&dir.join("health.json"))),
-            ("snapshot deleted", false, |dir| fs::remove_dir_all(dir.join("snapshot")).unwrap()),
+            ("store/CURRENT deleted", false, |dir| {
+                remove(&dir.join("store/CURRENT"))
+            }),
+            ("health record truncated", false, |dir| {
+                truncate(&dir.join("health.json"))
+            }),
+            ("snapshot deleted", false, |dir| {
+                fs::remove_dir_all(dir.join("snapshot")).unwrap()
+            }),
         ];
         assert_cases_heal(filled_cluster(EARLY_PURGE_FLAGS).await, cases).await;
     })
@@ -375,17 +502,24 @@ async fn a_member_with_the_memory_engine_heals() {
                     .for_each(|file| flip_middle_bit(file));
             }),
             // The vote is the first record after the segment header.
-            ("flipped bit in the vote", true, |dir| flip_bit(&newest_segment(dir), 128 + 24)),
-            ("zeroed block in the log, later entries follow", true, |dir| {
-                edit(&newest_segment(dir), |bytes| bytes[512..1024].fill(0));
+            ("flipped bit in the vote", true, |dir| {
+                flip_bit(&newest_segment(dir), 128 + 24)
             }),
+            (
+                "zeroed block in the log, later entries follow",
+                true,
+                |dir| {
+                    edit(&newest_segment(dir), |bytes| bytes[512..1024].fill(0));
+                },
+            ),
         ];
         assert_cases_heal(filled_cluster(&flags).await, cases).await;
     })
     .await;
 }
 
-/// Regression test: a flipped bit on the leader used to spread to every member that needed a snapshot.
+/// Regression test: a flipped bit on the leader used to spread to every member that needed a
+/// snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_corruption_does_not_spread_through_snapshots() {
     with_test_timeout(async {
@@ -401,8 +535,11 @@ async fn leader_corruption_does_not_spread_through_snapshots() {
             assert!(scrub(member).status.success());
         }
         assert!(data_dir.join("member/damaged-1/store").is_dir());
-        let alarms =
-            cluster.members[0].client().maintenance.alarm(pb::AlarmRequest::default()).await;
+        let alarms = cluster.members[0]
+            .client()
+            .maintenance
+            .alarm(pb::AlarmRequest::default())
+            .await;
         assert_eq!(alarms.unwrap().into_inner().alarms, []);
     })
     .await;
@@ -414,10 +551,13 @@ async fn a_scrub_detects_corruption_in_cold_data() {
         let cluster = filled_cluster(&["--scrub-interval=1s"]).await;
         for (member, subdirectory) in cluster.members.iter().zip(["raft", "store"]) {
             let filled_at = metastore_telemetry::recent::now();
-            // Wait for a scrub, because it flushes the store, which puts the cold value into an SST file.
+            // Wait for a scrub, because it flushes the store, which puts the cold value into an SST
+            // file.
             eventually("a scrub passes", TIMEOUT, || async {
                 let scrubbed_at = member.metric("metastore_scrub_last_success_timestamp_seconds");
-                (scrubbed_at > filled_at + 1.0).then_some(()).ok_or_else(String::new)
+                (scrubbed_at > filled_at + 1.0)
+                    .then_some(())
+                    .ok_or_else(String::new)
             })
             .await;
             corrupt_cold_value(&member.data_dir().join("member").join(subdirectory));
@@ -428,8 +568,8 @@ async fn a_scrub_detects_corruption_in_cold_data() {
     .await;
 }
 
-/// A write is stored only on the leader and one follower. That follower loses the write, and must not vote for the
-/// third member while the leader is down.
+/// A write is stored only on the leader and one follower. That follower loses the write, and must
+/// not vote for the third member while the leader is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_truncated_log_does_not_vote() {
     with_test_timeout(async {
@@ -437,7 +577,11 @@ async fn a_member_with_a_truncated_log_does_not_vote() {
         let leader = cluster.leader().await;
         let (victim, lagging) = ((leader + 1) % 3, (leader + 2) % 3);
         cluster.members[lagging].kill();
-        cluster.members[leader].client().put("last", "write").await.unwrap();
+        cluster.members[leader]
+            .client()
+            .put("last", "write")
+            .await
+            .unwrap();
         cluster.members[victim].kill();
         cluster.members[leader].kill();
         zero_last_block(&cluster.members[victim].data_dir().join("member"));
@@ -461,8 +605,10 @@ async fn a_member_with_a_stale_data_directory_catches_up() {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         let (victim, third) = ((leader + 1) % 3, (leader + 2) % 3);
-        let (data_dir, backup) =
-            (cluster.members[victim].data_dir().to_owned(), tempfile::tempdir().unwrap());
+        let (data_dir, backup) = (
+            cluster.members[victim].data_dir().to_owned(),
+            tempfile::tempdir().unwrap(),
+        );
         cluster.members[victim].kill();
         copy(&data_dir, backup.path());
         cluster.members[victim].restart().await;
@@ -472,16 +618,24 @@ async fn a_member_with_a_stale_data_directory_catches_up() {
         copy(backup.path(), &data_dir);
         cluster.members[victim].restart().await;
         assert_heals(&cluster.members[victim], "stale data directory").await;
-        assert!(cluster.members[victim].log().contains("has lost log entries"));
+        assert!(
+            cluster.members[victim]
+                .log()
+                .contains("has lost log entries")
+        );
         // The repaired member counts towards the quorum again.
         cluster.members[third].kill();
-        cluster.members[victim].client().put("after", "it").await.unwrap();
+        cluster.members[victim]
+            .client()
+            .put("after", "it")
+            .await
+            .unwrap();
     })
     .await;
 }
 
-/// A member restored from a stale data directory helps elect a leader that lacks a write. The old leader, which has
-/// committed that write, must report the loss and exit.
+/// A member restored from a stale data directory helps elect a leader that lacks a write. The old
+/// leader, which has committed that write, must report the loss and exit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
     with_test_timeout(async {
@@ -494,7 +648,11 @@ async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
         copy(&data_dir, backup.path());
         cluster.members[victim].restart().await;
         cluster.members[lagging].kill();
-        cluster.members[victim].client().put("last", "write").await.unwrap();
+        cluster.members[victim]
+            .client()
+            .put("last", "write")
+            .await
+            .unwrap();
         cluster.members[victim].kill();
         cluster.members[leader].terminate().await;
         fs::remove_dir_all(&data_dir).unwrap();
@@ -520,7 +678,11 @@ async fn a_member_with_an_empty_data_directory_exits_or_catches_up() {
         cluster.members[victim].kill();
         fs::remove_dir_all(&data_dir).unwrap();
         cluster.members[victim].respawn();
-        assert_exits_with(&mut cluster.members[victim], "has already been bootstrapped").await;
+        assert_exits_with(
+            &mut cluster.members[victim],
+            "has already been bootstrapped",
+        )
+        .await;
 
         for other in [leader, third] {
             cluster.members[other].pause();
@@ -547,11 +709,23 @@ async fn a_failed_sync_stops_a_member_and_needs_no_repair() {
         let segment = newest_segment(&member.data_dir().join("member"));
         let mut strace = inject_eio(member, "fdatasync", &[segment]);
         eventually("a sync fails", TIMEOUT, || async {
-            client.put("more", "writes").await.map_err(|error| error.to_string())?;
-            member.log().contains("Input/output error").then_some(()).ok_or_else(String::new)
+            client
+                .put("more", "writes")
+                .await
+                .map_err(|error| error.to_string())?;
+            member
+                .log()
+                .contains("Input/output error")
+                .then_some(())
+                .ok_or_else(String::new)
         })
         .await;
-        assert!(!member.wait_for_exit("its sync has failed", TIMEOUT).await.success());
+        assert!(
+            !member
+                .wait_for_exit("its sync has failed", TIMEOUT)
+                .await
+                .success()
+        );
         strace.wait().unwrap();
         member.restart().await;
         assert_heals(member, "failed sync").await;
@@ -589,7 +763,10 @@ pub(crate) async fn corrupt_member() -> Member {
 }
 
 async fn single_member(flags: &[&str]) -> Member {
-    let member = MemberBuilder::new(Binary::MetaStore).flags(flags).start().await;
+    let member = MemberBuilder::new(Binary::MetaStore)
+        .flags(flags)
+        .start()
+        .await;
     fill(&member).await;
     member
 }
@@ -609,17 +786,26 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
         };
         toggle_corruption();
         member.restart().await;
-        assert_eq!(member.client().get(COLD_KEY).await.unwrap_err().code(), Code::Unavailable);
+        assert_eq!(
+            member.client().get(COLD_KEY).await.unwrap_err().code(),
+            Code::Unavailable
+        );
         member.kill();
         member.restart().await;
         let errors = status_errors(&member).await.concat();
-        assert!(errors.starts_with(CORRUPT) && errors.contains("restore a snapshot"), "{errors}");
+        assert!(
+            errors.starts_with(CORRUPT) && errors.contains("restore a snapshot"),
+            "{errors}"
+        );
         assert_eq!(readyz(&member), 503);
         assert_eq!(member.metric("metastore_storage_corrupt"), 1.0);
         assert!(member.client().get("key39").await.unwrap().0.is_some());
         let output = scrub(&member);
         assert!(!output.status.success());
-        assert!(String::from_utf8_lossy(&output.stderr).contains("checksum"), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("checksum"),
+            "{output:?}"
+        );
 
         // Flip the bit back, to simulate a transient error or a restored file.
         toggle_corruption();
@@ -670,7 +856,10 @@ async fn members_that_are_all_damaged_keep_serving() {
         }
         cluster.restart_all().await;
         let follower = &cluster.members[(cluster.leader().await + 1) % 3];
-        assert_eq!(follower.client().get(COLD_KEY).await.unwrap_err().code(), Code::Unavailable);
+        assert_eq!(
+            follower.client().get(COLD_KEY).await.unwrap_err().code(),
+            Code::Unavailable
+        );
         eventually("all members report corruption", TIMEOUT, || async {
             for member in &cluster.members {
                 if is_intact(&status_errors(member).await) {
@@ -682,7 +871,15 @@ async fn members_that_are_all_damaged_keep_serving() {
         .await;
         for member in &cluster.members {
             assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
-            assert!(member.client().get_serializable("key39").await.unwrap().0.is_some());
+            assert!(
+                member
+                    .client()
+                    .get_serializable("key39")
+                    .await
+                    .unwrap()
+                    .0
+                    .is_some()
+            );
         }
     })
     .await;
@@ -706,7 +903,9 @@ async fn members_that_all_fail_to_start_keep_their_files() {
         }
 
         // No member is restarted.
-        manifests.into_iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+        manifests
+            .into_iter()
+            .for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
         for member in &cluster.members {
             assert_heals(member, "the files are back").await;
             assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
@@ -740,7 +939,10 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
         member.terminate().await;
         for (flags, advice) in [
             (&[][..], "start with the previous --wal-dir"),
-            (&[&*wal_flag, "--engine=memory"], "start with --engine=rocksdb"),
+            (
+                &[&*wal_flag, "--engine=memory"],
+                "start with --engine=rocksdb",
+            ),
         ] {
             let builder = MemberBuilder::new(Binary::MetaStore).data_dir(member.data_dir());
             let (status, log) = builder.flags(flags).run_until_exit().await;
@@ -752,8 +954,8 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
     .await;
 }
 
-/// Regression test: `metastoreutl inspect` and a failed `--force-new-cluster` used to replace a lost Raft log with an
-/// empty one. The member then voted as if it had lost no entries.
+/// Regression test: `metastoreutl inspect` and a failed `--force-new-cluster` used to replace a
+/// lost Raft log with an empty one. The member then voted as if it had lost no entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
     with_test_timeout(async {
@@ -761,13 +963,27 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
         cluster.members.iter_mut().for_each(Member::kill);
         let member = &mut cluster.members[0];
         let data_dir = member.data_dir().to_owned();
-        segments(&data_dir.join("member")).iter().for_each(|segment| remove(segment));
+        segments(&data_dir.join("member"))
+            .iter()
+            .for_each(|segment| remove(segment));
         let mut inspect = Command::new(binaries::metastorectl().with_file_name("metastoreutl"));
-        assert!(!inspect.arg("inspect").arg(&data_dir).output().unwrap().status.success());
-        let force_new_cluster =
-            MemberBuilder::new(Binary::MetaStore).data_dir(&data_dir).flag("--force-new-cluster");
+        assert!(
+            !inspect
+                .arg("inspect")
+                .arg(&data_dir)
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+        let force_new_cluster = MemberBuilder::new(Binary::MetaStore)
+            .data_dir(&data_dir)
+            .flag("--force-new-cluster");
         let (_, log) = force_new_cluster.run_until_exit().await;
-        assert!(log.contains("neither the log nor the store holds any data"), "{log}");
+        assert!(
+            log.contains("neither the log nor the store holds any data"),
+            "{log}"
+        );
         cluster.restart_all().await;
         wait_for_log(&cluster.members[0], &["a quorum has confirmed the leader"]).await;
         assert_heals(&cluster.members[0], "after the failed attempts").await;
@@ -783,7 +999,10 @@ async fn a_persistently_failing_disk_is_reported() {
         let member = &mut cluster.members[victim];
         for round in 1..=4 {
             member.terminate().await;
-            remove(&database_file(&member.data_dir().join("member"), "MANIFEST"));
+            remove(&database_file(
+                &member.data_dir().join("member"),
+                "MANIFEST",
+            ));
             member.respawn();
             if round < 4 {
                 assert_heals(member, "within the repair limit").await;

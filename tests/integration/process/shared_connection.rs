@@ -39,7 +39,8 @@ async fn call(
         .unwrap();
     let mut client = client.clone().ready().await.unwrap();
     let (response, mut body) = client.send_request(request, false).unwrap();
-    body.send_data(grpc_message(message).into(), !is_stream).unwrap();
+    body.send_data(grpc_message(message).into(), !is_stream)
+        .unwrap();
     (response.await.unwrap().into_body(), body)
 }
 

@@ -51,7 +51,15 @@ fn invalid_gateway_flags_are_rejected() {
             (&["gateway", "start", "--no-such-flag"], 1),
             (&["gateway", "start", "--endpoints=nonsense"], 1),
             (&["gateway", "start", "--listen-addr=nonsense"], 1),
-            (&["gateway", "start", "--listen-addr=127.0.0.1:9", "--endpoints=127.0.0.1:9"], 1),
+            (
+                &[
+                    "gateway",
+                    "start",
+                    "--listen-addr=127.0.0.1:9",
+                    "--endpoints=127.0.0.1:9",
+                ],
+                1,
+            ),
         ] {
             let output = Command::new(binary.path()).args(arguments).output();
             let code = output.unwrap().status.code();

@@ -1,4 +1,5 @@
-//! Early progress notifications, which are sent without a request when a kube-apiserver is about to need one.
+//! Early progress notifications, which are sent without a request when a kube-apiserver is about to
+//! need one.
 
 use futures::{StreamExt, stream};
 use metastore_proto::etcdserverpb as pb;
@@ -23,9 +24,17 @@ pub(super) async fn watch(client: &Client) -> tonic::Streaming<pb::WatchResponse
         RequestUnion::CreateRequest(pods()),
         RequestUnion::ProgressRequest(pb::WatchProgressRequest {}),
     ];
-    let requests = requests.map(|request| pb::WatchRequest { request_union: Some(request) });
+    let requests = requests.map(|request| pb::WatchRequest {
+        request_union: Some(request),
+    });
     let requests = stream::iter(requests).chain(stream::pending());
-    let mut watch = client.watch.clone().watch(requests).await.unwrap().into_inner();
+    let mut watch = client
+        .watch
+        .clone()
+        .watch(requests)
+        .await
+        .unwrap()
+        .into_inner();
     assert!(watch.message().await.unwrap().unwrap().created);
     assert_eq!(watch.message().await.unwrap().unwrap().watch_id, -1);
     watch
@@ -51,8 +60,8 @@ async fn a_stream_that_never_requested_progress_gets_none() {
     .await;
 }
 
-/// A client that reads the prefix that it watches gets a progress notification at or above the revision of the
-/// read.
+/// A client that reads the prefix that it watches gets a progress notification at or above the
+/// revision of the read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reading_a_watched_prefix_triggers_progress() {
     with_test_timeout(async {
@@ -65,7 +74,10 @@ async fn reading_a_watched_prefix_triggers_progress() {
             let (_, revision) = client.get("/pods/").await.unwrap();
             let progress = watch.message().await.unwrap().unwrap();
             assert!(progress.events.is_empty());
-            assert_eq!(progress.watch_id, 0, "etcd sends -1 only in response to a request");
+            assert_eq!(
+                progress.watch_id, 0,
+                "etcd sends -1 only in response to a request"
+            );
             assert!(progress.header.unwrap().revision >= revision);
         }
     })
@@ -86,10 +98,18 @@ async fn only_a_failed_transaction_on_a_watched_key_triggers_progress() {
                 target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
                 ..Default::default()
             };
-            let put = pb::PutRequest { key: key.into(), ..Default::default() };
-            let put = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
-            let txn =
-                pb::TxnRequest { compare: vec![compare], success: vec![put], failure: vec![] };
+            let put = pb::PutRequest {
+                key: key.into(),
+                ..Default::default()
+            };
+            let put = pb::RequestOp {
+                request: Some(pb::request_op::Request::RequestPut(put)),
+            };
+            let txn = pb::TxnRequest {
+                compare: vec![compare],
+                success: vec![put],
+                failure: vec![],
+            };
             client.kv.clone().txn(txn).await.unwrap().into_inner()
         };
         assert!(!put_if_revision_is("/nodes/a", 1).await.succeeded);
@@ -100,19 +120,25 @@ async fn only_a_failed_transaction_on_a_watched_key_triggers_progress() {
         let conflict = put_if_revision_is("/pods/a", 0).await;
         let progress = watch.message().await.unwrap().unwrap();
         assert!(!conflict.succeeded && progress.events.is_empty());
-        assert_eq!(progress.header.unwrap().revision, conflict.header.unwrap().revision);
+        assert_eq!(
+            progress.header.unwrap().revision,
+            conflict.header.unwrap().revision
+        );
     })
     .await;
 }
 
-/// No progress is sent for reads of other keys, reads by other clients, serializable reads, or with the feature
-/// disabled.
+/// No progress is sent for reads of other keys, reads by other clients, serializable reads, or with
+/// the feature disabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_reads_trigger_no_progress() {
     with_test_timeout(async {
         for is_enabled in [true, false] {
             let flag = format!("--enable-early-watch-progress={is_enabled}");
-            let member = MemberBuilder::new(Binary::MetaStore).flag(flag).start().await;
+            let member = MemberBuilder::new(Binary::MetaStore)
+                .flag(flag)
+                .start()
+                .await;
             let (client, other_client) = (member.client(), member.client());
             let mut watch = watch(&client).await;
             other_client.put("/nodes/a", "").await.unwrap();

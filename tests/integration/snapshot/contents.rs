@@ -12,11 +12,17 @@ const PUTS: u32 = 300;
 const LARGE_VALUE_BYTES: usize = 300_000;
 
 async fn put(client: &Client, key: String, value: Bytes, lease: i64) {
-    let request = pb::PutRequest { key: key.into(), value, lease, ..Default::default() };
+    let request = pb::PutRequest {
+        key: key.into(),
+        value,
+        lease,
+        ..Default::default()
+    };
     client.kv.clone().put(request).await.unwrap();
 }
 
-/// Writes, overwrites, deletes, attaches leases and compacts, with history before and after the compact revision.
+/// Writes, overwrites, deletes, attaches leases and compacts, with history before and after the
+/// compact revision.
 pub async fn fill(client: &Client) {
     grant(client, 7, 3600).await;
     grant(client, i64::MAX, 7200).await;
@@ -24,7 +30,13 @@ pub async fn fill(client: &Client) {
         let value = Bytes::from(vec![b'v'; number as usize * 7 % 500]);
         put(client, format!("key/{:03}", number % 200), value, 0).await;
     }
-    put(client, "large".into(), vec![b'x'; LARGE_VALUE_BYTES].into(), 0).await;
+    put(
+        client,
+        "large".into(),
+        vec![b'x'; LARGE_VALUE_BYTES].into(),
+        0,
+    )
+    .await;
     put(client, "leased/a".into(), "1".into(), 7).await;
     put(client, "leased/b".into(), "2".into(), 7).await;
     put(client, "leased/c".into(), "3".into(), i64::MAX).await;

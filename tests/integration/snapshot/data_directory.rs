@@ -14,7 +14,10 @@ async fn member_and_snapshot(builder: MemberBuilder, file: &Path) -> Member {
     let mut member = builder.start().await;
     member.client().put("key", "old").await.unwrap();
     let endpoints = format!("--endpoints={}", member.endpoint());
-    run(&metastorectl(), &[&endpoints, "snapshot", "save", to_str(file)]);
+    run(
+        &metastorectl(),
+        &[&endpoints, "snapshot", "save", to_str(file)],
+    );
     member.client().put("key", "new").await.unwrap();
     member.terminate().await;
     member
@@ -28,23 +31,35 @@ async fn value_after_start(builder: &MemberBuilder) -> bytes::Bytes {
 async fn assert_start_fails(builder: &MemberBuilder, texts: &[&str]) {
     let (status, log) = builder.clone().run_until_exit().await;
     assert!(!status.success(), "{log}");
-    assert!(texts.iter().all(|text| log.contains(text)), "{texts:?}:\n{log}");
+    assert!(
+        texts.iter().all(|text| log.contains(text)),
+        "{texts:?}:\n{log}"
+    );
 }
 
 fn copy_over(from: &Path, to: &Path) {
-    run(Path::new("cp"), &["-rf", to_str(&from.join("member")), to_str(to)]);
+    run(
+        Path::new("cp"),
+        &["-rf", to_str(&from.join("member")), to_str(to)],
+    );
 }
 
 fn assert_owner_only(path: &Path) {
     let mode = path.metadata().unwrap().permissions().mode() & 0o777;
-    assert_eq!(mode, if path.is_dir() { 0o700 } else { 0o600 }, "{}", path.display());
+    assert_eq!(
+        mode,
+        if path.is_dir() { 0o700 } else { 0o600 },
+        "{}",
+        path.display()
+    );
     for entry in fs::read_dir(path).into_iter().flatten() {
         assert_owner_only(&entry.unwrap().path());
     }
 }
 
-/// MetaStore creates placeholders at etcd's database and WAL paths, because k0s and RKE2 check that these exist.
-/// Copying the database placeholder must fail, so that a script cannot mistake the copy for a backup.
+/// MetaStore creates placeholders at etcd's database and WAL paths, because k0s and RKE2 check that
+/// these exist. Copying the database placeholder must fail, so that a script cannot mistake the
+/// copy for a backup.
 fn assert_placeholders(data_dir: &Path) {
     let database = data_dir.join("member/snap/db");
     assert!(!database.metadata().unwrap().is_dir());
@@ -59,7 +74,13 @@ async fn a_data_directory_is_owner_only_and_has_placeholders_that_cannot_be_copi
         let file = dir.path("s.db");
         let mut member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
         let data_dir = member.data_dir().to_owned();
-        restore(&metastoreutl(), &file, member.builder(), &dir.path("restored"), &[]);
+        restore(
+            &metastoreutl(),
+            &file,
+            member.builder(),
+            &dir.path("restored"),
+            &[],
+        );
         for data_dir in [&data_dir, &dir.path("restored")] {
             assert_placeholders(data_dir);
             assert_owner_only(data_dir);
@@ -82,9 +103,15 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
             let dir = TestDir::new();
             let (file, wal_path) = (dir.path("s.db"), dir.path("log"));
             let wal_flag = format!("--wal-dir={}", to_str(&wal_path));
-            let flags = if has_wal_directory { vec![&*wal_flag] } else { Vec::new() };
+            let flags = if has_wal_directory {
+                vec![&*wal_flag]
+            } else {
+                Vec::new()
+            };
             let builder = MemberBuilder::new(Binary::MetaStore);
-            let builder = flags.iter().fold(builder, |builder, flag| builder.flag(*flag));
+            let builder = flags
+                .iter()
+                .fold(builder, |builder, flag| builder.flag(*flag));
             let member = member_and_snapshot(builder.clone(), &file).await;
             let data_dir = member.data_dir();
             let etcd = builder.clone().binary(Binary::Etcd);
@@ -95,8 +122,8 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
             assert_eq!(value_after_start(&builder).await, "new");
             assert_placeholders(data_dir);
 
-            // etcd also rejects a directory that metastoreutl has just restored, and an etcd directory that MetaStore
-            // has imported.
+            // etcd also rejects a directory that metastoreutl has just restored, and an etcd
+            // directory that MetaStore has imported.
             for (binary, is_imported) in [(metastoreutl(), false), (tool("etcdutl"), true)] {
                 fs::remove_dir_all(data_dir).unwrap();
                 let _ = fs::remove_dir_all(&wal_path);
@@ -122,7 +149,10 @@ async fn an_etcd_restore_over_the_old_directory_is_rejected() {
         let (builder, data_dir) = (member.builder(), member.data_dir());
         restore(&tool("etcdutl"), &file, builder, &restored_dir, &[]);
         // `cp` copies the WAL, but may fail to overwrite the database placeholder.
-        try_run(Path::new("cp"), &["-r", to_str(&restored_dir.join("member")), to_str(data_dir)]);
+        try_run(
+            Path::new("cp"),
+            &["-r", to_str(&restored_dir.join("member")), to_str(data_dir)],
+        );
         assert_start_fails(builder, &["two stores", "member/store", "member/wal/0"]).await;
         copy_over(&restored_dir, data_dir);
         assert_start_fails(builder, &["two stores", "member/store", "member/snap/db"]).await;

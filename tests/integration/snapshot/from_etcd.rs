@@ -21,15 +21,26 @@ async fn filled_etcd() -> Member {
 
 async fn wait_for_store(member: &Member, expected: &StoreSummary) {
     let client = member.client();
-    eventually(&format!("the store is {expected:?}"), Duration::from_secs(30), || async {
-        let summary = StoreSummary::fetch(&client).await;
-        if summary == *expected { Ok(()) } else { Err(format!("{summary:?}")) }
-    })
+    eventually(
+        &format!("the store is {expected:?}"),
+        Duration::from_secs(30),
+        || async {
+            let summary = StoreSummary::fetch(&client).await;
+            if summary == *expected {
+                Ok(())
+            } else {
+                Err(format!("{summary:?}"))
+            }
+        },
+    )
     .await;
 }
 
 fn metastore_with_data_dir(builder: MemberBuilder, data: &Path, engine: &str) -> MemberBuilder {
-    builder.binary(Binary::MetaStore).data_dir(data).flag(format!("--engine={engine}"))
+    builder
+        .binary(Binary::MetaStore)
+        .data_dir(data)
+        .flag(format!("--engine={engine}"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -42,8 +53,14 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
             let builder = MemberBuilder::new(Binary::MetaStore);
             let data = dir.path(engine);
             restore(&tool("etcdutl"), &file, &builder, &data, &[]);
-            let mut ours = metastore_with_data_dir(builder, &data, engine).start().await;
-            assert_eq!(StoreSummary::fetch(&ours.client()).await, expected, "{engine}");
+            let mut ours = metastore_with_data_dir(builder, &data, engine)
+                .start()
+                .await;
+            assert_eq!(
+                StoreSummary::fetch(&ours.client()).await,
+                expected,
+                "{engine}"
+            );
             assert!(data.join("member/etcd-snap/db").is_file(), "{engine}");
             assert!(!data.join("member/snap/db").is_file(), "{engine}");
 
@@ -52,7 +69,11 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
             let after_write = StoreSummary::fetch(&ours.client()).await;
             ours.kill();
             ours.restart().await;
-            assert_eq!(StoreSummary::fetch(&ours.client()).await, after_write, "{engine}");
+            assert_eq!(
+                StoreSummary::fetch(&ours.client()).await,
+                after_write,
+                "{engine}"
+            );
             ours.assert_log_is_clean();
         }
     })
@@ -69,8 +90,10 @@ async fn a_separate_wal_directory_is_imported_too() {
         let (data, wal_path) = (dir.path("data"), dir.path("log"));
         let wal_flag = format!("--wal-dir={}", to_str(&wal_path));
         restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_flag]);
-        let mut ours =
-            metastore_with_data_dir(builder, &data, "rocksdb").flag(wal_flag).start().await;
+        let mut ours = metastore_with_data_dir(builder, &data, "rocksdb")
+            .flag(wal_flag)
+            .start()
+            .await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         ours.kill();
         ours.restart().await;
@@ -90,8 +113,10 @@ async fn three_members_start_from_one_snapshot() {
             .map(|number| MemberBuilder::new(Binary::MetaStore).name(&format!("m{number}")))
             .collect();
         let initial_cluster = peers(&builders);
-        let cluster_flag: Vec<_> =
-            initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
+        let cluster_flag: Vec<_> = initial_cluster
+            .iter()
+            .map(|(name, url)| format!("{name}={url}"))
+            .collect();
         let cluster_flag = format!("--initial-cluster={}", cluster_flag.join(","));
         let mut members = Vec::new();
         for (number, builder) in builders.into_iter().enumerate() {
@@ -102,7 +127,12 @@ async fn three_members_start_from_one_snapshot() {
                 _ => tool("etcdutl"),
             };
             restore(&binary, &file, &builder, &data, &[&cluster_flag]);
-            members.push(builder.data_dir(&data).initial_cluster(initial_cluster.clone()).spawn());
+            members.push(
+                builder
+                    .data_dir(&data)
+                    .initial_cluster(initial_cluster.clone())
+                    .spawn(),
+            );
         }
         for member in &mut members {
             member.ready().await;
@@ -113,7 +143,11 @@ async fn three_members_start_from_one_snapshot() {
         let revision = members[0].client().put("after", "restore").await.unwrap();
         assert_eq!(revision, expected.revision + 1);
         members[1].kill();
-        members[0].client().put("after", "two members").await.unwrap();
+        members[0]
+            .client()
+            .put("after", "two members")
+            .await
+            .unwrap();
         members[1].restart().await;
         let after_write = StoreSummary::fetch(&members[0].client()).await;
         for member in &members {
@@ -131,19 +165,31 @@ async fn a_killed_etcd_member_restarts_as_metastore() {
             let mut etcd = filled_etcd().await;
             // These writes are in etcd's WAL, and most likely not yet in its database.
             for number in 0..20 {
-                etcd.client().put(format!("late/{number}"), "value").await.unwrap();
+                etcd.client()
+                    .put(format!("late/{number}"), "value")
+                    .await
+                    .unwrap();
             }
             let expected = StoreSummary::fetch(&etcd.client()).await;
             let etcd_header = etcd.client().status().await.unwrap().header.unwrap();
             etcd.kill();
             let builder = etcd.builder().clone();
             let data = etcd.data_dir().to_owned();
-            let ours = metastore_with_data_dir(builder, &data, engine).start().await;
-            assert_eq!(StoreSummary::fetch(&ours.client()).await, expected, "{engine}");
+            let ours = metastore_with_data_dir(builder, &data, engine)
+                .start()
+                .await;
+            assert_eq!(
+                StoreSummary::fetch(&ours.client()).await,
+                expected,
+                "{engine}"
+            );
             let header = ours.client().status().await.unwrap().header.unwrap();
             assert_eq!(header.member_id, etcd_header.member_id);
             assert_eq!(header.cluster_id, etcd_header.cluster_id);
-            assert!(header.raft_term > etcd_header.raft_term, "the term must advance");
+            assert!(
+                header.raft_term > etcd_header.raft_term,
+                "the term must advance"
+            );
             ours.assert_log_is_clean();
         }
     })
@@ -164,7 +210,9 @@ async fn an_interrupted_import_is_retried() {
             std::fs::create_dir_all(data.join("member").join(part)).unwrap();
         }
         std::fs::write(data.join("member/store/0/CURRENT"), "half").unwrap();
-        let mut ours = metastore_with_data_dir(builder, &data, "rocksdb").start().await;
+        let mut ours = metastore_with_data_dir(builder, &data, "rocksdb")
+            .start()
+            .await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         // A crash right after writing identity.json leaves etcd's files in their old place.
         ours.kill();
@@ -185,7 +233,13 @@ async fn the_directory_of_a_running_etcd_is_not_imported() {
         let dir = TestDir::new();
         let etcd = Member::start(Binary::Etcd).await;
         let (source, target) = (to_str(etcd.data_dir()), dir.path("ours"));
-        let migrate = ["migrate", "--from-etcd", source, "--data-dir", to_str(&target)];
+        let migrate = [
+            "migrate",
+            "--from-etcd",
+            source,
+            "--data-dir",
+            to_str(&target),
+        ];
         let migration = try_run(&metastoreutl(), &migrate);
         assert!(
             !migration.success && migration.stderr.contains("stop etcd first"),
@@ -196,10 +250,18 @@ async fn the_directory_of_a_running_etcd_is_not_imported() {
         let [client_url, peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
         let mut server = tokio::process::Command::new(Binary::MetaStore.path());
         server.args(["--data-dir", source, "--listen-peer-urls", &peer_url]);
-        server.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
+        server.args([
+            "--listen-client-urls",
+            &client_url,
+            "--advertise-client-urls",
+            &client_url,
+        ]);
         let in_place_import = server.kill_on_drop(true).output().await.unwrap();
         let log = String::from_utf8_lossy(&in_place_import.stderr);
-        assert!(!in_place_import.status.success() && log.contains("stop etcd first"), "{log}");
+        assert!(
+            !in_place_import.status.success() && log.contains("stop etcd first"),
+            "{log}"
+        );
         assert!(etcd.data_dir().join("member/snap/db").is_file());
     })
     .await;
@@ -218,9 +280,17 @@ async fn migrate_copies_a_stopped_etcd_member() {
         assert_eq!(report["revision"], expected.revision);
         assert_eq!(report["index"], report["appliedIndex"]);
         let (source, data) = (etcd.data_dir().to_owned(), dir.path("ours"));
-        let migrate = ["migrate", "--from-etcd", to_str(&source), "--data-dir", to_str(&data)];
+        let migrate = [
+            "migrate",
+            "--from-etcd",
+            to_str(&source),
+            "--data-dir",
+            to_str(&data),
+        ];
         run(&metastoreutl(), &migrate);
-        let ours = metastore_with_data_dir(etcd.builder().clone(), &data, "rocksdb").start().await;
+        let ours = metastore_with_data_dir(etcd.builder().clone(), &data, "rocksdb")
+            .start()
+            .await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         drop(ours);
         // The source is unchanged.
@@ -228,7 +298,11 @@ async fn migrate_copies_a_stopped_etcd_member() {
         assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected);
         let second_run = try_run(&metastoreutl(), &migrate);
         assert!(!second_run.success);
-        assert!(second_run.stderr.contains("not empty"), "{}", second_run.stderr);
+        assert!(
+            second_run.stderr.contains("not empty"),
+            "{}",
+            second_run.stderr
+        );
     })
     .await;
 }

@@ -18,7 +18,8 @@ use crate::support::{start_with_flags, wait_for_log};
 
 const SNAPSHOT_BYTES_DEFAULT: usize = 64 << 20;
 const VALUE_BYTES: usize = 256 << 10;
-/// Allowed memory growth during an export. Well below the store's size, so buffering the whole snapshot fails the test.
+/// Allowed memory growth during an export. Well below the store's size, so buffering the whole
+/// snapshot fails the test.
 const GROWTH_BYTES_MAX: u64 = 40 << 20;
 
 /// Allowed peak memory of a process that imports or restores a snapshot.
@@ -70,8 +71,9 @@ impl MemorySampler {
 }
 
 fn snapshot_bytes() -> usize {
-    std::env::var("METASTORE_SNAPSHOT_BYTES")
-        .map_or(SNAPSHOT_BYTES_DEFAULT, |text| text.parse().expect("a number of bytes"))
+    std::env::var("METASTORE_SNAPSHOT_BYTES").map_or(SNAPSHOT_BYTES_DEFAULT, |text| {
+        text.parse().expect("a number of bytes")
+    })
 }
 
 async fn fill(client: &Client, bytes: usize) {
@@ -79,12 +81,17 @@ async fn fill(client: &Client, bytes: usize) {
     for number in 0..bytes / VALUE_BYTES {
         // Use incompressible values.
         let value: Vec<u8> = std::iter::repeat_with(|| {
-            state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            state = state
+                .wrapping_mul(6364136223846793005)
+                .wrapping_add(1442695040888963407);
             (state >> 56) as u8
         })
         .take(VALUE_BYTES)
         .collect();
-        client.put(format!("noise/{number:06}"), Bytes::from(value)).await.unwrap();
+        client
+            .put(format!("noise/{number:06}"), Bytes::from(value))
+            .await
+            .unwrap();
     }
 }
 
@@ -194,8 +201,13 @@ async fn an_export_stops_when_its_client_disconnects() {
         let member = start_metastore("rocksdb").await;
         let client = member.client();
         fill(&client, 16 << 20).await;
-        let mut stream =
-            client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+        let mut stream = client
+            .maintenance
+            .clone()
+            .snapshot(pb::SnapshotRequest {})
+            .await
+            .unwrap()
+            .into_inner();
         stream.message().await.unwrap().expect("a first message");
         drop(stream);
         wait_for_log(&member, &["the client disconnected before the"]).await;

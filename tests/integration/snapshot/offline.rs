@@ -12,7 +12,11 @@ use super::{
 use crate::support::{compact, delete};
 
 fn assert_same_output(arguments: &[&str]) {
-    assert_eq!(run(&metastoreutl(), arguments), run(&tool("etcdutl"), arguments), "{arguments:?}");
+    assert_eq!(
+        run(&metastoreutl(), arguments),
+        run(&tool("etcdutl"), arguments),
+        "{arguments:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,8 +41,10 @@ async fn status_and_hash_output_matches_etcdutl() {
         assert_eq!(hash["hashRevision"], expected.revision);
         for format in ["protobuf", "nonsense"] {
             let arguments = ["snapshot", "status", to_str(&file), "--write-out", format];
-            let (ours, theirs) =
-                (try_run(&metastoreutl(), &arguments), try_run(&tool("etcdutl"), &arguments));
+            let (ours, theirs) = (
+                try_run(&metastoreutl(), &arguments),
+                try_run(&tool("etcdutl"), &arguments),
+            );
             assert_eq!(ours.stderr, theirs.stderr);
             assert!(!ours.success && !theirs.success);
         }
@@ -65,13 +71,23 @@ async fn bump_revision_matches_etcdutl() {
             let flags = [bump[0], bump[1], &engine_flag];
             restore(&metastoreutl(), &file, &builder, &data, &flags);
             let mut restored = builder.data_dir(&data).start().await;
-            assert_eq!(StoreSummary::fetch(&restored.client()).await, expected, "{engine}");
+            assert_eq!(
+                StoreSummary::fetch(&restored.client()).await,
+                expected,
+                "{engine}"
+            );
             restored.kill();
             restored.restart().await;
-            assert_eq!(StoreSummary::fetch(&restored.client()).await, expected, "{engine}");
+            assert_eq!(
+                StoreSummary::fetch(&restored.client()).await,
+                expected,
+                "{engine}"
+            );
         }
-        let bump_only =
-            try_run(&metastoreutl(), &["snapshot", "restore", to_str(&file), "--bump-revision=1"]);
+        let bump_only = try_run(
+            &metastoreutl(),
+            &["snapshot", "restore", to_str(&file), "--bump-revision=1"],
+        );
         assert!(!bump_only.success);
         assert!(bump_only.stderr.contains("--mark-compacted required"));
     })
@@ -155,7 +171,14 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         let try_restore = |flag: &str| {
             try_run(
                 &metastoreutl(),
-                &["snapshot", "restore", to_str(&damaged_file), "--data-dir", to_str(&data), flag],
+                &[
+                    "snapshot",
+                    "restore",
+                    to_str(&damaged_file),
+                    "--data-dir",
+                    to_str(&data),
+                    flag,
+                ],
             )
         };
         // A flipped bit, a truncated file, a missing digest, and an unrelated file.
@@ -163,8 +186,14 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         corrupt_bytes[3 * 4096 + 100] ^= 1;
         for (bytes, expected) in [
             (corrupt_bytes, "expected sha256"),
-            (intact_bytes[..intact_bytes.len() / 2].to_vec(), "snapshot missing hash"),
-            (intact_bytes[..intact_bytes.len() - 32].to_vec(), "snapshot missing hash"),
+            (
+                intact_bytes[..intact_bytes.len() / 2].to_vec(),
+                "snapshot missing hash",
+            ),
+            (
+                intact_bytes[..intact_bytes.len() - 32].to_vec(),
+                "snapshot missing hash",
+            ),
             (b"hello".to_vec(), "snapshot missing hash"),
         ] {
             std::fs::write(&damaged_file, bytes).unwrap();
@@ -174,7 +203,10 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
             assert!(!data.exists(), "a failed restore leaves nothing behind");
         }
         for (bytes, expected) in [
-            (intact_bytes[..intact_bytes.len() / 2].to_vec(), "the file is truncated"),
+            (
+                intact_bytes[..intact_bytes.len() / 2].to_vec(),
+                "the file is truncated",
+            ),
             (b"hello".to_vec(), "is not a bbolt database"),
         ] {
             std::fs::write(&damaged_file, bytes).unwrap();
@@ -192,15 +224,18 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         std::fs::write(&database, &bytes[..3 * 4096]).unwrap();
         let (status, log) = builder.data_dir(&data).run_until_exit().await;
         assert!(!status.success());
-        assert!(log.contains("cannot import the etcd data directory"), "{log}");
+        assert!(
+            log.contains("cannot import the etcd data directory"),
+            "{log}"
+        );
         assert!(database.is_file());
         assert!(!data.join("member/identity.json").exists());
     })
     .await;
 }
 
-/// bbolt has no data checksums, so a flipped bit in a value goes unnoticed. Any other corruption must give a clear
-/// error, leave no half-initialized member behind, and never panic or hang.
+/// bbolt has no data checksums, so a flipped bit in a value goes unnoticed. Any other corruption
+/// must give a clear error, leave no half-initialized member behind, and never panic or hang.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_database_with_flipped_bits_is_imported_or_rejected() {
@@ -237,7 +272,10 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
             let message = output.combined();
             assert!(!message.contains("panicked"), "{case}: {message}");
             if !output.success {
-                assert!(!message.trim().is_empty(), "{case}: no error message, or a timeout");
+                assert!(
+                    !message.trim().is_empty(),
+                    "{case}: no error message, or a timeout"
+                );
                 assert!(!target.join("member/identity.json").exists(), "{case}");
             }
             output.success
@@ -245,8 +283,9 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
         // A valid bbolt database that is not etcd's.
         let mut non_etcd_database = intact_bytes.clone();
         for (name, replacement) in [(&b"meta"[..], &b"mute"[..]), (b"key", b"kex")] {
-            while let Some(offset) =
-                non_etcd_database.windows(name.len()).position(|window| window == name)
+            while let Some(offset) = non_etcd_database
+                .windows(name.len())
+                .position(|window| window == name)
             {
                 non_etcd_database[offset..offset + name.len()].copy_from_slice(replacement);
             }
@@ -265,8 +304,10 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
             let mut corrupt_bytes = intact_bytes.clone();
             corrupt_bytes[offset] ^= 1 << (number % 8);
             std::fs::write(&database, &corrupt_bytes).unwrap();
-            rejections +=
-                usize::from(!import_succeeds(&format!("bit {} of byte {offset}", number % 8)));
+            rejections += usize::from(!import_succeeds(&format!(
+                "bit {} of byte {offset}",
+                number % 8
+            )));
         }
         assert!(rejections > 0, "no corruption was detected");
         eprintln!("{rejections} of 60 corrupted databases were rejected");
@@ -274,14 +315,17 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
     .await;
 }
 
-/// Returns the size of the data files under `dir`, without RocksDB's metadata, which grows on every open.
+/// Returns the size of the data files under `dir`, without RocksDB's metadata, which grows on every
+/// open.
 fn data_size(dir: &std::path::Path) -> u64 {
     let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
     entries
         .filter(|entry| {
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            !["LOG", "MANIFEST", "OPTIONS"].iter().any(|prefix| name.starts_with(prefix))
+            !["LOG", "MANIFEST", "OPTIONS"]
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
         })
         .map(|entry| match entry.metadata().unwrap() {
             metadata if metadata.is_dir() => data_size(&entry.path()),
@@ -325,7 +369,11 @@ async fn a_directory_is_defragmented_offline() {
                 assert!(after < 500_000, "{engine}: {before} bytes, then {after}");
             }
             member.restart().await;
-            assert_eq!(StoreSummary::fetch(&member.client()).await, expected, "{engine}");
+            assert_eq!(
+                StoreSummary::fetch(&member.client()).await,
+                expected,
+                "{engine}"
+            );
         }
         let missing_dir_arguments = ["defrag", "--data-dir", "/nowhere"];
         assert!(!try_run(&metastoreutl(), &missing_dir_arguments).success);

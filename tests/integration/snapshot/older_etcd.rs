@@ -1,7 +1,7 @@
 //! MetaStore starts on the data directories of etcd 3.4, 3.5 and 3.6 clusters, in realistic states.
 //!
-//! `tests/tools/make-etcd-directories.sh` created the directories by running and then killing real etcd. Next to them,
-//! `expected/` has the responses of the same etcd after a restart.
+//! `tests/tools/make-etcd-directories.sh` created the directories by running and then killing real
+//! etcd. Next to them, `expected/` has the responses of the same etcd after a restart.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -27,7 +27,8 @@ const PORTS_TIMEOUT: Duration = Duration::from_secs(120);
 struct Fixture {
     dir: TestDir,
     engine: &'static str,
-    /// Keeps other tests from running this fixture concurrently, since its ports are stored in its data directories.
+    /// Keeps other tests from running this fixture concurrently, since its ports are stored in its
+    /// data directories.
     _ports_lock: File,
 }
 
@@ -48,22 +49,36 @@ fn first_port(urls: &[String]) -> u16 {
 
 fn strings(value: &Value) -> Vec<String> {
     let items = value.as_array().into_iter().flatten();
-    items.map(|item| item.as_str().unwrap().to_owned()).collect()
+    items
+        .map(|item| item.as_str().unwrap().to_owned())
+        .collect()
 }
 
 impl Fixture {
     async fn open(name: &str, engine: &'static str) -> Self {
         let lock_file = std::env::temp_dir().join(format!("metastore-test-ports-{name}"));
         // Another user may own the file. Reading it is enough for a lock.
-        let lock_file = File::open(&lock_file).or_else(|_| File::create(&lock_file)).unwrap();
-        retry("the ports are free", PORTS_TIMEOUT, || async { lock_file.try_lock() }).await;
+        let lock_file = File::open(&lock_file)
+            .or_else(|_| File::create(&lock_file))
+            .unwrap();
+        retry("the ports are free", PORTS_TIMEOUT, || async {
+            lock_file.try_lock()
+        })
+        .await;
         let dir = TestDir::new();
         let fixtures_dir =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("integration/snapshot/older-etcd");
         let file = fixtures_dir.join(format!("{name}.tar.gz"));
         let directory = format!("--directory={}", to_str(&dir.path("")));
-        run(Path::new("tar"), &["--extract", "--gzip", "--file", to_str(&file), &directory]);
-        Self { dir, engine, _ports_lock: lock_file }
+        run(
+            Path::new("tar"),
+            &["--extract", "--gzip", "--file", to_str(&file), &directory],
+        );
+        Self {
+            dir,
+            engine,
+            _ports_lock: lock_file,
+        }
     }
 
     fn etcd_response(&self, name: &str) -> Value {
@@ -88,7 +103,10 @@ impl Fixture {
 
     /// Configures MetaStore for one member's data directory.
     fn builder(&self, member: &ListedMember) -> MemberBuilder {
-        let ports = (first_port(&member.client_urls), first_port(&member.peer_urls));
+        let ports = (
+            first_port(&member.client_urls),
+            first_port(&member.peer_urls),
+        );
         MemberBuilder::new(Binary::MetaStore)
             .name(&member.name)
             .ports(ports.0, ports.1)
@@ -99,11 +117,14 @@ impl Fixture {
     /// Starts MetaStore on all directories, and compares the result with real etcd.
     async fn import(&self) -> Vec<Member> {
         let etcd_members = self.members();
-        // Start one member late. The others must then learn its name and URLs from their imported files, and must
-        // form a quorum without it.
+        // Start one member late. The others must then learn its name and URLs from their imported
+        // files, and must form a quorum without it.
         let (late_member, early_members) = match etcd_members.len() {
             1 => (None, etcd_members.iter().collect::<Vec<_>>()),
-            _ => (etcd_members.last(), etcd_members.iter().take(etcd_members.len() - 1).collect()),
+            _ => (
+                etcd_members.last(),
+                etcd_members.iter().take(etcd_members.len() - 1).collect(),
+            ),
         };
         let mut members =
             start_members(early_members.into_iter().map(|member| self.builder(member))).await;
@@ -136,11 +157,18 @@ impl Fixture {
                 if actual != *etcd_members {
                     return Err(format!("members {actual:?}, in etcd {etcd_members:?}"));
                 }
-                let actual = client.hash_kv(revision).await.map_err(|error| error.to_string())?;
+                let actual = client
+                    .hash_kv(revision)
+                    .await
+                    .map_err(|error| error.to_string())?;
                 let header = actual.header.unwrap();
                 for (field, actual, expected) in [
                     ("hash", u64::from(actual.hash), &hash["hash"]),
-                    ("revision", header.revision as u64, &hash["header"]["revision"]),
+                    (
+                        "revision",
+                        header.revision as u64,
+                        &hash["header"]["revision"],
+                    ),
                     ("cluster", header.cluster_id, &hash["header"]["cluster_id"]),
                 ] {
                     if Some(actual) != expected.as_u64() {
@@ -153,7 +181,10 @@ impl Fixture {
             let mut lease_client = client.lease.clone();
             let actual = lease_client.lease_leases(pb::LeaseLeasesRequest {}).await;
             let actual = actual.unwrap().into_inner().leases;
-            assert_eq!(actual.iter().map(|lease| lease.id).collect::<Vec<_>>(), leases);
+            assert_eq!(
+                actual.iter().map(|lease| lease.id).collect::<Vec<_>>(),
+                leases
+            );
             for kind in ["user", "role"] {
                 let endpoints = format!("--endpoints={}", member.endpoint());
                 let actual = run(&tool("etcdctl"), &[&endpoints, kind, "list"]);
@@ -179,12 +210,15 @@ async fn list_members(client: &Client) -> Result<BTreeSet<ListedMember>, String>
         .collect())
 }
 
-/// The databases are still empty: members, their attributes and the cluster version exist only in the WAL.
+/// The databases are still empty: members, their attributes and the cluster version exist only in
+/// the WAL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn clusters_killed_soon_after_bootstrap_are_imported() {
     with_test_timeout(async {
-        for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
+        for (version, engine) in ["3.4", "3.5", "3.6"]
+            .into_iter()
+            .zip(ENGINES.into_iter().cycle())
         {
             let fixture = Fixture::open(&format!("first-start-{version}"), engine).await;
             fixture.import().await;
@@ -193,15 +227,19 @@ async fn clusters_killed_soon_after_bootstrap_are_imported() {
     .await;
 }
 
-/// If etcd is killed during bootstrap, its WAL is missing or has no entries. MetaStore then bootstraps a new member.
+/// If etcd is killed during bootstrap, its WAL is missing or has no entries. MetaStore then
+/// bootstraps a new member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_killed_before_their_first_entry_start_as_new() {
     with_test_timeout(async {
         let fixture = Fixture::open("first-start-3.5", "rocksdb").await;
         std::fs::remove_dir_all(fixture.dir.path("m0/member/wal")).unwrap();
-        let wal_file = fixture.dir.path("m1/member/wal/0000000000000000-0000000000000000.wal");
+        let wal_file = fixture
+            .dir
+            .path("m1/member/wal/0000000000000000-0000000000000000.wal");
         let mut bytes = std::fs::read(&wal_file).unwrap();
-        // Keep the three header records. Each starts with its length, whose last byte encodes the padding.
+        // Keep the three header records. Each starts with its length, whose last byte encodes the
+        // padding.
         let mut end = 0;
         for _ in 0..3 {
             let length = u64::from_le_bytes(bytes[end..end + 8].try_into().unwrap());
@@ -223,13 +261,15 @@ async fn members_killed_before_their_first_entry_start_as_new() {
     .await;
 }
 
-/// The members joined as learners, as with kubeadm, and were promoted. One was removed, and one changed its peer URL.
-/// etcd 3.5.15 records none of this in its database (etcd #19557).
+/// The members joined as learners, as with kubeadm, and were promoted. One was removed, and one
+/// changed its peer URL. etcd 3.5.15 records none of this in its database (etcd #19557).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn membership_changes_survive_the_import() {
     with_test_timeout(async {
-        for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
+        for (version, engine) in ["3.4", "3.5", "3.6"]
+            .into_iter()
+            .zip(ENGINES.into_iter().cycle())
         {
             let fixture = Fixture::open(&format!("lifecycle-{version}"), engine).await;
             let members = fixture.import().await;
@@ -254,12 +294,15 @@ async fn membership_changes_survive_the_import() {
     .await;
 }
 
-/// After a restore, etcd 3.4 leaves the old cluster's members in the database, and etcd 3.5 leaves the old voters.
+/// After a restore, etcd 3.4 leaves the old cluster's members in the database, and etcd 3.5 leaves
+/// the old voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn members_restored_from_a_snapshot_are_imported() {
     with_test_timeout(async {
-        for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
+        for (version, engine) in ["3.4", "3.5", "3.6"]
+            .into_iter()
+            .zip(ENGINES.into_iter().cycle())
         {
             let fixture = Fixture::open(&format!("restored-{version}"), engine).await;
             fixture.import().await;
@@ -278,14 +321,16 @@ async fn a_cluster_upgraded_through_several_versions_is_imported() {
     .await;
 }
 
-/// A crash can leave a torn WAL record. A crash can also leave a database received from the leader (`*.snap.db`) that
-/// etcd has not yet renamed over the old `db`.
+/// A crash can leave a torn WAL record. A crash can also leave a database received from the leader
+/// (`*.snap.db`) that etcd has not yet renamed over the old `db`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
     with_test_timeout(async {
         let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
-        let wal_file = fixture.dir.path("m2/member/wal/0000000000000000-0000000000000000.wal");
+        let wal_file = fixture
+            .dir
+            .path("m2/member/wal/0000000000000000-0000000000000000.wal");
         let mut bytes = std::fs::read(&wal_file).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         // A disk writes whole sectors.
@@ -315,7 +360,10 @@ async fn promoted_members_are_voters_even_if_etcds_snapshot_marks_them_as_learne
         let report = run_json(&metastoreutl(), &["inspect", to_str(&file)]);
         let members = report["members"].as_array().unwrap();
         assert_eq!(members.len(), 3, "{report}");
-        assert!(members.iter().all(|member| member["isLearner"] == false), "{report}");
+        assert!(
+            members.iter().all(|member| member["isLearner"] == false),
+            "{report}"
+        );
 
         let restored = start_restored(Binary::MetaStore, &file, &[]).await;
         let (pair, _) = restored.client().get("key/1").await.unwrap();

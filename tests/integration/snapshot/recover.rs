@@ -32,16 +32,29 @@ const SURVIVOR_IS_BEHIND: &str = "restore the snapshot instead";
 
 /// Everything under `directory`, including directories.
 fn tree(directory: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
-    paths.flat_map(|path| tree(&path)).chain([directory.to_owned()]).collect()
+    let paths = fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path());
+    paths
+        .flat_map(|path| tree(&path))
+        .chain([directory.to_owned()])
+        .collect()
 }
 
 fn fingerprint(directories: &[&Path]) -> BTreeMap<PathBuf, (SystemTime, u32, Option<Vec<u8>>)> {
     let describe = |path: PathBuf| {
         let (metadata, contents) = (path.metadata().unwrap(), fs::read(&path).ok());
-        (path, (metadata.modified().unwrap(), metadata.mode(), contents))
+        (
+            path,
+            (metadata.modified().unwrap(), metadata.mode(), contents),
+        )
     };
-    directories.iter().flat_map(|directory| tree(directory)).map(describe).collect()
+    directories
+        .iter()
+        .flat_map(|directory| tree(directory))
+        .map(describe)
+        .collect()
 }
 
 struct Run {
@@ -62,14 +75,22 @@ impl Run {
     #[track_caller]
     fn assert_survivor_has_everything(&self, survivor: &Member) {
         self.assert_says(&[&format!("index): {}\n", survivor.data_dir().display())]);
-        assert!(!self.output.stdout.contains(SURVIVOR_IS_BEHIND), "{}", self.output.stdout);
+        assert!(
+            !self.output.stdout.contains(SURVIVOR_IS_BEHIND),
+            "{}",
+            self.output.stdout
+        );
     }
 
     #[track_caller]
     fn assert_fails(&self, message: &str) {
         self.assert_says(&[message]);
         assert!(!self.output.success);
-        assert_eq!(tree(self.file.parent().unwrap()).len(), 1, "a file was written");
+        assert_eq!(
+            tree(self.file.parent().unwrap()).len(),
+            1,
+            "a file was written"
+        );
     }
 
     async fn restore(&self, result: &str) -> Member {
@@ -89,8 +110,16 @@ fn recover_with_wal(data: &[&Path], wal: &[&Path]) -> Run {
     let inputs = [data, wal].concat();
     let before = fingerprint(&inputs);
     let output = try_run(&metastoreutl(), &arguments);
-    assert!(fingerprint(&inputs) == before, "the input has changed:\n{}", output.combined());
-    Run { output, file, _dir: dir }
+    assert!(
+        fingerprint(&inputs) == before,
+        "the input has changed:\n{}",
+        output.combined()
+    );
+    Run {
+        output,
+        file,
+        _dir: dir,
+    }
 }
 
 fn recover(data: &[&Path]) -> Run {
@@ -113,24 +142,39 @@ fn large(seed: u64) -> Vec<u8> {
 fn find(directory: &Path, value: &[u8]) -> Vec<(PathBuf, u64)> {
     let needle = &value[value.len() / 2..][..32];
     // The spare segment is large and empty.
-    let files = tree(directory).into_iter().filter(|path| !to_str(path).contains("/spare"));
+    let files = tree(directory)
+        .into_iter()
+        .filter(|path| !to_str(path).contains("/spare"));
     let found = files.filter_map(|path| {
-        let offset =
-            fs::read(&path).ok()?.windows(needle.len()).position(|bytes| bytes == needle)?;
+        let offset = fs::read(&path)
+            .ok()?
+            .windows(needle.len())
+            .position(|bytes| bytes == needle)?;
         Some((path.metadata().unwrap().ino(), (path, offset as u64)))
     });
     found.collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
 fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
-    fs::OpenOptions::new().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
+    fs::OpenOptions::new()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .write_all_at(bytes, offset)
+        .unwrap();
 }
 
 #[track_caller]
 fn corrupt(directory: &Path, value: &[u8]) {
     let found = find(directory, value);
-    assert!(!found.is_empty(), "the value is not in {}", directory.display());
-    found.iter().for_each(|(path, offset)| overwrite(path, *offset, b"damaged"));
+    assert!(
+        !found.is_empty(),
+        "the value is not in {}",
+        directory.display()
+    );
+    found
+        .iter()
+        .for_each(|(path, offset)| overwrite(path, *offset, b"damaged"));
 }
 
 fn member_directory(member: &Member) -> PathBuf {
@@ -142,13 +186,24 @@ fn log_directory(member: &Member) -> PathBuf {
 }
 
 async fn get(client: &Client, key: &'static str) -> Option<Vec<u8>> {
-    client.get(key).await.unwrap().0.map(|pair| pair.value.to_vec())
+    client
+        .get(key)
+        .await
+        .unwrap()
+        .0
+        .map(|pair| pair.value.to_vec())
 }
 
 /// Makes the store flush what the member has applied.
 async fn flush(member: &Member) {
     let defragment = metastore_proto::etcdserverpb::DefragmentRequest::default();
-    member.client().maintenance.clone().defragment(defragment).await.unwrap();
+    member
+        .client()
+        .maintenance
+        .clone()
+        .defragment(defragment)
+        .await
+        .unwrap();
 }
 
 /// A killed member whose store has the key `flushed`, and whose log also has `a`, `b` and `c`.
@@ -191,7 +246,11 @@ async fn an_intact_directory_is_recovered_completely() {
 
             let run = recover_with_wal(&[member.data_dir()], &[&wal]);
             let restored = run.restore(COMPLETE).await;
-            assert_eq!(StoreSummary::fetch(&restored.client()).await, expected, "{engine}");
+            assert_eq!(
+                StoreSummary::fetch(&restored.client()).await,
+                expected,
+                "{engine}"
+            );
             run.assert_survivor_has_everything(&member);
 
             let without_log = recover(&[member.data_dir()]);
@@ -242,13 +301,28 @@ async fn a_vote_does_not_hide_the_loss_of_the_last_entry() {
     with_test_timeout(async {
         let member = member_with_unflushed_writes().await;
         let directory = log_directory(&member);
-        let identity = SalvagedLog::read(&directory).unwrap().unwrap().identity.unwrap();
-        let log =
-            RaftLog::open_inline(Arc::new(RealDisk), &directory, identity, LogOptions::default());
+        let identity = SalvagedLog::read(&directory)
+            .unwrap()
+            .unwrap()
+            .identity
+            .unwrap();
+        let log = RaftLog::open_inline(
+            Arc::new(RealDisk),
+            &directory,
+            identity,
+            LogOptions::default(),
+        );
         let log = log.unwrap();
         let last = log.state().last.unwrap();
         let (index, payload) = (LogIndex(last.index.0 + 1), large(4).into());
-        log.append(vec![LogEntry { index, term: last.term, payload }], Box::new(Result::unwrap));
+        log.append(
+            vec![LogEntry {
+                index,
+                term: last.term,
+                payload,
+            }],
+            Box::new(Result::unwrap),
+        );
         log.save_vote(log.state().vote.unwrap(), Box::new(Result::unwrap));
         drop(log);
 
@@ -264,7 +338,11 @@ async fn a_vote_does_not_hide_the_loss_of_the_last_entry() {
 async fn a_member_that_awaits_a_repair_does_not_vouch_for_its_log() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
-        cluster.members[0].client().put("key", "value").await.unwrap();
+        cluster.members[0]
+            .client()
+            .put("key", "value")
+            .await
+            .unwrap();
         flush(&cluster.members[0]).await;
         cluster.members.iter_mut().for_each(Member::kill);
 
@@ -324,16 +402,24 @@ async fn a_damaged_store_loses_only_the_keys_that_are_named() {
         corrupt(member.data_dir(), &large(2));
         let run = recover(&[member.data_dir()]);
         run.assert_says(&["Lost: the key damaged\n", "Lost: the history before"]);
-        assert_eq!(run.output.stdout.matches("Lost: the key").count(), 1, "{}", run.output.stdout);
+        assert_eq!(
+            run.output.stdout.matches("Lost: the key").count(),
+            1,
+            "{}",
+            run.output.stdout
+        );
 
         let restored = run.restore(INCOMPLETE).await;
         let client = restored.client();
         assert_eq!(client.get("damaged").await.unwrap(), (None, revision));
         assert_eq!(get(&client, "deleted").await, None);
         let unflushed = b"value".to_vec();
-        for (key, value) in
-            [("before", large(1)), ("small", small), ("after", large(3)), ("unflushed", unflushed)]
-        {
+        for (key, value) in [
+            ("before", large(1)),
+            ("small", small),
+            ("after", large(3)),
+            ("unflushed", unflushed),
+        ] {
             assert!(get(&client, key).await == Some(value), "{key}");
         }
     })
@@ -357,8 +443,10 @@ async fn a_damaged_key_index_loses_nothing() {
         corrupt(&log_directory(&member), &large(1));
         let store = member_directory(&member).join("store");
         let (history, _) = find(&store, &large(1)).pop().unwrap();
-        let (index, offset) =
-            find(&store, &small).into_iter().find(|(path, _)| *path != history).unwrap();
+        let (index, offset) = find(&store, &small)
+            .into_iter()
+            .find(|(path, _)| *path != history)
+            .unwrap();
         overwrite(&index, offset, b"damaged");
 
         let run = recover(&[member.data_dir()]);
@@ -380,19 +468,33 @@ async fn an_inconsistent_store_is_the_last_resort() {
 
         let store = member_directory(&member).join("store/0");
         let engine = RocksDbEngine::open(&store, &RocksDbOptions::default()).unwrap();
-        let revision = engine.get_latest(b"balance", RowParts::All).unwrap().unwrap().revision;
+        let revision = engine
+            .get_latest(b"balance", RowParts::All)
+            .unwrap()
+            .unwrap()
+            .revision;
         let (_, mut record) = engine.get_revision(revision).unwrap().unwrap();
         let mut bytes = record.key_value.0.to_vec();
         *bytes.last_mut().unwrap() ^= 1;
         record.key_value.0 = bytes.into();
         let put_revisions = vec![(revision, false, record)];
-        engine.write(WriteBatch { put_revisions, ..Default::default() }).unwrap();
+        engine
+            .write(WriteBatch {
+                put_revisions,
+                ..Default::default()
+            })
+            .unwrap();
         engine.flush().unwrap();
         drop(engine);
 
         let run = recover(&[member.data_dir()]);
         run.assert_says(&["does not match its record", "index): none"]);
-        assert_eq!(get(&run.restore(COMPLETE).await.client(), "balance").await.unwrap(), b"1000");
+        assert_eq!(
+            get(&run.restore(COMPLETE).await.client(), "balance")
+                .await
+                .unwrap(),
+            b"1000"
+        );
 
         corrupt(&log_directory(&member), &large(0));
         fs::remove_dir_all(member_directory(&member).join("snapshot")).unwrap();
@@ -411,7 +513,10 @@ async fn a_survivor_needs_only_its_live_store_and_its_log() {
         }
         eventually("a snapshot is built", TIMEOUT, || async {
             let snapshots = copies::list(&directory).unwrap();
-            ensure(snapshots.iter().any(|path| path.join("COMPLETE").exists()), "none")
+            ensure(
+                snapshots.iter().any(|path| path.join("COMPLETE").exists()),
+                "none",
+            )
         })
         .await;
         member.kill();
@@ -421,7 +526,9 @@ async fn a_survivor_needs_only_its_live_store_and_its_log() {
         let mut tables = tree(&directory.join("snapshot"));
         tables.retain(|path| path.extension().is_some_and(|kind| kind == "sst"));
         assert!(!tables.is_empty(), "there is no snapshot");
-        tables.iter().for_each(|path| fs::remove_file(path).unwrap());
+        tables
+            .iter()
+            .for_each(|path| fs::remove_file(path).unwrap());
         recover(&[member.data_dir()]).assert_survivor_has_everything(&member);
 
         member.add_flag("--force-new-cluster");
@@ -463,7 +570,14 @@ async fn the_directories_of_a_cluster_complete_each_other() {
         let client = cluster.members[leader].client();
         client.put("flushed", large(0)).await.unwrap();
         eventually("the write has reached all members", TIMEOUT, || async {
-            ensure(cluster.members[lagging].client().get("flushed").await.is_ok(), "no read")
+            ensure(
+                cluster.members[lagging]
+                    .client()
+                    .get("flushed")
+                    .await
+                    .is_ok(),
+                "no read",
+            )
         })
         .await;
         cluster.members[lagging].kill();
@@ -506,7 +620,11 @@ async fn unsafe_inputs_and_outputs_are_refused() {
         first.client().put("key", "first").await.unwrap();
         let data = first.data_dir().to_owned();
         let running = try_run(&utility, &["recover", to_str(&data)]);
-        assert!(!running.success && running.stderr.contains("is locked"), "{}", running.combined());
+        assert!(
+            !running.success && running.stderr.contains("is locked"),
+            "{}",
+            running.combined()
+        );
         first.kill();
 
         let mut other = MemberBuilder::new(Binary::MetaStore).start().await;
@@ -524,11 +642,19 @@ async fn unsafe_inputs_and_outputs_are_refused() {
         let dir = TestDir::new();
         let existing = dir.path("existing.db");
         fs::write(&existing, "precious").unwrap();
-        for (output, message) in
-            [(&existing, "exists"), (&data.join("new.db"), "outside the input")]
-        {
-            let run = try_run(&utility, &["recover", to_str(&data), "--output", to_str(output)]);
-            assert!(!run.success && run.stderr.contains(message), "{}", run.combined());
+        for (output, message) in [
+            (&existing, "exists"),
+            (&data.join("new.db"), "outside the input"),
+        ] {
+            let run = try_run(
+                &utility,
+                &["recover", to_str(&data), "--output", to_str(output)],
+            );
+            assert!(
+                !run.success && run.stderr.contains(message),
+                "{}",
+                run.combined()
+            );
         }
         assert_eq!(fs::read(&existing).unwrap(), b"precious");
     })

@@ -11,8 +11,13 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const DIGEST_BYTES: usize = 32;
 
 async fn messages(member: &Member) -> Vec<pb::SnapshotResponse> {
-    let mut stream =
-        member.client().maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    let mut stream = member
+        .client()
+        .maintenance
+        .snapshot(pb::SnapshotRequest {})
+        .await
+        .unwrap()
+        .into_inner();
     let mut messages = Vec::new();
     while let Some(message) = stream.message().await.unwrap() {
         messages.push(message);
@@ -24,7 +29,10 @@ async fn messages(member: &Member) -> Vec<pb::SnapshotResponse> {
 #[ignore = "needs external tools"]
 async fn snapshot_chunking_matches_etcd() {
     with_test_timeout(async {
-        for member in [Member::start(Binary::Etcd).await, start_metastore("rocksdb").await] {
+        for member in [
+            Member::start(Binary::Etcd).await,
+            start_metastore("rocksdb").await,
+        ] {
             contents::fill(&member.client()).await;
             let messages = messages(&member).await;
             let (digest, chunks) = messages.split_last().unwrap();
@@ -34,7 +42,10 @@ async fn snapshot_chunking_matches_etcd() {
             for (number, message) in chunks.iter().enumerate() {
                 sent_bytes += message.blob.len();
                 let is_last = number + 1 == chunks.len();
-                assert!(is_last || message.blob.len() == CHUNK_BYTES, "message {number}");
+                assert!(
+                    is_last || message.blob.len() == CHUNK_BYTES,
+                    "message {number}"
+                );
                 assert_eq!(message.remaining_bytes, (total_bytes - sent_bytes) as u64);
                 assert_eq!(message.version, "3.7.0");
                 assert!(message.header.is_none());
@@ -55,14 +66,19 @@ async fn a_member_serves_a_snapshot_without_a_quorum() {
         let revision = cluster.members[0].client().put("a", "b").await.unwrap();
         let dir = TestDir::new();
         for member in &cluster.members {
-            member.client().wait_for_key("a", Duration::from_secs(20)).await;
+            member
+                .client()
+                .wait_for_key("a", Duration::from_secs(20))
+                .await;
         }
         cluster.members[1].kill();
         cluster.members[2].kill();
         let file = dir.path("no-quorum.db");
         save(&cluster.members[0], &file);
-        let status =
-            run_json(&tool("etcdutl"), &["snapshot", "status", to_str(&file), "-w", "json"]);
+        let status = run_json(
+            &tool("etcdutl"),
+            &["snapshot", "status", to_str(&file), "-w", "json"],
+        );
         assert_eq!(status["revision"], revision);
     })
     .await;

@@ -17,14 +17,20 @@ impl Etcdctl<'_> {
         let endpoints = format!("--endpoints={}", self.member.endpoint());
         let user = self.user.map(|user| format!("--user={user}"));
         // Checking a password can take seconds on a busy machine.
-        let mut all_arguments =
-            vec![endpoints.as_str(), "--dial-timeout=60s", "--command-timeout=60s"];
+        let mut all_arguments = vec![
+            endpoints.as_str(),
+            "--dial-timeout=60s",
+            "--command-timeout=60s",
+        ];
         all_arguments.extend(user.as_deref());
         all_arguments.extend(arguments);
         let output = try_run(&tool("etcdctl"), &all_arguments);
         // Drop etcdctl's log lines, which contain timestamps.
-        let errors: Vec<&str> =
-            output.stderr.lines().filter(|line| line.starts_with("Error: ")).collect();
+        let errors: Vec<&str> = output
+            .stderr
+            .lines()
+            .filter(|line| line.starts_with("Error: "))
+            .collect();
         format!("{}{}", output.stdout, errors.join("\n"))
     }
 
@@ -56,7 +62,10 @@ fn set_up_auth(member: &Member) {
 
 /// Returns etcdctl's listing of users and roles, and its output for allowed and denied requests.
 fn describe_auth(member: &Member) -> Vec<String> {
-    let as_user = |user| Etcdctl { member, user: Some(user) };
+    let as_user = |user| Etcdctl {
+        member,
+        user: Some(user),
+    };
     let mut outputs = Vec::new();
     for command in [
         &["user", "list"][..],
@@ -67,9 +76,18 @@ fn describe_auth(member: &Member) -> Vec<String> {
         &["endpoint", "hashkv"],
     ] {
         let endpoint = member.endpoint();
-        outputs.push(as_user("root:rootpw").run(command).replace(&endpoint, "ENDPOINT"));
+        outputs.push(
+            as_user("root:rootpw")
+                .run(command)
+                .replace(&endpoint, "ENDPOINT"),
+        );
     }
-    for command in [&["get", "b"][..], &["get", "y"], &["put", "b", "1"], &["user", "list"]] {
+    for command in [
+        &["get", "b"][..],
+        &["get", "y"],
+        &["put", "b", "1"],
+        &["user", "list"],
+    ] {
         outputs.push(as_user("alice:secret").run(command));
     }
     outputs.push(as_user("alice:wrong").run(&["get", "b"]));
@@ -81,7 +99,11 @@ fn describe_auth(member: &Member) -> Vec<String> {
 
 fn save(member: &Member, file: &Path) {
     let file = file.to_str().expect("test paths are UTF-8");
-    Etcdctl { member, user: Some("root:rootpw") }.run_ok(&["snapshot", "save", file]);
+    Etcdctl {
+        member,
+        user: Some("root:rootpw"),
+    }
+    .run_ok(&["snapshot", "save", file]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,7 +142,10 @@ async fn a_restore_can_disable_auth() {
         let file = dir.path("backup.db");
         save(&original, &file);
         let restored = start_restored(Binary::MetaStore, &file, &["--disable-auth"]).await;
-        let etcdctl = Etcdctl { member: &restored, user: None };
+        let etcdctl = Etcdctl {
+            member: &restored,
+            user: None,
+        };
         assert_eq!(etcdctl.run(&["get", "y"]), "y\nhidden\n");
         assert_eq!(etcdctl.run(&["user", "list"]), "alice\ncertificate\nroot\n");
         etcdctl.run_ok(&["auth", "enable"]);
@@ -145,10 +170,20 @@ async fn a_restore_can_reset_the_root_password() {
             save(&original, &file);
             let restored = start_restored(Binary::MetaStore, &file, &[&flag]).await;
             let user = Some("root:another");
-            let etcdctl = Etcdctl { member: &restored, user };
-            let users = if has_users { "alice\ncertificate\nroot\n" } else { "root\n" };
+            let etcdctl = Etcdctl {
+                member: &restored,
+                user,
+            };
+            let users = if has_users {
+                "alice\ncertificate\nroot\n"
+            } else {
+                "root\n"
+            };
             assert_eq!(etcdctl.run(&["user", "list"]), users);
-            let anonymous = Etcdctl { member: &restored, user: None };
+            let anonymous = Etcdctl {
+                member: &restored,
+                user: None,
+            };
             let output = anonymous.run(&["get", "y"]);
             assert!(output.contains("user name is empty"), "{output}");
         }
@@ -165,7 +200,13 @@ async fn users_are_imported_from_the_wal_of_a_killed_etcd() {
         let expected = describe_auth(&etcd);
         etcd.kill();
         let data = etcd.data_dir().to_owned();
-        let ours = etcd.builder().clone().binary(Binary::MetaStore).data_dir(&data).start().await;
+        let ours = etcd
+            .builder()
+            .clone()
+            .binary(Binary::MetaStore)
+            .data_dir(&data)
+            .start()
+            .await;
         assert_eq!(describe_auth(&ours), expected);
     })
     .await;

@@ -60,7 +60,10 @@ async fn add_users(member: &Member, certificates: &Certificates, root: &CertPair
 
 async fn start_etcd_and_metastore(certificates: &Certificates) -> [Member; 2] {
     let builder = certificates.mtls_member().flag("--bcrypt-cost=4");
-    let etcd = certificates.mtls_member().flag("--bcrypt-cost=4").binary(Binary::Etcd);
+    let etcd = certificates
+        .mtls_member()
+        .flag("--bcrypt-cost=4")
+        .binary(Binary::Etcd);
     [etcd.start().await, builder.start().await]
 }
 
@@ -121,8 +124,10 @@ async fn etcdctl_certificate_auth_matches_etcd() {
                 })
                 .collect();
             if outputs[0] != outputs[1] {
-                differences +=
-                    &format!("{name}: {line}\netcd: {}\nours: {}\n", outputs[0], outputs[1]);
+                differences += &format!(
+                    "{name}: {line}\netcd: {}\nours: {}\n",
+                    outputs[0], outputs[1]
+                );
             }
         }
     }
@@ -142,7 +147,9 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
     for member in &members {
         add_users(member, &certificates, &root).await;
     }
-    let without_cn = certificates.issuer.issue(certificates.path(), "nameless", request(""));
+    let without_cn = certificates
+        .issuer
+        .issue(certificates.path(), "nameless", request(""));
     let issuer = certificates.issuer.pem();
     let with_cn = client_config(&[issuer], Some(&certificates.client("alice")));
     let without_cn = client_config(&[issuer], Some(&without_cn));
@@ -152,7 +159,14 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
     for member in &members {
         let login = r#"{"name":"root","password":"rootpw"}"#;
         let address = member.address();
-        let response = post(&address, "/v3/auth/authenticate", &[accept], login, &without_cn).await;
+        let response = post(
+            &address,
+            "/v3/auth/authenticate",
+            &[accept],
+            login,
+            &without_cn,
+        )
+        .await;
         let token = response
             .split_once("\"token\":\"")
             .and_then(|(_, rest)| rest.split('"').next())
@@ -168,7 +182,11 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
             for (path, headers, body) in [
                 ("/v3/kv/range", &[accept][..], range_body),
                 ("/v3/kv/range", &[accept, token][..], range_body),
-                ("/v3/kv/range", &[accept, ("Authorization", "bad")][..], range_body),
+                (
+                    "/v3/kv/range",
+                    &[accept, ("Authorization", "bad")][..],
+                    range_body,
+                ),
                 ("/v3beta/kv/range", &[accept, token][..], range_body),
                 ("/v3/auth/status", &[accept][..], "{}"),
                 ("/v3/auth/user/list", &[accept, token][..], "{}"),
@@ -183,9 +201,20 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
         }
         transcripts.push(responses.join("\n").replace(token.1, "TOKEN"));
     }
-    assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
-    assert!(transcripts[1].contains("will be ignored and not used"), "{}", transcripts[1]);
-    assert!(transcripts[1].contains("\"kvs\":[{\"key\":\"cg==\""), "{}", transcripts[1]);
+    assert_eq!(
+        transcripts[1], transcripts[0],
+        "ours (left), etcd's (right)"
+    );
+    assert!(
+        transcripts[1].contains("will be ignored and not used"),
+        "{}",
+        transcripts[1]
+    );
+    assert!(
+        transcripts[1].contains("\"kvs\":[{\"key\":\"cg==\""),
+        "{}",
+        transcripts[1]
+    );
 }
 
 #[tokio::test]
@@ -195,7 +224,11 @@ async fn the_http_api_authenticates_by_certificate() {
         return;
     }
     let certificates = Certificates::new();
-    let member = certificates.mtls_member().flag("--bcrypt-cost=4").start().await;
+    let member = certificates
+        .mtls_member()
+        .flag("--bcrypt-cost=4")
+        .start()
+        .await;
     add_users(&member, &certificates, &certificates.client("root")).await;
     let issuer = certificates.issuer.pem();
     for (name, key, expected) in [
@@ -207,7 +240,9 @@ async fn the_http_api_authenticates_by_certificate() {
         ("root", "secret", "HTTP/1.1 200"),
     ] {
         let file = format!("http-{name}");
-        let pair = certificates.issuer.issue(certificates.path(), &file, request(name));
+        let pair = certificates
+            .issuer
+            .issue(certificates.path(), &file, request(name));
         let config = client_config(&[issuer], Some(&pair));
         let path = format!("/kv/{key}");
         let response = http_get(&member.address(), &path, Some(config)).await;

@@ -49,14 +49,20 @@ async fn a_mirror_with_credentials_refuses_to_start_with_an_open_listener() {
         builder.flag(format!("{flag}=https://{address},http://{address}"))
     };
     let ca = certificates.ca.display();
-    let (client, http, peer) =
-        ("--listen-client-urls", "--listen-client-http-urls", "--listen-peer-urls");
+    let (client, http, peer) = (
+        "--listen-client-urls",
+        "--listen-client-http-urls",
+        "--listen-peer-urls",
+    );
 
     for (builder, open_flag) in [
         (plaintext(), client),
         (with_peer_tls(certificates.member()), client),
         // This trusts every public CA.
-        (with_peer_tls(certificates.member()).flag("--client-cert-auth"), client),
+        (
+            with_peer_tls(certificates.member()).flag("--client-cert-auth"),
+            client,
+        ),
         // Auto TLS ignores the CA.
         (
             with_peer_tls(plaintext().client_tls())
@@ -64,19 +70,38 @@ async fn a_mirror_with_credentials_refuses_to_start_with_an_open_listener() {
                 .flag(format!("--trusted-ca-file={ca}")),
             client,
         ),
-        (with_plaintext_too(client, MemberBuilder::client_address), client),
-        (closed().flag(format!("{http}=http://127.0.0.1:{}", free_port())), http),
+        (
+            with_plaintext_too(client, MemberBuilder::client_address),
+            client,
+        ),
+        (
+            closed().flag(format!("{http}=http://127.0.0.1:{}", free_port())),
+            http,
+        ),
         (certificates.mtls_member(), peer),
-        (certificates.mtls_member().peer_tls().flag("--peer-auto-tls"), peer),
+        (
+            certificates
+                .mtls_member()
+                .peer_tls()
+                .flag("--peer-auto-tls"),
+            peer,
+        ),
         (with_plaintext_too(peer, MemberBuilder::peer_address), peer),
     ] {
         let (status, log) = builder.flags(&mirror_flags).run_until_exit().await;
         let message = format!("in {open_flag} can read and write the source cluster");
-        assert!(!status.success() && log.contains(&message), "{open_flag}: {log}");
+        assert!(
+            !status.success() && log.contains(&message),
+            "{open_flag}: {log}"
+        );
     }
 
     // Clients must log in as they do on the source, but a peer does not.
-    let password = [&mirror_flags[0], "--mirror-user=root", "--mirror-password-file=password"];
+    let password = [
+        &mirror_flags[0],
+        "--mirror-user=root",
+        "--mirror-password-file=password",
+    ];
     let (status, log) = plaintext().flags(&password).run_until_exit().await;
     let message = format!("in {peer} can read and write the source cluster with --mirror-user");
     assert!(!status.success() && log.contains(&message), "{log}");
@@ -91,13 +116,19 @@ async fn a_mirror_with_mutual_tls_stays_closed_and_restarts_after_the_cutover() 
         let mut mirror = certificates
             .with_peer_tls(certificates.mtls_member(), &certificates.server)
             .flags(&mirror_flags)
-            .flag(format!("--listen-metrics-urls=http://127.0.0.1:{}", free_port()))
+            .flag(format!(
+                "--listen-metrics-urls=http://127.0.0.1:{}",
+                free_port()
+            ))
             .start()
             .await;
         let assert_closed = async |mirror: &Member| {
             let output = metastorectl(&certificates, mirror, "get secret --consistency=s");
             assert!(combined_output(&output).contains("hunter2"), "{output:?}");
-            for tls in [None, Some(client_config(&[certificates.issuer.pem()], None))] {
+            for tls in [
+                None,
+                Some(client_config(&[certificates.issuer.pem()], None)),
+            ] {
                 let response = http_get(&mirror.address(), "/kv/secret", tls).await;
                 assert!(!response.contains("hunter2"), "{response}");
             }
@@ -107,7 +138,11 @@ async fn a_mirror_with_mutual_tls_stays_closed_and_restarts_after_the_cutover() 
 
         eventually("the cutover succeeds", TIMEOUT, || async {
             let output = metastorectl(&certificates, &mirror, "cutover --accept-direct-writers");
-            if output.status.success() { Ok(()) } else { Err(combined_output(&output)) }
+            if output.status.success() {
+                Ok(())
+            } else {
+                Err(combined_output(&output))
+            }
         })
         .await;
         drop(source);
@@ -125,11 +160,18 @@ async fn a_flag_opens_a_mirror_to_anonymous_clients() {
     assert_ok(&metastorectl(&certificates, &source, "put secret hunter2"));
 
     let builder = MemberBuilder::new(Binary::MetaStore).flags(&mirror_flags);
-    let mirror = builder.flag("--mirror-allow-anonymous-clients").start().await;
+    let mirror = builder
+        .flag("--mirror-allow-anonymous-clients")
+        .start()
+        .await;
     wait_for_log(&mirror, &["warn", WARNING, "--listen-client-urls"]).await;
     eventually("an anonymous client reads the key", TIMEOUT, || async {
         let response = http_get(&mirror.address(), "/kv/secret", None).await;
-        if response.contains("hunter2") { Ok(()) } else { Err(response) }
+        if response.contains("hunter2") {
+            Ok(())
+        } else {
+            Err(response)
+        }
     })
     .await;
 }
@@ -137,7 +179,9 @@ async fn a_flag_opens_a_mirror_to_anonymous_clients() {
 #[tokio::test]
 async fn the_grpc_proxy_warns_if_it_lends_its_certificate() {
     let certificates = Certificates::new();
-    let identity = certificates.issuer.issue(certificates.path(), "proxy", request(""));
+    let identity = certificates
+        .issuer
+        .issue(certificates.path(), "proxy", request(""));
     let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
     let listener_tls = [
         flag("cert-file", &certificates.server.cert),
@@ -145,7 +189,11 @@ async fn the_grpc_proxy_warns_if_it_lends_its_certificate() {
         flag("trusted-ca-file", &certificates.ca),
     ];
 
-    for (flags, is_open) in [(&[][..], true), (&listener_tls[..2], true), (&listener_tls, false)] {
+    for (flags, is_open) in [
+        (&[][..], true),
+        (&listener_tls[..2], true),
+        (&listener_tls, false),
+    ] {
         let log = certificates.path().join("proxy.log");
         let proxy = Command::new(Binary::MetaStore.path())
             .args(["grpc-proxy", "start", "--endpoints=https://127.0.0.1:1"])
@@ -159,7 +207,11 @@ async fn the_grpc_proxy_warns_if_it_lends_its_certificate() {
 
         let log = eventually("the proxy starts", TIMEOUT, || async {
             let log = std::fs::read_to_string(&log).unwrap();
-            if log.contains("started gRPC proxy") { Ok(log) } else { Err(log) }
+            if log.contains("started gRPC proxy") {
+                Ok(log)
+            } else {
+                Err(log)
+            }
         })
         .await;
         assert_eq!(log.contains(WARNING), is_open, "{log}");

@@ -28,7 +28,10 @@ fn member(registry: &Member, name: &str, token: &str) -> MemberBuilder {
 async fn cluster_bootstraps_with_etcd_discovery() {
     let registry = Member::start(Binary::Etcd).await;
     let client = registry.client();
-    client.put("/_etcd/registry/abc/_config/size", "3").await.unwrap();
+    client
+        .put("/_etcd/registry/abc/_config/size", "3")
+        .await
+        .unwrap();
     let builders = ["m0", "m1", "m2"].map(|name| member(&registry, name, "abc"));
     let mut members = start_members(builders).await;
     let member_list = members[0].client().members().await.unwrap();
@@ -81,7 +84,8 @@ async fn registry_entries(client: &Client) -> BTreeSet<(String, String)> {
 
 /// The domain that the fake name server serves.
 const DOMAIN: &str = "example.test";
-/// The name server's address. resolv.conf implies port 53, so use a loopback address that is likely to be free.
+/// The name server's address. resolv.conf implies port 53, so use a loopback address that is likely
+/// to be free.
 const NAME_SERVER: &str = "127.0.0.77:53";
 
 /// Hosts and ports of each service.
@@ -118,7 +122,11 @@ fn serve_dns(socket: &std::net::UdpSocket, services: &Services) {
         } else if record_type == 1 && is_host {
             records.push((1, vec![127, 0, 0, 1]));
         }
-        let code = if service.is_some() || is_host { 0x80 } else { 0x83 };
+        let code = if service.is_some() || is_host {
+            0x80
+        } else {
+            0x83
+        };
         let mut response = query[..2].to_vec();
         response.extend([0x81, code, 0, 1, 0, u8::try_from(records.len()).unwrap()]);
         response.extend([0; 4]);
@@ -148,7 +156,10 @@ async fn cluster_bootstraps_with_dns_discovery() {
     let port = |builder: &MemberBuilder| port_of(builder.peer_address());
     let host = |builder: &MemberBuilder| format!("{}.{DOMAIN}", builder.member_name());
     let targets = |port: &dyn Fn(&MemberBuilder) -> String| -> Vec<(String, u16)> {
-        builders.iter().map(|builder| (host(builder), port(builder).parse().unwrap())).collect()
+        builders
+            .iter()
+            .map(|builder| (host(builder), port(builder).parse().unwrap()))
+            .collect()
     };
     let services = Services::from([
         (format!("_etcd-server._tcp.{DOMAIN}"), targets(&port)),
@@ -194,9 +205,13 @@ async fn cluster_bootstraps_with_dns_discovery() {
     assert_client_dns_discovery(etcdctl).await;
 }
 
-/// Checks `--discovery-srv` in etcdctl, metastorectl and the `gateway` and `grpc-proxy` subcommands.
+/// Checks `--discovery-srv` in etcdctl, metastorectl and the `gateway` and `grpc-proxy`
+/// subcommands.
 async fn assert_client_dns_discovery(etcdctl: PathBuf) {
-    let srv_flags = [format!("--discovery-srv={DOMAIN}"), "--discovery-srv-name=named".to_owned()];
+    let srv_flags = [
+        format!("--discovery-srv={DOMAIN}"),
+        "--discovery-srv-name=named".to_owned(),
+    ];
     for binary in [etcdctl, metastorectl()] {
         let run_cli = |flags: &[&str]| {
             let output = Command::new(&binary).args(&srv_flags).args(flags).output();
@@ -204,7 +219,8 @@ async fn assert_client_dns_discovery(etcdctl: PathBuf) {
         };
         let output = run_cli(&["put", "found", "by dns"]);
         assert_eq!(output.stdout, b"OK\n", "{binary:?}: {output:?}");
-        // If all discovered endpoints are ignored as insecure, the client falls back to `--endpoints`.
+        // If all discovered endpoints are ignored as insecure, the client falls back to
+        // `--endpoints`.
         let output = run_cli(&[
             "--insecure-discovery=false",
             "--endpoints=127.0.0.1:9",
@@ -226,7 +242,10 @@ async fn assert_client_dns_discovery(etcdctl: PathBuf) {
             .unwrap();
         assert_eq!(output.status.code(), Some(1), "{binary:?}: {output:?}");
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(stderr.contains("dns lookup errors: "), "{binary:?}: {stderr}");
+        assert!(
+            stderr.contains("dns lookup errors: "),
+            "{binary:?}: {stderr}"
+        );
     }
     for command in ["gateway", "grpc-proxy"] {
         for binary in [Binary::Etcd, server_under_test()] {

@@ -30,7 +30,10 @@ impl Drop for Shell {
 #[test]
 #[ignore = "needs external tools"]
 fn the_mutual_tls_guide_works_as_written() {
-    let blocks = GUIDE.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    let blocks = GUIDE
+        .split("```sh\n")
+        .skip(1)
+        .map(|rest| rest.split_once("```").unwrap().0);
     let (client_port, peer_port) = (free_port(), free_port());
     let script = blocks.collect::<String>();
     let script = script.replace(":2379", &format!(":{client_port}"));
@@ -42,8 +45,14 @@ fn the_mutual_tls_guide_works_as_written() {
     bash.args(["-euo", "pipefail", "-c", &format!("{PRELUDE}{script}")])
         .current_dir(&dir)
         .env_clear()
-        .env("PATH", format!("{binaries}:{}", std::env::var("PATH").unwrap()))
-        .envs([("ETCDCTL_DIAL_TIMEOUT", "30s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")])
+        .env(
+            "PATH",
+            format!("{binaries}:{}", std::env::var("PATH").unwrap()),
+        )
+        .envs([
+            ("ETCDCTL_DIAL_TIMEOUT", "30s"),
+            ("ETCDCTL_COMMAND_TIMEOUT", "60s"),
+        ])
         .stdin(Stdio::null())
         .process_group(0);
     let shell = Shell(RunningCommand::start(&mut bash));
@@ -69,16 +78,30 @@ fn the_mutual_tls_guide_works_as_written() {
         let mut command = Command::new(metastorectl());
         command.current_dir(dir.path().join("pki"));
         command.arg(format!("--endpoints=https://127.0.0.1:{client_port}"));
-        command.args(["--cacert=client-ca.pem".to_owned(), format!("--cert={name}.pem")]);
-        command.arg(format!("--key={name}-key.pem")).args(["get", key]);
+        command.args([
+            "--cacert=client-ca.pem".to_owned(),
+            format!("--cert={name}.pem"),
+        ]);
+        command
+            .arg(format!("--key={name}-key.pem"))
+            .args(["get", key]);
         command
     };
-    let denied = read_as("app", "other").arg("--command-timeout=60s").output().unwrap();
-    assert!(super::combined_output(&denied).contains("permission denied"), "{denied:?}");
+    let denied = read_as("app", "other")
+        .arg("--command-timeout=60s")
+        .output()
+        .unwrap();
+    assert!(
+        super::combined_output(&denied).contains("permission denied"),
+        "{denied:?}"
+    );
     for name in ["a-peer", "a-server"] {
         let mut command = read_as(name, "app/greeting");
         let output = command.arg("--command-timeout=1s").output().unwrap();
         let text = super::combined_output(&output);
-        assert!(!output.status.success() && !text.contains("permission denied"), "{name}: {text}");
+        assert!(
+            !output.status.success() && !text.contains("permission denied"),
+            "{name}: {text}"
+        );
     }
 }

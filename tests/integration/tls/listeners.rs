@@ -1,4 +1,5 @@
-//! Listeners: TCP and Unix sockets, shared and separate ports, metrics ports, and misbehaving clients.
+//! Listeners: TCP and Unix sockets, shared and separate ports, metrics ports, and misbehaving
+//! clients.
 
 use std::time::Duration;
 
@@ -51,7 +52,9 @@ async fn http_can_use_a_separate_port() {
         };
         let http_address = format!("127.0.0.1:{}", free_port());
         let member = builder
-            .flag(format!("--listen-client-http-urls={scheme}://{http_address}"))
+            .flag(format!(
+                "--listen-client-http-urls={scheme}://{http_address}"
+            ))
             .start()
             .await;
         let (ca, tls) = if uses_tls {
@@ -65,7 +68,10 @@ async fn http_can_use_a_separate_port() {
         let version = http_get(&http_address, "/version", tls.clone()).await;
         assert!(version.contains("\"etcdserver\""), "{version}");
         let grpc_port_response = http_get(&member.address(), "/version", tls).await;
-        assert!(!grpc_port_response.contains("etcdserver"), "{grpc_port_response}");
+        assert!(
+            !grpc_port_response.contains("etcdserver"),
+            "{grpc_port_response}"
+        );
         assert_ok(&etcdctl(&member.endpoint(), ca, None, "put a b"));
         let wrong_port = format!("{scheme}://{http_address}");
         assert!(!etcdctl(&wrong_port, ca, None, "get a").status.success());
@@ -79,7 +85,9 @@ async fn health_and_metrics_can_use_separate_ports() {
     let tls_address = format!("127.0.0.1:{}", free_port());
     let member = certificates
         .mtls_member()
-        .flag(format!("--listen-metrics-urls=http://{plaintext_address},https://{tls_address}"))
+        .flag(format!(
+            "--listen-metrics-urls=http://{plaintext_address},https://{tls_address}"
+        ))
         .start()
         .await;
     let identity = certificates.client("prometheus");
@@ -87,7 +95,10 @@ async fn health_and_metrics_can_use_separate_ports() {
     for (address, tls) in [(&plaintext_address, None), (&tls_address, Some(config))] {
         eventually("the metrics port responds", TIMEOUT, || async {
             let health = http_get(address, "/health", tls.clone()).await;
-            ensure(health.contains("{\"health\":\"true\",\"reason\":\"\"}"), health)
+            ensure(
+                health.contains("{\"health\":\"true\",\"reason\":\"\"}"),
+                health,
+            )
         })
         .await;
         let version_response = http_get(address, "/version", tls.clone()).await;
@@ -95,7 +106,10 @@ async fn health_and_metrics_can_use_separate_ports() {
     }
     let anonymous = client_config(&[certificates.issuer.pem()], None);
     let anonymous_response = http_get(&tls_address, "/health", Some(anonymous)).await;
-    assert!(!anonymous_response.contains("health\":"), "{anonymous_response}");
+    assert!(
+        !anonymous_response.contains("health\":"),
+        "{anonymous_response}"
+    );
     drop(member);
 }
 
@@ -126,7 +140,9 @@ async fn clients_connect_over_unix_sockets() {
 async fn peers_connect_over_unix_sockets() {
     let dir = tempfile::tempdir().unwrap();
     let url = |index: usize| format!("unix://{}", dir.path().join(format!("{index}")).display());
-    let peers: Vec<_> = (0..3).map(|index| (format!("m{index}"), url(index))).collect();
+    let peers: Vec<_> = (0..3)
+        .map(|index| (format!("m{index}"), url(index)))
+        .collect();
     let builders = (0..3).map(|index| {
         MemberBuilder::new(Binary::MetaStore)
             .name(&format!("m{index}"))
@@ -142,8 +158,11 @@ async fn peers_connect_over_unix_sockets() {
 
 #[tokio::test]
 async fn port_0_picks_and_logs_a_port() {
-    let member =
-        start_with_flags(server_under_test(), &["--listen-client-urls=http://127.0.0.1:0"]).await;
+    let member = start_with_flags(
+        server_under_test(),
+        &["--listen-client-urls=http://127.0.0.1:0"],
+    )
+    .await;
     let line = wait_for_log(&member, &["serving client traffic insecurely"]).await;
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     let address = line["address"].as_str().unwrap().to_owned();
@@ -166,8 +185,10 @@ async fn socket_reuse_port_lets_two_members_share_a_port() {
     let first = MemberBuilder::new(server_under_test());
     let used_port_flag = format!("--listen-client-urls=http://{}", first.client_address());
     let _first = first.start().await;
-    let (status, log) =
-        MemberBuilder::new(server_under_test()).flag(used_port_flag).run_until_exit().await;
+    let (status, log) = MemberBuilder::new(server_under_test())
+        .flag(used_port_flag)
+        .run_until_exit()
+        .await;
     assert!(!status.success());
     assert!(log.contains("bind: address already in use"), "{log}");
 }
@@ -207,9 +228,13 @@ async fn clients_that_ping_too_often_are_disconnected() {
     }
     let response = read_to_end(stream).await;
     // GOAWAY with ENHANCE_YOUR_CALM and grpc-go's debug data.
-    assert!(contains(&response, b"\0\0\0\x0btoo_many_pings"), "{response:?}");
+    assert!(
+        contains(&response, b"\0\0\0\x0btoo_many_pings"),
+        "{response:?}"
+    );
 
-    // Three pings in a row are tolerated: the first is valid, and gRPC allows two violations ("ping strikes").
+    // Three pings in a row are tolerated: the first is valid, and gRPC allows two violations ("ping
+    // strikes").
     let mut stream = connect_http2(&member.address()).await;
     for _ in 0..3 {
         stream.write_all(&PING).await.unwrap();
@@ -219,7 +244,10 @@ async fn clients_that_ping_too_often_are_disconnected() {
     while acks < 3 {
         let read = stream.read_buf(&mut bytes).await.unwrap();
         assert!(read > 0, "disconnected after {acks} acks");
-        acks = bytes.windows(8).filter(|window| *window == [1, 2, 3, 4, 5, 6, 7, 8]).count();
+        acks = bytes
+            .windows(8)
+            .filter(|window| *window == [1, 2, 3, 4, 5, 6, 7, 8])
+            .count();
     }
 }
 
@@ -234,7 +262,10 @@ async fn clients_that_ignore_pings_are_disconnected() {
     let started = std::time::Instant::now();
     let bytes = read_to_end(stream).await;
     assert!(started.elapsed() >= Duration::from_secs(1));
-    assert!(bytes.windows(4).any(|head| head == [0, 0, 8, 6]), "the server sent a ping");
+    assert!(
+        bytes.windows(4).any(|head| head == [0, 0, 8, 6]),
+        "the server sent a ping"
+    );
 }
 
 #[tokio::test]
@@ -267,11 +298,15 @@ async fn a_header_bomb_is_harmless() {
         }
     })
     .await;
-    assert!(response.is_ok(), "the server did not react to a header bomb");
+    assert!(
+        response.is_ok(),
+        "the server did not react to a header bomb"
+    );
     member.client().put("a", "b").await.unwrap();
 }
 
-/// The TCP reset may arrive before the server accepts the connection, or while the server awaits the TLS handshake.
+/// The TCP reset may arrive before the server accepts the connection, or while the server awaits
+/// the TLS handshake.
 #[tokio::test]
 async fn reset_connections_are_logged_with_the_client_address() {
     let certificates = Certificates::new();
@@ -284,16 +319,21 @@ async fn reset_connections_are_logged_with_the_client_address() {
         .start()
         .await;
     let builder = member.builder();
-    for (address, endpoint) in
-        [(builder.client_address(), "client"), (builder.peer_address(), "peer")]
-    {
+    for (address, endpoint) in [
+        (builder.client_address(), "client"),
+        (builder.peer_address(), "peer"),
+    ] {
         let message = format!("rejected connection on {endpoint} endpoint");
         for _ in 0..20 {
             let stream = TcpStream::connect(&address).await.unwrap();
             let client_address = stream.local_addr().unwrap().to_string();
             stream.set_zero_linger().unwrap();
             drop(stream);
-            wait_for_log(&member, &[&message, &client_address, "connection reset by peer"]).await;
+            wait_for_log(
+                &member,
+                &[&message, &client_address, "connection reset by peer"],
+            )
+            .await;
         }
     }
 }

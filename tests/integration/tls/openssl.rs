@@ -1,4 +1,5 @@
-//! Certificates made with plain openssl commands. MetaStore must accept exactly those that etcd accepts.
+//! Certificates made with plain openssl commands. MetaStore must accept exactly those that etcd
+//! accepts.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,7 +11,8 @@ use tempfile::TempDir;
 use super::peers::{assert_replicates, start_peer_tls_cluster};
 use super::{assert_ok, combined_output, etcdctl, wait_for_log};
 
-/// Shell functions for the commands below. Certificates use the key `key.pem` unless they specify another.
+/// Shell functions for the commands below. Certificates use the key `key.pem` unless they specify
+/// another.
 const SHELL_FUNCTIONS: &str = r#"
 set -euo pipefail
 exec 2>errors
@@ -53,33 +55,105 @@ sign intermediate-pathlen-0 ca-pathlen-0 'basicConstraints=CA:TRUE'
 /// Client certificates: name, whether it is accepted, and the commands that create it.
 const CLIENT_CERTS: &[(&str, bool, &str)] = &[
     ("version-1", true, "sign $name ca"),
-    ("is-ca", true, "sign $name ca basicConstraints=critical,CA:TRUE"),
-    ("any-usage", true, "sign $name ca extendedKeyUsage=anyExtendedKeyUsage"),
-    ("client-usage", true, "sign $name ca extendedKeyUsage=clientAuth"),
-    ("server-usage", false, "sign $name ca extendedKeyUsage=serverAuth"),
-    ("other-usage", false, "sign $name ca extendedKeyUsage=1.2.3.4"),
-    ("policies", true, "sign $name ca certificatePolicies=critical,1.2.3.4"),
-    ("unknown-critical", false, "sign $name ca 1.2.3.4=critical,ASN1:UTF8String:x"),
+    (
+        "is-ca",
+        true,
+        "sign $name ca basicConstraints=critical,CA:TRUE",
+    ),
+    (
+        "any-usage",
+        true,
+        "sign $name ca extendedKeyUsage=anyExtendedKeyUsage",
+    ),
+    (
+        "client-usage",
+        true,
+        "sign $name ca extendedKeyUsage=clientAuth",
+    ),
+    (
+        "server-usage",
+        false,
+        "sign $name ca extendedKeyUsage=serverAuth",
+    ),
+    (
+        "other-usage",
+        false,
+        "sign $name ca extendedKeyUsage=1.2.3.4",
+    ),
+    (
+        "policies",
+        true,
+        "sign $name ca certificatePolicies=critical,1.2.3.4",
+    ),
+    (
+        "unknown-critical",
+        false,
+        "sign $name ca 1.2.3.4=critical,ASN1:UTF8String:x",
+    ),
     ("unknown", true, "sign $name ca 1.2.3.4=ASN1:UTF8String:x"),
-    ("netscape-critical", false, "sign $name ca nsCertType=critical,client"),
-    ("netscape", true, "sign $name ca 'nsCertType=client\\nnsComment=x'"),
-    ("critical-name", true, "sign $name ca subjectAltName=critical,DNS:a"),
-    ("critical-directory", false, "sign $name ca 'subjectAltName=critical,dirName:d\\n[d]\\nCN=x'"),
+    (
+        "netscape-critical",
+        false,
+        "sign $name ca nsCertType=critical,client",
+    ),
+    (
+        "netscape",
+        true,
+        "sign $name ca 'nsCertType=client\\nnsComment=x'",
+    ),
+    (
+        "critical-name",
+        true,
+        "sign $name ca subjectAltName=critical,DNS:a",
+    ),
+    (
+        "critical-directory",
+        false,
+        "sign $name ca 'subjectAltName=critical,dirName:d\\n[d]\\nCN=x'",
+    ),
     (
         "rsa-1024",
         true,
         "make_key $name-key RSA rsa_keygen_bits:1024; key=$name-key sign $name ca keyUsage=digitalSignature",
     ),
-    ("rsa-512", false, "make_key $name-key RSA rsa_keygen_bits:512; key=$name-key sign $name ca"),
-    ("rsa-3", true, "openssl genrsa -3 -out $name-key.pem 2048; key=$name-key sign $name ca"),
-    ("p-384", true, "make_key $name-key EC ec_paramgen_curve:P-384; key=$name-key sign $name ca"),
-    ("p-521", true, "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca"),
-    ("ed25519", true, "make_key $name-key ED25519; key=$name-key sign $name ca"),
+    (
+        "rsa-512",
+        false,
+        "make_key $name-key RSA rsa_keygen_bits:512; key=$name-key sign $name ca",
+    ),
+    (
+        "rsa-3",
+        true,
+        "openssl genrsa -3 -out $name-key.pem 2048; key=$name-key sign $name ca",
+    ),
+    (
+        "p-384",
+        true,
+        "make_key $name-key EC ec_paramgen_curve:P-384; key=$name-key sign $name ca",
+    ),
+    (
+        "p-521",
+        true,
+        "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca",
+    ),
+    (
+        "ed25519",
+        true,
+        "make_key $name-key ED25519; key=$name-key sign $name ca",
+    ),
     ("sha-1", false, "sign $name ca '' -sha1"),
     ("sha-384", true, "sign $name ca '' -sha384"),
     ("sha-512", true, "sign $name ca '' -sha512"),
-    ("rsa-sha-1", false, "issuer_key=rsa sign $name ca-rsa '' -sha1"),
-    ("rsa-sha-512", true, "issuer_key=rsa sign $name ca-rsa '' -sha512"),
+    (
+        "rsa-sha-1",
+        false,
+        "issuer_key=rsa sign $name ca-rsa '' -sha1",
+    ),
+    (
+        "rsa-sha-512",
+        true,
+        "issuer_key=rsa sign $name ca-rsa '' -sha512",
+    ),
     (
         "rsa-pss",
         true,
@@ -96,25 +170,73 @@ const CLIENT_CERTS: &[(&str, bool, &str)] = &[
         "cp ca.pem ca.kept; key=untrusted-key make_ca ca; mv ca.pem same-name.pem; mv ca.kept ca.pem; \
       issuer_key=untrusted-key sign $name same-name",
     ),
-    ("unknown-issuer", false, "issuer_key=untrusted-key sign $name other"),
+    (
+        "unknown-issuer",
+        false,
+        "issuer_key=untrusted-key sign $name other",
+    ),
     ("negative-serial", false, "serial=-5 sign $name ca"),
     ("issuer-version-1", true, "sign $name ca-v1"),
     ("issuer-cannot-sign", false, "sign $name ca-no-signing"),
     ("trusted-leaf", true, "cp ca-self-signed-leaf.pem $name.pem"),
     ("issued-by-leaf", false, "sign $name ca-self-signed-leaf"),
-    ("good-name", true, "sign $name ca-names subjectAltName=DNS:a.example"),
-    ("wildcard-name", false, "sign $name ca-names subjectAltName=DNS:*.example"),
-    ("excluded-name", false, "sign $name ca-names subjectAltName=DNS:a.bad.example"),
-    ("foreign-name", false, "sign $name ca-names subjectAltName=DNS:example.com"),
-    ("good-address", true, "sign $name ca-names subjectAltName=IP:127.0.0.1"),
-    ("excluded-address", false, "sign $name ca-names subjectAltName=IP:10.1.1.1"),
-    ("uri", true, "sign $name ca-names subjectAltName=URI:spiffe://cluster/x"),
-    ("uri-without-host", false, "sign $name ca-names subjectAltName=URI:urn:x"),
+    (
+        "good-name",
+        true,
+        "sign $name ca-names subjectAltName=DNS:a.example",
+    ),
+    (
+        "wildcard-name",
+        false,
+        "sign $name ca-names subjectAltName=DNS:*.example",
+    ),
+    (
+        "excluded-name",
+        false,
+        "sign $name ca-names subjectAltName=DNS:a.bad.example",
+    ),
+    (
+        "foreign-name",
+        false,
+        "sign $name ca-names subjectAltName=DNS:example.com",
+    ),
+    (
+        "good-address",
+        true,
+        "sign $name ca-names subjectAltName=IP:127.0.0.1",
+    ),
+    (
+        "excluded-address",
+        false,
+        "sign $name ca-names subjectAltName=IP:10.1.1.1",
+    ),
+    (
+        "uri",
+        true,
+        "sign $name ca-names subjectAltName=URI:spiffe://cluster/x",
+    ),
+    (
+        "uri-without-host",
+        false,
+        "sign $name ca-names subjectAltName=URI:urn:x",
+    ),
     ("no-name", true, "sign $name ca-names"),
-    ("chain", true, "sign $name intermediate; cp intermediate.pem $name-chain"),
+    (
+        "chain",
+        true,
+        "sign $name intermediate; cp intermediate.pem $name-chain",
+    ),
     ("chain-not-sent", false, "sign $name intermediate"),
-    ("chain-of-version-1", false, "sign $name intermediate-v1; cp intermediate-v1.pem $name-chain"),
-    ("chain-of-leaf", false, "sign $name intermediate-leaf; cp intermediate-leaf.pem $name-chain"),
+    (
+        "chain-of-version-1",
+        false,
+        "sign $name intermediate-v1; cp intermediate-v1.pem $name-chain",
+    ),
+    (
+        "chain-of-leaf",
+        false,
+        "sign $name intermediate-leaf; cp intermediate-leaf.pem $name-chain",
+    ),
     (
         "chain-for-servers",
         false,
@@ -143,19 +265,34 @@ fn shell(dir: &Path, commands: &str) {
 fn create_cas() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     shell(dir.path(), CREATE_CAS);
-    shell(dir.path(), "sign server ca subjectAltName=IP:127.0.0.1,DNS:localhost");
+    shell(
+        dir.path(),
+        "sign server ca subjectAltName=IP:127.0.0.1,DNS:localhost",
+    );
     dir
 }
 
 /// Returns whether a member serves a client with this certificate and TLS version.
 fn is_served(dir: &Path, name: &str, address: &str, version: &str) -> bool {
     let own_key = dir.join(format!("{name}-key.pem"));
-    let key = if own_key.exists() { own_key } else { dir.join("key.pem") };
+    let key = if own_key.exists() {
+        own_key
+    } else {
+        dir.join("key.pem")
+    };
     let chain = dir.join(format!("{name}-chain"));
     let mut client = Command::new("timeout");
     client
-        .args(["20", "openssl", "s_client", "-quiet", "-connect", address, version])
-        .args(["-cipher", "DEFAULT@SECLEVEL=0", "-alpn", "http/1.1", "-cert"])
+        .args([
+            "20", "openssl", "s_client", "-quiet", "-connect", address, version,
+        ])
+        .args([
+            "-cipher",
+            "DEFAULT@SECLEVEL=0",
+            "-alpn",
+            "http/1.1",
+            "-cert",
+        ])
         .arg(dir.join(format!("{name}.pem")))
         .arg("-key")
         .arg(key);
@@ -168,7 +305,10 @@ fn is_served(dir: &Path, name: &str, address: &str, version: &str) -> bool {
         format!("GET /version HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"),
     )
     .unwrap();
-    let output = client.stdin(std::fs::File::open(request).unwrap()).output().unwrap();
+    let output = client
+        .stdin(std::fs::File::open(request).unwrap())
+        .output()
+        .unwrap();
     combined_output(&output).contains("etcdserver")
 }
 
@@ -197,7 +337,10 @@ async fn client_certificate_validation_matches_etcd() {
             for version in ["-tls1_2", "-tls1_3"] {
                 let served = is_served(dir, name, &member.address(), version);
                 if served != *expected {
-                    problems.push(format!("{} {name} {version}: served={served}", binary.name()));
+                    problems.push(format!(
+                        "{} {name} {version}: served={served}",
+                        binary.name()
+                    ));
                 }
             }
         }
@@ -205,8 +348,14 @@ async fn client_certificate_validation_matches_etcd() {
             let rejection_message = "rejected connection on client endpoint";
             for needle in [
                 ["CN=unknown-issuer", "signed by unknown authority"],
-                ["CN=issuer-cannot-sign", "is not authorized to sign other certificates"],
-                ["CN=unknown-critical", "unhandled critical extension 1.2.3.4"],
+                [
+                    "CN=issuer-cannot-sign",
+                    "is not authorized to sign other certificates",
+                ],
+                [
+                    "CN=unknown-critical",
+                    "unhandled critical extension 1.2.3.4",
+                ],
             ] {
                 wait_for_log(&member, &[rejection_message, needle[0], needle[1]]).await;
             }
@@ -217,12 +366,30 @@ async fn client_certificate_validation_matches_etcd() {
 
 /// Server certificates that etcd's clients accept: name, and the commands that create it.
 const SERVER_CERTS: &[(&str, &str)] = &[
-    ("is-ca", "sign $name ca \"$names\\nbasicConstraints=critical,CA:TRUE\""),
-    ("any-usage", "sign $name ca \"$names\\nextendedKeyUsage=anyExtendedKeyUsage\""),
-    ("policies", "sign $name ca \"$names\\ncertificatePolicies=critical,1.2.3.4\""),
-    ("rsa-1024", "make_key $name-key RSA rsa_keygen_bits:1024; key=$name-key sign $name ca $names"),
-    ("rsa-3", "openssl genrsa -3 -out $name-key.pem 2048; key=$name-key sign $name ca $names"),
-    ("p-521", "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca $names"),
+    (
+        "is-ca",
+        "sign $name ca \"$names\\nbasicConstraints=critical,CA:TRUE\"",
+    ),
+    (
+        "any-usage",
+        "sign $name ca \"$names\\nextendedKeyUsage=anyExtendedKeyUsage\"",
+    ),
+    (
+        "policies",
+        "sign $name ca \"$names\\ncertificatePolicies=critical,1.2.3.4\"",
+    ),
+    (
+        "rsa-1024",
+        "make_key $name-key RSA rsa_keygen_bits:1024; key=$name-key sign $name ca $names",
+    ),
+    (
+        "rsa-3",
+        "openssl genrsa -3 -out $name-key.pem 2048; key=$name-key sign $name ca $names",
+    ),
+    (
+        "p-521",
+        "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca $names",
+    ),
 ];
 
 /// Creates the certificates of [`SERVER_CERTS`], and returns each with its key.
@@ -232,8 +399,14 @@ fn create_server_certs(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
         .iter()
         .map(|(name, commands)| {
             shell(dir, &format!("name={name} names={names}; {commands}"));
-            shell(dir, &format!("[[ -f {name}-key.pem ]] || cp key.pem {name}-key.pem"));
-            (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")))
+            shell(
+                dir,
+                &format!("[[ -f {name}-key.pem ]] || cp key.pem {name}-key.pem"),
+            );
+            (
+                dir.join(format!("{name}.pem")),
+                dir.join(format!("{name}-key.pem")),
+            )
         })
         .collect()
 }
@@ -268,7 +441,10 @@ async fn peer_certificates_that_work_with_etcd_are_accepted() {
             builder
                 .flag(format!("--peer-cert-file={}", cert.display()))
                 .flag(format!("--peer-key-file={}", key.display()))
-                .flag(format!("--peer-trusted-ca-file={}", dir.join("ca.pem").display()))
+                .flag(format!(
+                    "--peer-trusted-ca-file={}",
+                    dir.join("ca.pem").display()
+                ))
                 .flag("--peer-client-cert-auth")
         })
         .await;

@@ -20,8 +20,9 @@ pub async fn start_peer_tls_cluster(
 ) -> Vec<Member> {
     let builders: Vec<_> = (0..3)
         .map(|index| {
-            let builder =
-                MemberBuilder::new(server_under_test()).name(&format!("m{index}")).peer_tls();
+            let builder = MemberBuilder::new(server_under_test())
+                .name(&format!("m{index}"))
+                .peer_tls();
             setup(builder, index)
         })
         .collect();
@@ -37,8 +38,14 @@ pub async fn assert_replicates(members: &[Member], value: &str) {
         let writer = member.client();
         let key = format!("key-{index}");
         eventually("the write is replicated", CLUSTER_TIMEOUT, || async {
-            writer.put(key.clone(), value.to_owned()).await.map_err(|error| error.to_string())?;
-            let (pair, _) = reader.get(key.clone()).await.map_err(|error| error.to_string())?;
+            writer
+                .put(key.clone(), value.to_owned())
+                .await
+                .map_err(|error| error.to_string())?;
+            let (pair, _) = reader
+                .get(key.clone())
+                .await
+                .map_err(|error| error.to_string())?;
             match pair {
                 Some(pair) if pair.value == value.as_bytes() => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -63,11 +70,18 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
     // Try plaintext, a certificate from another CA, and one with a CN that is not allowed.
     let address = members[0].builder().peer_address();
     let plaintext_response = http_get(&address, "/version", None).await;
-    assert!(!plaintext_response.contains("etcdserver"), "{plaintext_response}");
+    assert!(
+        !plaintext_response.contains("etcdserver"),
+        "{plaintext_response}"
+    );
     let rejection_message = "rejected connection on peer endpoint";
     wait_for_log(
         &members[0],
-        &[rejection_message, "remote-addr", "first record does not look like a TLS handshake"],
+        &[
+            rejection_message,
+            "remote-addr",
+            "first record does not look like a TLS handshake",
+        ],
     )
     .await;
     let dir = certificates.path();
@@ -96,7 +110,8 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
     assert_replicates(&members, "second").await;
 }
 
-/// Returns the CPU time of a member's handshake threads and of all its other threads, in 10 ms ticks.
+/// Returns the CPU time of a member's handshake threads and of all its other threads, in 10 ms
+/// ticks.
 fn cpu_time(member: &Member) -> (u64, u64) {
     let tasks = format!("/proc/{}/task", member.process_id().unwrap());
     let mut times = (0, 0);
@@ -105,12 +120,17 @@ fn cpu_time(member: &Member) -> (u64, u64) {
         let (name, numbers) = stat.rsplit_once(") ").unwrap();
         let numbers = numbers.split(' ').skip(11).take(2);
         let time: u64 = numbers.map(|number| number.parse::<u64>().unwrap()).sum();
-        if name.ends_with("(tls") { times.0 += time } else { times.1 += time }
+        if name.ends_with("(tls") {
+            times.0 += time
+        } else {
+            times.1 += time
+        }
     }
     times
 }
 
-/// Unauthenticated clients can trigger CPU-intensive handshakes, which must not delay heartbeats or requests.
+/// Unauthenticated clients can trigger CPU-intensive handshakes, which must not delay heartbeats or
+/// requests.
 #[tokio::test]
 async fn handshakes_run_on_their_own_threads() {
     const HANDSHAKES: usize = 1000;
@@ -132,7 +152,8 @@ async fn handshakes_run_on_their_own_threads() {
         for _ in 0..HANDSHAKES {
             let mut stream = TcpStream::connect(&address).unwrap();
             stream.write_all(&hello).unwrap();
-            // The member responds only after the key exchange and signing, which are the expensive steps.
+            // The member responds only after the key exchange and signing, which are the expensive
+            // steps.
             stream.read_exact(&mut [0]).unwrap();
         }
         let after = cpu_time(&member);
@@ -159,10 +180,15 @@ async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
     let builder = MemberBuilder::new(server_under_test()).advertise_peer(format!("{address}:1"));
     let members = vec![
         (builder.member_name().to_owned(), builder.peer_url()),
-        ("peer".to_owned(), format!("http://{}", peer.local_addr().unwrap())),
+        (
+            "peer".to_owned(),
+            format!("http://{}", peer.local_addr().unwrap()),
+        ),
     ];
-    let _member =
-        builder.initial_cluster(members).flag("--feature-gates=SetMemberLocalAddr=true").spawn();
+    let _member = builder
+        .initial_cluster(members)
+        .flag("--feature-gates=SetMemberLocalAddr=true")
+        .spawn();
     let accepted = tokio::time::timeout(CLUSTER_TIMEOUT, peer.accept()).await;
     assert_eq!(accepted.unwrap().unwrap().1.ip(), address);
 }
@@ -171,7 +197,10 @@ async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
 async fn a_peer_certificate_for_another_address_is_rejected() {
     let certificates = Certificates::new();
     let builder = MemberBuilder::new(server_under_test());
-    let member = certificates.with_peer_tls(builder, &certificates.server).start().await;
+    let member = certificates
+        .with_peer_tls(builder, &certificates.server)
+        .start()
+        .await;
     let wrong_address_cert = certificates.for_hosts("elsewhere", &["192.0.2.7"]);
     let config = client_config(&[certificates.issuer.pem()], Some(&wrong_address_cert));
     let address = member.builder().peer_address();
@@ -228,11 +257,16 @@ async fn a_rejected_peer_certificate_is_logged() {
         .into_iter()
         .map(|builder| builder.initial_cluster(initial_cluster.clone()).spawn())
         .collect();
-    wait_for_log(&members[1], &["\"level\":\"warn\"", "remote error: tls: bad certificate"]).await;
+    wait_for_log(
+        &members[1],
+        &["\"level\":\"warn\"", "remote error: tls: bad certificate"],
+    )
+    .await;
 }
 
-/// A rolling migration: accept TLS and plaintext, switch the peer URLs, then accept only TLS. The cluster stays
-/// available throughout, and a client certificate from the same CA gives no access to the peer port.
+/// A rolling migration: accept TLS and plaintext, switch the peer URLs, then accept only TLS. The
+/// cluster stays available throughout, and a client certificate from the same CA gives no access to
+/// the peer port.
 #[tokio::test]
 async fn a_running_cluster_migrates_from_plaintext_to_peer_tls() {
     let certificates = Certificates::new();
@@ -267,7 +301,9 @@ async fn a_running_cluster_migrates_from_plaintext_to_peer_tls() {
     let is_served = async |identity: Option<&CertPair>| {
         let address = cluster.members[0].builder().peer_address();
         let tls = identity.map(|identity| client_config(&trusted, Some(identity)));
-        http_get(&address, "/version", tls).await.contains("etcdserver")
+        http_get(&address, "/version", tls)
+            .await
+            .contains("etcdserver")
     };
     assert!(is_served(Some(&pair)).await);
     assert!(!is_served(None).await);
@@ -278,7 +314,10 @@ async fn restart_with_peer_schemes(cluster: &mut Cluster, schemes: &[&str]) {
     for index in 0..cluster.members.len() {
         let member = &mut cluster.members[index];
         let address = member.builder().peer_address();
-        let urls: Vec<_> = schemes.iter().map(|scheme| format!("{scheme}://{address}")).collect();
+        let urls: Vec<_> = schemes
+            .iter()
+            .map(|scheme| format!("{scheme}://{address}"))
+            .collect();
         restart_with_flag(member, &format!("--listen-peer-urls={}", urls.join(","))).await;
         assert_replicates(&cluster.members, &format!("{schemes:?} {index}")).await;
     }

@@ -25,7 +25,9 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
     let is_directory_error = format!("read {directory}: is a directory");
     let tls_member = || MemberBuilder::new(server_under_test()).client_tls();
     let with_client_cert = |cert: &str, key: &str| {
-        tls_member().flag(format!("--cert-file={cert}")).flag(format!("--key-file={key}"))
+        tls_member()
+            .flag(format!("--cert-file={cert}"))
+            .flag(format!("--key-file={key}"))
     };
     let with_peer_cert = |cert: &str, key: &str| {
         MemberBuilder::new(server_under_test())
@@ -53,8 +55,14 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
             with_peer_cert(&cert, &unrelated_pair.key.display().to_string()),
             "tls: private key does not match public key",
         ),
-        (with_peer_cert(&not_pem, &key), "tls: failed to find any PEM data in certificate input"),
-        (with_peer_cert(&cert, &not_pem), "tls: failed to find any PEM data in key input"),
+        (
+            with_peer_cert(&not_pem, &key),
+            "tls: failed to find any PEM data in certificate input",
+        ),
+        (
+            with_peer_cert(&cert, &not_pem),
+            "tls: failed to find any PEM data in key input",
+        ),
         (
             with_peer_cert(&cert, &key).flag(format!("--peer-trusted-ca-file={missing}")),
             missing_file_error.as_str(),
@@ -79,9 +87,18 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
                 .flag("--self-signed-cert-validity=0"),
             "selfSignedCertValidity is invalid,it should be greater than 0",
         ),
-        (with_client_cert(&missing, &key), missing_file_error.as_str()),
-        (with_peer_cert(&directory, &key), is_directory_error.as_str()),
-        (with_peer_cert(&empty, &key), "tls: failed to find any PEM data in certificate input"),
+        (
+            with_client_cert(&missing, &key),
+            missing_file_error.as_str(),
+        ),
+        (
+            with_peer_cert(&directory, &key),
+            is_directory_error.as_str(),
+        ),
+        (
+            with_peer_cert(&empty, &key),
+            "tls: failed to find any PEM data in certificate input",
+        ),
         (
             with_peer_cert(&cert, &key).flag(format!("--peer-trusted-ca-file={directory}")),
             is_directory_error.as_str(),
@@ -93,8 +110,8 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
     }
 }
 
-/// A minimal container image has no system CAs. The member still starts, and trusts no client unless a CA is
-/// configured.
+/// A minimal container image has no system CAs. The member still starts, and trusts no client
+/// unless a CA is configured.
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn system_cas_are_not_required() {
@@ -102,9 +119,13 @@ async fn system_cas_are_not_required() {
     let without_system_cas = |builder: MemberBuilder| {
         let dir = empty_dir.path().display().to_string();
         let file = empty_dir.path().join("none.pem").display().to_string();
-        builder.env("SSL_CERT_DIR", &dir).env("SSL_CERT_FILE", &file)
+        builder
+            .env("SSL_CERT_DIR", &dir)
+            .env("SSL_CERT_FILE", &file)
     };
-    let member = without_system_cas(MemberBuilder::new(server_under_test())).start().await;
+    let member = without_system_cas(MemberBuilder::new(server_under_test()))
+        .start()
+        .await;
     member.client().put("a", "b").await.unwrap();
     // Client certificates are required, but no CA is configured.
     let certificates = Certificates::new();
@@ -121,8 +142,11 @@ async fn system_cas_are_not_required() {
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn auto_tls_certificates_survive_a_restart() {
-    let mut member =
-        MemberBuilder::new(server_under_test()).client_tls().flag("--auto-tls").start().await;
+    let mut member = MemberBuilder::new(server_under_test())
+        .client_tls()
+        .flag("--auto-tls")
+        .start()
+        .await;
     let cert = member.data_dir().join("fixtures/client/cert.pem");
     let original_pem = std::fs::read_to_string(&cert).unwrap();
     let ca = Some(cert.as_path());

@@ -22,7 +22,11 @@ fn verify(case: &Value) -> Result<String, Box<dyn std::error::Error>> {
     let now = UnixTime::since_unix_epoch(Duration::from_secs(case["now"].as_u64().unwrap()));
 
     let host = text("host");
-    let usage = if host.is_empty() { Usage::Client } else { Usage::Server };
+    let usage = if host.is_empty() {
+        Usage::Client
+    } else {
+        Usage::Server
+    };
     let leaf = roots.verify(&chain[0], &chain[1..], usage, now)?;
     if usage == Usage::Server {
         leaf.check_host(host)?;
@@ -35,8 +39,15 @@ fn verify(case: &Value) -> Result<String, Box<dyn std::error::Error>> {
 fn no_chain_is_accepted_that_go_rejects() {
     for seed in metastore_mutations::seeds(4) {
         let arguments = [seed.to_string(), CASES_PER_SEED.to_string()];
-        let output = Command::new(tool("x509-cases")).args(arguments).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let output = Command::new(tool("x509-cases"))
+            .args(arguments)
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
 
         let mut accepted = 0;
         for line in str::from_utf8(&output.stdout).unwrap().lines() {
@@ -59,6 +70,9 @@ fn no_chain_is_accepted_that_go_rejects() {
         }
 
         let share = accepted * 100 / CASES_PER_SEED;
-        assert!((15..85).contains(&share), "the cases are one-sided: {share}% are valid");
+        assert!(
+            (15..85).contains(&share),
+            "the cases are one-sided: {share}% are valid"
+        );
     }
 }

@@ -75,7 +75,11 @@ impl SecureMember {
     }
 
     fn certificate(&self, common_name: &str) -> CertPair {
-        self.ca.issue(self.dir.path(), common_name, request(common_name).hosts(&[]))
+        self.ca.issue(
+            self.dir.path(),
+            common_name,
+            request(common_name).hosts(&[]),
+        )
     }
 
     /// Returns `metastorectl` with a certificate that has this common name.
@@ -83,7 +87,11 @@ impl SecureMember {
         let pair = self.certificate(common_name);
         let mut command = plain_command(&self.member.endpoint());
         command.arg("--cacert").arg(self.dir.path().join("ca.pem"));
-        command.arg("--cert").arg(pair.cert).arg("--key").arg(pair.key);
+        command
+            .arg("--cert")
+            .arg(pair.cert)
+            .arg("--key")
+            .arg(pair.key);
         command
     }
 
@@ -120,7 +128,10 @@ impl SecureMember {
 
 fn plain_command(endpoints: &str) -> Command {
     let mut command = Command::new(metastorectl());
-    command.args(TIMEOUT_FLAGS).arg("--endpoints").arg(endpoints);
+    command
+        .args(TIMEOUT_FLAGS)
+        .arg("--endpoints")
+        .arg(endpoints);
     command
 }
 
@@ -140,8 +151,14 @@ impl Proxy {
     fn from_running(command: RunningCommand) -> Self {
         let url = command.next_line();
         let parts: Vec<_> = url.split('/').collect();
-        let ["http:", "", address, secret, "ui", ""] = parts[..] else { panic!("{url}") };
-        Self { command, address: address.to_owned(), secret: secret.to_owned() }
+        let ["http:", "", address, secret, "ui", ""] = parts[..] else {
+            panic!("{url}")
+        };
+        Self {
+            command,
+            address: address.to_owned(),
+            secret: secret.to_owned(),
+        }
     }
 
     /// The URL without `/ui/`.
@@ -154,7 +171,10 @@ impl Proxy {
     }
 
     async fn read_secret_key(&self) -> HttpResponse {
-        self.request("POST", "/v3/kv/range").body(SECRET_KEY).send(&self.address).await
+        self.request("POST", "/v3/kv/range")
+            .body(SECRET_KEY)
+            .send(&self.address)
+            .await
     }
 }
 
@@ -166,25 +186,40 @@ async fn the_proxy_opens_the_browser_with_the_certificates_of_kubeadm() {
         let bin = tempfile::tempdir().unwrap();
         let opener = bin.path().join("xdg-open");
         // Another thread's fork could keep a script open for writing, so let `install` write it.
-        std::fs::write(bin.path().join("script"), "#!/bin/sh\necho \"$@\" >\"$0.arguments\"\n")
-            .unwrap();
-        let install = Command::new("install").arg(bin.path().join("script")).arg(&opener).status();
+        std::fs::write(
+            bin.path().join("script"),
+            "#!/bin/sh\necho \"$@\" >\"$0.arguments\"\n",
+        )
+        .unwrap();
+        let install = Command::new("install")
+            .arg(bin.path().join("script"))
+            .arg(&opener)
+            .status();
         assert!(install.unwrap().success());
         let mut command = secure.command("kube-etcd-healthcheck-client");
-        command.arg("ui").env("PATH", bin.path()).env("DISPLAY", ":0");
+        command
+            .arg("ui")
+            .env("PATH", bin.path())
+            .env("DISPLAY", ":0");
         let mut proxy = Proxy::from_running(RunningCommand::start(&mut command));
 
         // Other users can read the opener's arguments, but not the file.
         let file = retry("the browser is opened", PAGE_TIMEOUT, || async {
             let line = std::fs::read_to_string(opener.with_extension("arguments"));
-            line.unwrap_or_default().strip_suffix('\n').map(PathBuf::from).ok_or("not yet")
+            line.unwrap_or_default()
+                .strip_suffix('\n')
+                .map(PathBuf::from)
+                .ok_or("not yet")
         })
         .await;
         assert!(!file.to_str().unwrap().contains(&proxy.secret));
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
 
         let page = Page::open(&proxy.base_url()).await;
-        page.client.goto(&format!("file://{}", file.display())).await.unwrap();
+        page.client
+            .goto(&format!("file://{}", file.display()))
+            .await
+            .unwrap();
         page.wait_for_element("section.verdict").await;
         page.wait_for_text("All is well.").await;
         page.visit_all_views().await;
@@ -215,7 +250,11 @@ async fn the_proxy_opens_the_browser_with_the_certificates_of_kubeadm() {
 async fn the_proxy_works_with_a_certificate_and_a_password() {
     run_browser_test(TEST_TIMEOUT, async {
         let secure = SecureMember::start_with_users().await;
-        let proxy = Proxy::start(secure.command(OPERATOR_NAME).env("ETCDCTL_USER", "root:pass"));
+        let proxy = Proxy::start(
+            secure
+                .command(OPERATOR_NAME)
+                .env("ETCDCTL_USER", "root:pass"),
+        );
         let page = Page::open(&proxy.base_url()).await;
         page.wait_for_text("All is well.").await;
         page.navigate("#/keys?key=secret").await;
@@ -227,7 +266,8 @@ async fn the_proxy_works_with_a_certificate_and_a_password() {
 
         // A login in the browser replaces the proxy's, until the user logs out.
         page.click("Log in").await;
-        page.submit(&[("name", "guest"), ("password", "pass")]).await;
+        page.submit(&[("name", "guest"), ("password", "pass")])
+            .await;
         page.wait_for_text("You are logged in as guest.").await;
         page.client.refresh().await.unwrap();
         page.wait_for_text("You are logged in as guest.").await;
@@ -248,7 +288,8 @@ async fn a_browser_with_a_certificate_is_its_user_until_it_logs_in() {
         page.navigate("#/keys?prefix=own/&key=own/key").await;
         page.wait_for_text("mine").await;
         page.click("Users").await;
-        page.wait_for_text("Your user does not have the root role.").await;
+        page.wait_for_text("Your user does not have the root role.")
+            .await;
         page.navigate("#/keys?key=secret").await;
         page.wait_for_text("permission denied").await;
 
@@ -274,7 +315,11 @@ async fn the_proxy_rejects_other_users_and_web_pages() {
         let proxy = Proxy::start(&mut secure.command("client"));
         let other = Proxy::start(&mut secure.command("other"));
         let (address, secret) = (&proxy.address, &proxy.secret);
-        assert!(address.starts_with("127.0.0.1:") && secret.len() == 32, "{}", proxy.base_url());
+        assert!(
+            address.starts_with("127.0.0.1:") && secret.len() == 32,
+            "{}",
+            proxy.base_url()
+        );
         let post = |target: &str| HttpRequest::new("POST", target).body(SECRET_KEY);
         let range = || proxy.request("POST", "/v3/kv/range").body(SECRET_KEY);
 
@@ -283,7 +328,12 @@ async fn the_proxy_rejects_other_users_and_web_pages() {
             (range().header("Origin", &format!("http://{address}")), 200),
             (range().header("Sec-Fetch-Site", "same-origin"), 200),
             // An SSH tunnel.
-            (range().header("Host", "localhost:1").header("Origin", "http://localhost:1"), 200),
+            (
+                range()
+                    .header("Host", "localhost:1")
+                    .header("Origin", "http://localhost:1"),
+                200,
+            ),
             // Other users.
             (post("/v3/kv/range"), 403),
             (post("//v3/kv/range"), 403),
@@ -297,22 +347,42 @@ async fn the_proxy_rejects_other_users_and_web_pages() {
             (range().header("Host", "attacker.example"), 421),
             (range().header("Host", "127.0.0.1.attacker.example"), 421),
             (range().header("Origin", "http://attacker.example"), 403),
-            (range().header("Origin", &format!("http://{}", other.address)), 403),
+            (
+                range().header("Origin", &format!("http://{}", other.address)),
+                403,
+            ),
             (range().header("Origin", "null"), 403),
             (range().header("Sec-Fetch-Site", "same-site"), 403),
-            (proxy.request("GET", "/names.json").header("Sec-Fetch-Site", "cross-site"), 403),
+            (
+                proxy
+                    .request("GET", "/names.json")
+                    .header("Sec-Fetch-Site", "cross-site"),
+                403,
+            ),
             // Routes that the web UI does not use.
             (proxy.request("GET", "/kv/secret"), 404),
             (proxy.request("GET", "/ui/../kv/secret"), 404),
             (proxy.request("GET", "/ui/%2e%2e/kv/secret"), 404),
-            (proxy.request("GET", "/v3/watch").header("Upgrade", "websocket"), 404),
+            (
+                proxy
+                    .request("GET", "/v3/watch")
+                    .header("Upgrade", "websocket"),
+                404,
+            ),
             (proxy.request("OPTIONS", "/v3/kv/range"), 404),
         ] {
             let response = request.send(address).await;
             let text = response.text();
             assert_eq!(response.status, status, "{request:?}: {text}");
-            assert_eq!(text.contains(SECRET_VALUE), status == 200, "{request:?}: {text}");
-            assert!(!format!("{:?}{text}", response.headers).contains(secret), "{response:?}");
+            assert_eq!(
+                text.contains(SECRET_VALUE),
+                status == 200,
+                "{request:?}: {text}"
+            );
+            assert!(
+                !format!("{:?}{text}", response.headers).contains(secret),
+                "{response:?}"
+            );
         }
     })
     .await;
@@ -371,13 +441,24 @@ async fn the_proxy_renews_its_token_and_never_falls_back_to_the_certificate() {
         };
         recreate_guest("pass");
         let response = proxy.read_secret_key().await;
-        assert!(response.text().contains(SECRET_VALUE), "{}", response.text());
+        assert!(
+            response.text().contains(SECRET_VALUE),
+            "{}",
+            response.text()
+        );
 
         recreate_guest("pass");
         let create = format!(r#"{{"create_request":{SECRET_KEY}}}"#);
-        let mut watch = proxy.request("POST", "/v3/watch").body(create).open(&proxy.address).await;
+        let mut watch = proxy
+            .request("POST", "/v3/watch")
+            .body(create)
+            .open(&proxy.address)
+            .await;
         let created = watch.line().await.unwrap();
-        assert!(created.contains("created") && !created.contains("canceled"), "{created}");
+        assert!(
+            created.contains("created") && !created.contains("canceled"),
+            "{created}"
+        );
         secure.run_as_root("put secret hidden");
         assert!(watch.line().await.unwrap().contains(SECRET_VALUE));
 
@@ -385,7 +466,11 @@ async fn the_proxy_renews_its_token_and_never_falls_back_to_the_certificate() {
         for _ in 0..3 {
             let response = put.send(&proxy.address).await;
             assert_eq!(response.status, 401, "{}", response.text());
-            assert!(response.text().contains("authentication failed"), "{}", response.text());
+            assert!(
+                response.text().contains("authentication failed"),
+                "{}",
+                response.text()
+            );
         }
     })
     .await;
@@ -396,19 +481,32 @@ async fn the_proxy_renews_its_token_and_never_falls_back_to_the_certificate() {
 async fn the_proxy_serves_the_overview_without_a_quorum_and_logs_in_later() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
-        cluster.members[0].client().put("secret", "hidden").await.unwrap();
+        cluster.members[0]
+            .client()
+            .put("secret", "hidden")
+            .await
+            .unwrap();
         enable_auth(&cluster.members[0]).await;
         cluster.members[1].kill();
 
-        let endpoints = [1, 0].map(|index| cluster.members[index].endpoint()).join(",");
+        let endpoints = [1, 0]
+            .map(|index| cluster.members[index].endpoint())
+            .join(",");
         let proxy = Proxy::start(plain_command(&endpoints).args(["--user", "root:pass"]));
-        let status = proxy.request("GET", "/recent.json").send(&proxy.address).await;
+        let status = proxy
+            .request("GET", "/recent.json")
+            .send(&proxy.address)
+            .await;
         assert_eq!(status.json()["is_anonymous"], true, "{}", status.text());
 
         cluster.members[1].restart().await;
         retry("the proxy has logged in", PAGE_TIMEOUT, || async {
             let text = proxy.read_secret_key().await.text();
-            if text.contains(SECRET_VALUE) { Ok(()) } else { Err(text) }
+            if text.contains(SECRET_VALUE) {
+                Ok(())
+            } else {
+                Err(text)
+            }
         })
         .await;
     })
@@ -435,8 +533,15 @@ async fn the_proxy_reports_why_it_cannot_start() {
             // If the proxy starts after all, `timeout` stops it.
             let mut timeout = Command::new("timeout");
             command.args(["ui", "--no-browser"]);
-            timeout.arg("60").arg(command.get_program()).args(command.get_args());
-            let Output { status, stdout, stderr } = timeout.output().unwrap();
+            timeout
+                .arg("60")
+                .arg(command.get_program())
+                .args(command.get_args());
+            let Output {
+                status,
+                stdout,
+                stderr,
+            } = timeout.output().unwrap();
 
             let stderr = String::from_utf8_lossy(&stderr);
             assert!(!status.success() && stdout.is_empty(), "{stderr}");

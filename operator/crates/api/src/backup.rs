@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::pods::JobPodSettings;
 use crate::shared::LocalReference;
 
-/// A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact (the snapshot file) in the
-/// backup store. The operator deletes both artifact and object when the schedule's retention rules no longer cover the
-/// backup, or when you set the annotation `metastore.io/expired: "true"`.
+/// A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact (the
+/// snapshot file) in the backup store. The operator deletes both artifact and object when the
+/// schedule's retention rules no longer cover the backup, or when you set the annotation
+/// `metastore.io/expired: "true"`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[kube(
     group = "metastore.io",
@@ -24,7 +25,11 @@ use crate::shared::LocalReference;
     derive = "PartialEq",
     crates(kube_core = "::kube_core"),
     doc = "One backup of a MetaStoreCluster. It may outlive the cluster, and its artifact outlives this object.",
-    printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
+    printcolumn(
+        name = "Cluster",
+        type_ = "string",
+        json_path = ".spec.clusterRef.name"
+    ),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Revision", type_ = "integer", json_path = ".status.revision"),
     printcolumn(name = "Bytes", type_ = "integer", json_path = ".status.sizeBytes"),
@@ -33,7 +38,11 @@ use crate::shared::LocalReference;
         type_ = "string",
         json_path = ".status.conditions[?(@.type==\"Verified\")].status"
     ),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+    printcolumn(
+        name = "Age",
+        type_ = "date",
+        json_path = ".metadata.creationTimestamp"
+    )
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self == oldSelf").message("a backup is an immutable record"))]
@@ -87,10 +96,12 @@ pub struct BackupStatus {
     /// The schedule that the backup's manifest names. Only its retention may delete the artifact.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
-    /// The object was recreated, as by Velero, and its artifact has not been found in the store since.
+    /// The object was recreated, as by Velero, and its artifact has not been found in the store
+    /// since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unconfirmed: bool,
-    /// Pod settings copied from the cluster, so that the artifact can still be deleted after the cluster is gone.
+    /// Pod settings copied from the cluster, so that the artifact can still be deleted after the
+    /// cluster is gone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pods: Option<JobPodSettings>,
     /// When the backup started.
@@ -102,7 +113,8 @@ pub struct BackupStatus {
     /// Duration of the test restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_seconds: Option<i64>,
-    /// When deleting the artifact of an expired backup will be retried. Only set after a failed attempt.
+    /// When deleting the artifact of an expired backup will be retried. Only set after a failed
+    /// attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_retry_at: Option<Time>,
     /// The conditions Ready, Reconciling, Stalled, Complete and Verified.
@@ -115,7 +127,9 @@ pub struct BackupStatus {
 impl BackupStatus {
     /// Whether the condition of type `kind` has the given status.
     pub fn has_condition(&self, kind: &str, status: &str) -> bool {
-        self.conditions.iter().any(|c| c.type_ == kind && c.status == status)
+        self.conditions
+            .iter()
+            .any(|c| c.type_ == kind && c.status == status)
     }
 }
 

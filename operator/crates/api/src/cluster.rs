@@ -1,7 +1,7 @@
 //! `MetaStoreCluster` and its spec. The status is in `cluster_status.rs`.
 //!
-//! `KubeSchema` copies serde attributes to a generated struct without `Default`, so structs that derive it must spell
-//! out `#[serde(default = "Type::default")]`.
+//! `KubeSchema` copies serde attributes to a generated struct without `Default`, so structs that
+//! derive it must spell out `#[serde(default = "Type::default")]`.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,11 @@ use crate::{extra_config, formats, names};
         json_path = ".status.clusterID",
         priority = "1"
     ),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+    printcolumn(
+        name = "Age",
+        type_ = "date",
+        json_path = ".metadata.creationTimestamp"
+    )
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.replicas in [1, 3, 5, 7]").message("replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it").field_path(".replicas"))]
@@ -84,12 +88,13 @@ use crate::{extra_config, formats, names};
 #[x_kube(validation = Rule::new("!has(self.config.quota) || !has(self.storage.autoGrow)").message("storage.autoGrow cannot raise an explicit config.quota: remove one of them").field_path(".storage.autoGrow"))]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
-    /// Number of voting members: 1, 3, 5 or 7. Three tolerate one failure, five tolerate two. Mutable; members are
-    /// added and removed one at a time.
+    /// Number of voting members: 1, 3, 5 or 7. Three tolerate one failure, five tolerate two.
+    /// Mutable; members are added and removed one at a time.
     #[serde(default = "default_replicas")]
     pub replicas: i32,
-    /// MetaStore version, used as the image tag. Defaults to the version of the operator that created the cluster, even
-    /// after an operator upgrade. Mutable: it can change to another patch release or to the next minor version.
+    /// MetaStore version, used as the image tag. Defaults to the version of the operator that
+    /// created the cluster, even after an operator upgrade. Mutable: it can change to another
+    /// patch release or to the next minor version.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         regex(pattern = r"^v?[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]+)?$"),
@@ -99,14 +104,15 @@ pub struct ClusterSpec {
     /// The server image.
     #[serde(default)]
     pub image: ImageSpec,
-    /// Pauses reconciliation: the operator only updates the status and renews certificates. Mutable.
+    /// Pauses reconciliation: the operator only updates the status and renews certificates.
+    /// Mutable.
     #[serde(default)]
     pub paused: bool,
     /// Stops all members and keeps their volumes. Mutable.
     #[serde(default)]
     pub hibernated: bool,
-    /// DNS domain of the Kubernetes cluster, such as `cluster.local`. If empty, addresses end in `.svc`, which any Pod
-    /// can resolve. Immutable.
+    /// DNS domain of the Kubernetes cluster, such as `cluster.local`. If empty, addresses end in
+    /// `.svc`, which any Pod can resolve. Immutable.
     #[serde(default)]
     #[schemars(regex(pattern = formats::OPTIONAL_NAME), length(max = 253))]
     pub cluster_domain: String,
@@ -139,8 +145,9 @@ pub struct ClusterSpec {
     /// Routine maintenance.
     #[serde(default)]
     pub maintenance: MaintenanceSpec,
-    /// Archives every change, for point-in-time recovery and the `undo` task. If unset, compaction discards old
-    /// changes. Mutable. Removing this field or the cluster does not delete the archive.
+    /// Archives every change, for point-in-time recovery and the `undo` task. If unset, compaction
+    /// discards old changes. Mutable. Removing this field or the cluster does not delete the
+    /// archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<HistorySpec>,
     /// The client Service.
@@ -158,7 +165,8 @@ pub struct ClusterSpec {
     /// What happens to the volumes when this object is deleted.
     #[serde(default)]
     pub deletion: DeletionSpec,
-    /// Time without progress before the Stalled condition becomes True. The operation is not aborted.
+    /// Time without progress before the Stalled condition becomes True. The operation is not
+    /// aborted.
     #[serde(default = "default_progress_deadline")]
     pub progress_deadline: DurationText,
 }
@@ -195,7 +203,11 @@ impl ClusterSpec {
 
     /// Returns the names of the user-provided TLS Secrets, or the default names.
     pub fn tls_secrets(&self, cluster: &str) -> TlsSecrets {
-        let provided = self.tls.issuer.as_ref().and_then(|issuer| issuer.secrets.clone());
+        let provided = self
+            .tls
+            .issuer
+            .as_ref()
+            .and_then(|issuer| issuer.secrets.clone());
         provided.unwrap_or_else(|| TlsSecrets {
             server: names::server_secret(cluster),
             peer: names::peer_secret(cluster),
@@ -212,7 +224,9 @@ impl ClusterSpec {
             labels: pods.labels,
             annotations: pods.annotations,
             // Small requests let the Pod fit on a node next to a member.
-            resources: jobs.resources.or(Some(with_requests(pods.resources, "50m", "64Mi"))),
+            resources: jobs
+                .resources
+                .or(Some(with_requests(pods.resources, "50m", "64Mi"))),
             node_selector: jobs.node_selector.unwrap_or(pods.node_selector),
             tolerations: jobs.tolerations.unwrap_or(pods.tolerations),
             pull_secrets: self.image.pull_secrets.clone(),
@@ -273,7 +287,8 @@ pub struct BootstrapSpec {
     /// Restores a backup into a new cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreBootstrap>,
-    /// Live migration: mirrors a running etcd, which receives all writes until a `cutover` MetaStoreTask.
+    /// Live migration: mirrors a running etcd, which receives all writes until a `cutover`
+    /// MetaStoreTask.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror: Option<MirrorBootstrap>,
 }
@@ -292,12 +307,16 @@ impl BootstrapSpec {
 
 impl Default for BootstrapSpec {
     fn default() -> Self {
-        Self { empty: Some(NewBootstrap {}), restore: None, mirror: None }
+        Self {
+            empty: Some(NewBootstrap {}),
+            restore: None,
+            mirror: None,
+        }
     }
 }
 
-/// The source etcd of a live migration. If it has users, set `auth.enabled`, and point `auth.rootSecretRef` to a Secret
-/// with etcd's `root` password.
+/// The source etcd of a live migration. If it has users, set `auth.enabled`, and point
+/// `auth.rootSecretRef` to a Secret with etcd's `root` password.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MirrorBootstrap {
@@ -308,8 +327,9 @@ pub struct MirrorBootstrap {
         inner(regex(pattern = r"^(https?://)?[^\s/,]+/?$"), length(max = 512))
     )]
     pub endpoints: Vec<String>,
-    /// Secret with `ca.crt`, `tls.crt` and `tls.key` for connecting to etcd. If unset, etcd is verified against the
-    /// image's CAs and no client certificate is sent. Not needed after the cutover.
+    /// Secret with `ca.crt`, `tls.crt` and `tls.key` for connecting to etcd. If unset, etcd is
+    /// verified against the image's CAs and no client certificate is sent. Not needed after
+    /// the cutover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_secret_ref: Option<LocalReference>,
     /// Allows `tlsSecretRef` although this cluster accepts clients or peers without a certificate.
@@ -334,12 +354,13 @@ pub struct RestoreBootstrap {
     /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSourceSpec>,
-    /// The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain from an earlier
-    /// cluster with this name, their data is used instead. The same manifest therefore works for the first install, a
-    /// reinstall and disaster recovery.
+    /// The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain
+    /// from an earlier cluster with this name, their data is used instead. The same manifest
+    /// therefore works for the first install, a reinstall and disaster recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latest_or_empty: Option<LatestBackup>,
-    /// Amount added to the revision, so that clients of the old cluster never see a revision twice.
+    /// Amount added to the revision, so that clients of the old cluster never see a revision
+    /// twice.
     #[serde(default = "default_bump_revision")]
     #[schemars(range(min = 0))]
     pub bump_revision: i64,
@@ -378,11 +399,13 @@ pub struct RestoreSourceSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub artifact: Option<String>,
-    /// `<namespace>/<cluster>` of the cluster that archived its history to this store (`spec.history`).
+    /// `<namespace>/<cluster>` of the cluster that archived its history to this store
+    /// (`spec.history`).
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = formats::NAMESPACED_NAME), length(max = 128))]
     pub history: Option<String>,
-    /// The point to restore: a quoted revision, or a time such as `2026-12-20T12:00:00Z`. Defaults to the latest.
+    /// The point to restore: a quoted revision, or a time such as `2026-12-20T12:00:00Z`. Defaults
+    /// to the latest.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = RESTORE_POINT_PATTERN), length(max = 64))]
     pub at: Option<String>,
@@ -391,8 +414,18 @@ pub struct RestoreSourceSpec {
 impl RestoreSourceSpec {
     /// Returns the source in `store`, the spec of the MetaStoreBackupStore that `storeRef` names.
     pub fn resolve(&self, store: BackupStore) -> RestoreSource {
-        let Self { artifact, history, at, .. } = self.clone();
-        RestoreSource { store, artifact, history, at }
+        let Self {
+            artifact,
+            history,
+            at,
+            ..
+        } = self.clone();
+        RestoreSource {
+            store,
+            artifact,
+            history,
+            at,
+        }
     }
 }
 
@@ -412,10 +445,16 @@ pub struct RestoreSource {
 impl RestoreSource {
     /// Returns a source for the artifact at the given path.
     pub fn from_artifact(store: BackupStore, artifact: &str) -> Self {
-        Self { store, artifact: Some(artifact.to_owned()), history: None, at: None }
+        Self {
+            store,
+            artifact: Some(artifact.to_owned()),
+            history: None,
+            at: None,
+        }
     }
 
-    /// Returns the name used in messages and in the `<cluster>-identity` ConfigMap of a restored cluster.
+    /// Returns the name used in messages and in the `<cluster>-identity` ConfigMap of a restored
+    /// cluster.
     pub fn display_name(&self) -> String {
         match (&self.history, &self.at) {
             (Some(history), Some(at)) => format!("the history of {history} at {at}"),
@@ -432,11 +471,11 @@ impl RestoreSource {
 #[x_kube(validation = Rule::new("quantity(self.size).compareTo(quantity('1Mi')) >= 0 && quantity(self.size).compareTo(quantity('1Pi')) <= 0").message("size must be between 1Mi and 1Pi").field_path(".size"))]
 #[serde(default = "StorageSpec::default", rename_all = "camelCase")]
 pub struct StorageSpec {
-    /// Volume size. Increasing it requires a storage class that allows expansion. Volumes cannot shrink: a smaller
-    /// size sets the Accepted condition to False.
+    /// Volume size. Increasing it requires a storage class that allows expansion. Volumes cannot
+    /// shrink: a smaller size sets the Accepted condition to False.
     pub size: QuantityText,
-    /// Storage class. If unset, the Kubernetes default is used. Mutable: members with another class are replaced one
-    /// at a time, each after its replacement has become a voter.
+    /// Storage class. If unset, the Kubernetes default is used. Mutable: members with another
+    /// class are replaced one at a time, each after its replacement has become a voter.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = formats::OPTIONAL_NAME), length(max = 253))]
     pub storage_class_name: Option<String>,
@@ -493,7 +532,9 @@ pub struct RetainSpec {
 
 impl Default for RetainSpec {
     fn default() -> Self {
-        Self { when_replaced: RetainPolicy::Delete }
+        Self {
+            when_replaced: RetainPolicy::Delete,
+        }
     }
 }
 
@@ -506,9 +547,9 @@ impl Default for RetainSpec {
 #[x_kube(validation = Rule::new("self.extraEnvironment.all(key, !key.startsWith('ETCD_') && !key.startsWith('METASTORE_'))").message("members ignore ETCD_* and METASTORE_* variables, because they have a config file: use extraConfig").field_path(".extraEnvironment"))]
 #[serde(default = "ServerConfig::default", rename_all = "camelCase")]
 pub struct ServerConfig {
-    /// Store size above which writes are rejected. Defaults to 20% of the smallest volume, because the
-    /// files on disk can reach five times the quota. A higher quota waits until the volumes are large
-    /// enough. A lower one is rejected if the data does not fit.
+    /// Store size above which writes are rejected. Defaults to 20% of the smallest volume, because
+    /// the files on disk can reach five times the quota. A higher quota waits until the
+    /// volumes are large enough. A lower one is rejected if the data does not fit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuantityText>,
     /// Automatic compaction by the server.
@@ -521,8 +562,8 @@ pub struct ServerConfig {
     pub log_level: LogLevel,
     /// Which calls get a line in the members' logs. Changing it restarts the members one by one.
     pub audit_level: AuditLevel,
-    /// Additional keys for the server's config file. Keys that are unknown, have no effect or are set by
-    /// the operator are rejected.
+    /// Additional keys for the server's config file. Keys that are unknown, have no effect or are
+    /// set by the operator are rejected.
     #[schemars(schema_with = "extra_config::schema")]
     pub extra_config: BTreeMap<String, String>,
     /// Additional environment variables for the server, such as `HTTPS_PROXY`.
@@ -553,8 +594,9 @@ impl Default for ServerConfig {
 pub struct CompactionSpec {
     /// Whether `retention` is a duration or a number of revisions.
     pub mode: CompactionMode,
-    /// How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision. The operator compacts
-    /// earlier if the database reaches 80% of its quota. `0` disables compaction until the store is full.
+    /// How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision.
+    /// The operator compacts earlier if the database reaches 80% of its quota. `0` disables
+    /// compaction until the store is full.
     #[schemars(
         regex(pattern = r"^(0|[1-9][0-9]{0,11}|[1-9][0-9]{0,5}(ms|s|m|h)|[1-9][0-9]{0,3}d)$"),
         length(max = 32)
@@ -564,7 +606,10 @@ pub struct CompactionSpec {
 
 impl Default for CompactionSpec {
     fn default() -> Self {
-        Self { mode: CompactionMode::default(), retention: "1h".into() }
+        Self {
+            mode: CompactionMode::default(),
+            retention: "1h".into(),
+        }
     }
 }
 
@@ -622,8 +667,8 @@ pub struct TlsSpec {
     pub client: ClientTls,
     /// TLS between members.
     pub peer: PeerTls,
-    /// Issuer of the certificates for client connections. Peer certificates are always signed by the operator's own
-    /// CA, unless `secrets` is set.
+    /// Issuer of the certificates for client connections. Peer certificates are always signed by
+    /// the operator's own CA, unless `secrets` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<TlsIssuer>,
     /// How long before expiry a certificate is renewed.
@@ -651,13 +696,14 @@ impl Default for TlsSpec {
 #[x_kube(validation = Rule::new("!self.clientAuth || self.mode != 'Disabled'").message("clientAuth needs TLS: set mode to Required").field_path(".clientAuth"))]
 #[serde(default = "ClientTls::default", rename_all = "camelCase")]
 pub struct ClientTls {
-    /// Whether clients must use TLS. A change triggers a rolling restart. For a cluster in use, set `Permissive`
-    /// first, switch the clients, then set `Required`.
+    /// Whether clients must use TLS. A change triggers a rolling restart. For a cluster in use,
+    /// set `Permissive` first, switch the clients, then set `Required`.
     pub mode: ClientTlsMode,
-    /// Whether clients must present a certificate signed by the CA. Applies only to TLS connections.
+    /// Whether clients must present a certificate signed by the CA. Applies only to TLS
+    /// connections.
     pub client_auth: bool,
-    /// Additional subject alternative names for the server certificate, such as a load balancer's name or address.
-    /// Mutable; members reload the certificate without a restart.
+    /// Additional subject alternative names for the server certificate, such as a load balancer's
+    /// name or address. Mutable; members reload the certificate without a restart.
     #[schemars(
         length(max = 64),
         inner(regex(pattern = r"^(\*\.)?[-.:A-Za-z0-9]+$"), length(max = 253))
@@ -697,9 +743,9 @@ impl ClientTlsMode {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PeerTls {
-    /// Whether peer connections use TLS. With `Disabled`, anyone who can reach port 2380 has full access, so
-    /// `auth.enabled` is rejected. It can be changed to `Required`, but not back. The change takes two rolling
-    /// restarts, without downtime.
+    /// Whether peer connections use TLS. With `Disabled`, anyone who can reach port 2380 has full
+    /// access, so `auth.enabled` is rejected. It can be changed to `Required`, but not back.
+    /// The change takes two rolling restarts, without downtime.
     pub mode: TlsMode,
 }
 
@@ -710,10 +756,12 @@ pub struct PeerTls {
 pub enum TlsMode {
     /// Plaintext only.
     Disabled,
-    /// Members accept plaintext and TLS, and dial in plaintext. Internal to the operator; not valid in a spec.
+    /// Members accept plaintext and TLS, and dial in plaintext. Internal to the operator; not valid
+    /// in a spec.
     #[schemars(skip)]
     Allowed,
-    /// Members accept plaintext and TLS, and dial with TLS. Internal to the operator; not valid in a spec.
+    /// Members accept plaintext and TLS, and dial with TLS. Internal to the operator; not valid in
+    /// a spec.
     #[schemars(skip)]
     Preferred,
     /// TLS only.
@@ -722,7 +770,8 @@ pub enum TlsMode {
 }
 
 impl TlsMode {
-    /// Returns the next mode towards `desired`. Never goes back: changing peer URLs could partition the members.
+    /// Returns the next mode towards `desired`. Never goes back: changing peer URLs could partition
+    /// the members.
     #[must_use]
     pub fn towards(self, desired: Self) -> Self {
         match self {
@@ -795,18 +844,22 @@ fn default_issuer_kind() -> String {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct OperatorCa {
-    /// Increment to rotate the CA. The operator also rotates it a year before it expires. Members first trust both
-    /// CAs, then get certificates from the new one, and finally stop trusting the old one.
+    /// Increment to rotate the CA. The operator also rotates it a year before it expires. Members
+    /// first trust both CAs, then get certificates from the new one, and finally stop trusting
+    /// the old one.
     #[schemars(range(min = 0))]
     pub rotation: i64,
-    /// Delay between rotation steps. It must exceed both the time a kubelet takes to update a mounted Secret (two
-    /// minutes) and the time your clients take to reload their CAs.
+    /// Delay between rotation steps. It must exceed both the time a kubelet takes to update a
+    /// mounted Secret (two minutes) and the time your clients take to reload their CAs.
     pub rotation_pause: DurationText,
 }
 
 impl Default for OperatorCa {
     fn default() -> Self {
-        Self { rotation: 0, rotation_pause: "24h".into() }
+        Self {
+            rotation: 0,
+            rotation_pause: "24h".into(),
+        }
     }
 }
 
@@ -817,8 +870,9 @@ pub struct TlsSecrets {
     /// Secret with the server certificate, which must be valid for the Service and member names.
     #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub server: String,
-    /// Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both server and client. Its
-    /// CA must not issue this name to clients: such a certificate grants full access to the cluster.
+    /// Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both
+    /// server and client. Its CA must not issue this name to clients: such a certificate
+    /// grants full access to the cluster.
     #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub peer: String,
     /// Secret with the client certificate for the operator and its Jobs.
@@ -830,11 +884,11 @@ pub struct TlsSecrets {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct AuthSpec {
-    /// Whether clients must authenticate. Turning it on creates the `root` user and enables authentication. Turning it
-    /// off keeps users and roles. Mutable.
+    /// Whether clients must authenticate. Turning it on creates the `root` user and enables
+    /// authentication. Turning it off keeps users and roles. Mutable.
     pub enabled: bool,
-    /// Secret with the `root` password under the key `password`. Defaults to `<cluster>-root`, which the operator
-    /// creates with a random password.
+    /// Secret with the `root` password under the key `password`. Defaults to `<cluster>-root`,
+    /// which the operator creates with a random password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root_secret_ref: Option<LocalReference>,
 }
@@ -863,16 +917,19 @@ pub struct RecoverySpec {
 pub struct MemberReplacement {
     /// Whether the operator replaces failed members.
     pub enabled: bool,
-    /// How long a member may be down before it is replaced. Also the timeout for a new member's Pod to start.
+    /// How long a member may be down before it is replaced. Also the timeout for a new member's
+    /// Pod to start.
     pub unhealthy_after: DurationText,
-    /// How long a member may stay slow before it is replaced. A member is slow if, at every check, it lags by more
-    /// than 50000 log entries or takes over a second to report its status, while the other voters do not. The new
-    /// member is added first. `0s` disables this.
+    /// How long a member may stay slow before it is replaced. A member is slow if, at every check,
+    /// it lags by more than 50000 log entries or takes over a second to report its status,
+    /// while the other voters do not. The new member is added first. `0s` disables this.
     pub slow_after: DurationText,
-    /// How long a learner may take to catch up, or a member to repair its storage, before it is replaced.
+    /// How long a learner may take to catch up, or a member to repair its storage, before it is
+    /// replaced.
     pub learner_stuck_after: DurationText,
-    /// Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned or deleted node does
-    /// not count towards the limit, but a limit of 0 prevents those replacements too.
+    /// Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned
+    /// or deleted node does not count towards the limit, but a limit of 0 prevents those
+    /// replacements too.
     #[schemars(range(min = 0, max = 100))]
     pub max_per_hour: u32,
 }
@@ -923,7 +980,8 @@ pub enum CorruptPolicy {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MaintenanceSpec {
-    /// When the operator may restart and defragment members on its own initiative. Defaults to any time.
+    /// When the operator may restart and defragment members on its own initiative. Defaults to any
+    /// time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<MaintenanceWindow>,
     /// When the operator defragments members.
@@ -951,7 +1009,8 @@ pub struct MaintenanceWindow {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DefragSpec {
-    /// Defragment when at least this percentage of the database is free. 0 disables defragmentation.
+    /// Defragment when at least this percentage of the database is free. 0 disables
+    /// defragmentation.
     #[schemars(range(min = 0, max = 100))]
     pub when_free_percent: u32,
     /// Defragment only if at least this many bytes of the database are free.
@@ -960,7 +1019,10 @@ pub struct DefragSpec {
 
 impl Default for DefragSpec {
     fn default() -> Self {
-        Self { when_free_percent: 45, min_free_bytes: "100Mi".into() }
+        Self {
+            when_free_percent: 45,
+            min_free_bytes: "100Mi".into(),
+        }
     }
 }
 
@@ -1023,8 +1085,8 @@ pub enum ServiceType {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PdbSpec {
-    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single-member cluster gets a
-    /// PDB only if its volume is local to a node.
+    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A
+    /// single-member cluster gets a PDB only if its volume is local to a node.
     pub enabled: bool,
 }
 
@@ -1040,8 +1102,9 @@ impl Default for PdbSpec {
 #[x_kube(validation = Rule::new("self.enabled || self.clientPodLabels.size() + self.clientNamespaces.size() + self.metricsNamespaces.size() == 0").message("clientPodLabels, clientNamespaces and metricsNamespaces need enabled: true").field_path(".enabled"))]
 #[serde(default = "NetworkPolicySpec::default", rename_all = "camelCase")]
 pub struct NetworkPolicySpec {
-    /// Whether to create a NetworkPolicy. If the network plugin enforces it, only members can reach the
-    /// peer port. The other ports are open to all Pods, unless a field below restricts them.
+    /// Whether to create a NetworkPolicy. If the network plugin enforces it, only members can
+    /// reach the peer port. The other ports are open to all Pods, unless a field below
+    /// restricts them.
     pub enabled: bool,
     /// Restricts the client port to the Pods with these labels, in this namespace and in
     /// `clientNamespaces`. Members, backups and the operator always have access.
@@ -1073,7 +1136,8 @@ impl Default for NetworkPolicySpec {
 pub struct MonitoringSpec {
     /// Whether to create Prometheus Operator PodMonitors for the members and the archiver.
     pub pod_monitor: MonitorMode,
-    /// Additional PodMonitor labels for Prometheus to select on. They override the operator's `monitoring.labels`.
+    /// Additional PodMonitor labels for Prometheus to select on. They override the operator's
+    /// `monitoring.labels`.
     #[schemars(schema_with = "formats::labels")]
     pub labels: BTreeMap<String, String>,
 }
@@ -1092,7 +1156,7 @@ pub enum MonitorMode {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeletionSpec {
-    /// Retain keeps the PVCs, the `<cluster>-identity` ConfigMap and the CA, and a new cluster with the same name
-    /// reuses them. Delete removes everything.
+    /// Retain keeps the PVCs, the `<cluster>-identity` ConfigMap and the CA, and a new cluster
+    /// with the same name reuses them. Delete removes everything.
     pub policy: RetainPolicy,
 }

@@ -217,8 +217,8 @@ pub struct MirrorStatus {
     /// Revision up to which both histories were last verified to match.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compared_revision: Option<i64>,
-    /// Number of recent writes that went directly to the source, bypassing this cluster. 0 if there were none in the
-    /// last minute.
+    /// Number of recent writes that went directly to the source, bypassing this cluster. 0 if
+    /// there were none in the last minute.
     pub direct_writes: i64,
     /// Final revision of the source. Only set after the cutover.
     #[serde(skip_serializing_if = "Option::is_none")]

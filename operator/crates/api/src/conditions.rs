@@ -20,10 +20,11 @@ pub const CERTIFICATES_READY: &str = "CertificatesReady";
 pub const PAUSED: &str = "Paused";
 /// Backups: the artifact and its manifest are in the backup store. Tasks: the task has succeeded.
 pub const COMPLETE: &str = "Complete";
-/// Backups: a test restore produced the same hash as the live data. In-place restores: the test restore succeeded.
+/// Backups: a test restore produced the same hash as the live data. In-place restores: the test
+/// restore succeeded.
 pub const VERIFIED: &str = "Verified";
-/// Expired backups only: False while the artifact cannot be deleted. Never True: once the artifact is gone,
-/// the `MetaStoreBackup` is deleted too.
+/// Expired backups only: False while the artifact cannot be deleted. Never True: once the artifact
+/// is gone, the `MetaStoreBackup` is deleted too.
 pub const DELETED: &str = "Deleted";
 /// No single node or zone hosts a quorum of the members.
 pub const MEMBERS_SPREAD: &str = "MembersSpread";
@@ -75,7 +76,8 @@ pub mod reasons {
     pub const UNSUPPORTED_VERSION_CHANGE: &str = "UnsupportedVersionChange";
     /// The operator lacks a permission.
     pub const FORBIDDEN_BY_RBAC: &str = "ForbiddenByRBAC";
-    /// An admission controller denied one of the operator's requests, for example because of a ResourceQuota.
+    /// An admission controller denied one of the operator's requests, for example because of a
+    /// ResourceQuota.
     pub const FORBIDDEN_BY_ADMISSION: &str = "ForbiddenByAdmission";
     /// The spec requires cert-manager, which is not installed.
     pub const CERT_MANAGER_MISSING: &str = "CertManagerMissing";
@@ -87,7 +89,8 @@ pub mod reasons {
     pub const PASSWORD_REJECTED: &str = "PasswordRejected";
     /// A member failed to start with the new spec, so the previous spec is in effect.
     pub const ROLLED_BACK: &str = "RolledBack";
-    /// A member failed to start with a newer operator's image or template, so the previous image and template are kept.
+    /// A member failed to start with a newer operator's image or template, so the previous image
+    /// and template are kept.
     pub const OPERATOR_ROLLED_BACK: &str = "OperatorRolledBack";
     /// An object not owned by the operator has a name that the cluster needs.
     pub const NAME_CONFLICT: &str = "NameConflict";
@@ -177,7 +180,8 @@ pub mod reasons {
     pub const BACKUP_FAILED: &str = "BackupFailed";
     /// The history archive lags the cluster by more than a minute.
     pub const HISTORY_BEHIND: &str = "HistoryBehind";
-    /// Within the last day, changes were compacted before they were archived, or the cluster was restored.
+    /// Within the last day, changes were compacted before they were archived, or the cluster was
+    /// restored.
     pub const HISTORY_GAP: &str = "HistoryGap";
     /// TLS is off.
     pub const DISABLED: &str = "Disabled";

@@ -33,15 +33,22 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
     );
 
     let all = [
-        (MetaStoreCluster::crd(), vec![limit(46, "member"), service_name]),
+        (
+            MetaStoreCluster::crd(),
+            vec![limit(46, "member"), service_name],
+        ),
         (MetaStoreBackupStore::crd(), vec![]),
         (MetaStoreBackup::crd(), vec![limit(56, "Job")]),
         (MetaStoreBackupSchedule::crd(), vec![limit(41, "backup")]),
         (MetaStoreTask::crd(), vec![]),
         (MetaStoreUser::crd(), vec![limit(248, "Secret")]),
     ];
-    let all = all.into_iter().map(|(definition, rules)| with_rules(definition, rules));
-    all.map(with_default_status).map(with_exact_schema).collect()
+    let all = all
+        .into_iter()
+        .map(|(definition, rules)| with_rules(definition, rules));
+    all.map(with_default_status)
+        .map(with_exact_schema)
+        .collect()
 }
 
 /// Returns the OpenAPI schema of a CRD's only version.
@@ -50,7 +57,11 @@ pub fn root_schema(definition: &CustomResourceDefinition) -> Value {
 }
 
 fn name_rule(rule: String, message: String) -> ValidationRule {
-    ValidationRule { rule, message: Some(message), ..ValidationRule::default() }
+    ValidationRule {
+        rule,
+        message: Some(message),
+        ..ValidationRule::default()
+    }
 }
 
 fn with_rules(
@@ -66,10 +77,18 @@ fn with_rules(
     definition
 }
 
-/// Sets a default status. Without one, kstatus treats a new object as ready, and `helm install --wait` returns early.
+/// Sets a default status. Without one, kstatus treats a new object as ready, and `helm install
+/// --wait` returns early.
 fn with_default_status(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
     let schemas = definition.spec.versions.iter_mut().filter_map(|version| {
-        version.schema.as_mut()?.open_api_v3_schema.as_mut()?.properties.as_mut()?.get_mut("status")
+        version
+            .schema
+            .as_mut()?
+            .open_api_v3_schema
+            .as_mut()?
+            .properties
+            .as_mut()?
+            .get_mut("status")
     });
     for status in schemas {
         status.default = Some(JSON(json!({"observedGeneration": -1})));
@@ -79,13 +98,17 @@ fn with_default_status(mut definition: CustomResourceDefinition) -> CustomResour
 
 /// Calls `visit` with the field name and the schema of everything in `schema`.
 fn visit_schemas(name: &str, schema: &mut Value, visit: &impl Fn(&str, &mut Map<String, Value>)) {
-    let Some(schema) = schema.as_object_mut() else { return };
+    let Some(schema) = schema.as_object_mut() else {
+        return;
+    };
     visit(name, schema);
 
     for (keyword, inner) in schema {
         match (keyword.as_str(), inner) {
             ("properties", Value::Object(fields)) => {
-                fields.iter_mut().for_each(|(name, field)| visit_schemas(name, field, visit));
+                fields
+                    .iter_mut()
+                    .for_each(|(name, field)| visit_schemas(name, field, visit));
             }
             ("items" | "additionalProperties", inner) => visit_schemas(name, inner, visit),
             _ => {}
@@ -109,7 +132,11 @@ fn with_exact_schema(definition: CustomResourceDefinition) -> CustomResourceDefi
 }
 
 fn narrow_scalar(name: &str, schema: &mut Map<String, Value>) {
-    let format = schema.get("format").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let format = schema
+        .get("format")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+        .to_owned();
     // Kubernetes warns about these formats. `minimum` already expresses the constraint.
     if format.starts_with("uint") {
         schema.remove("format");
@@ -154,13 +181,19 @@ pub fn generated_files() -> Vec<(String, String)> {
         let name = format!("{}.yaml", definition.spec.names.plural);
         files.push((format!("crds/{name}"), text));
     }
-    files.push(("charts/metastore-cluster/values.schema.json".to_owned(), values_schema()));
-    files.push(("docs/reference/metastorecluster.md".to_owned(), reference_page()));
+    files.push((
+        "charts/metastore-cluster/values.schema.json".to_owned(),
+        values_schema(),
+    ));
+    files.push((
+        "docs/reference/metastorecluster.md".to_owned(),
+        reference_page(),
+    ));
     files
 }
 
-/// Returns the values schema of the `metastore-cluster` chart, so that Helm rejects a misspelled field before
-/// Kubernetes silently prunes it.
+/// Returns the values schema of the `metastore-cluster` chart, so that Helm rejects a misspelled
+/// field before Kubernetes silently prunes it.
 fn values_schema() -> String {
     let spec_of = |definition: CustomResourceDefinition| {
         to_strict_schema(&root_schema(&definition)["properties"]["spec"])
@@ -220,7 +253,9 @@ fn to_strict_schema(schema: &Value) -> Value {
                 strict_schema.insert(key.clone(), value);
             }
             if strict_schema.contains_key("properties") {
-                strict_schema.entry("additionalProperties").or_insert(json!(false));
+                strict_schema
+                    .entry("additionalProperties")
+                    .or_insert(json!(false));
             }
             Value::Object(strict_schema)
         }
@@ -241,7 +276,14 @@ The kinds of `metastore.io/v1alpha1`, field by field. `kubectl explain metastore
     );
     for definition in definitions() {
         let root = &root_schema(&definition);
-        let short: Vec<_> = definition.spec.names.short_names.iter().flatten().cloned().collect();
+        let short: Vec<_> = definition
+            .spec
+            .names
+            .short_names
+            .iter()
+            .flatten()
+            .cloned()
+            .collect();
         let kind = &definition.spec.names.kind;
         page.push_str(&format!("\n## {kind}\n\n"));
         page.push_str(&format!(
@@ -250,7 +292,9 @@ The kinds of `metastore.io/v1alpha1`, field by field. `kubectl explain metastore
             short.join("`, `")
         ));
         for part in ["spec", "status"] {
-            let Some(schema) = root["properties"].get(part) else { continue };
+            let Some(schema) = root["properties"].get(part) else {
+                continue;
+            };
             page.push_str(&format!("\n### {kind}: {part}\n\n"));
             page.push_str("| Field | Type | Default | Description |\n|---|---|---|---|\n");
             write_fields(&mut page, schema, "");
@@ -273,7 +317,11 @@ fn str_at<'a>(schema: &'a Value, key: &str) -> &'a str {
 }
 
 fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
-    let required: Vec<_> = schema["required"].as_array().into_iter().flatten().collect();
+    let required: Vec<_> = schema["required"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .collect();
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{prefix}{name}");
         let (type_name, inner) = type_of(field);
@@ -284,13 +332,27 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
             Value::Null | Value::Object(_) => String::new(),
             value => format!("`{value}`"),
         };
-        let description = str_at(field, "description").replace('\n', " ").replace('|', "\\|");
-        page.push_str(&format!("| `{path}` | {type_name} | {default} | {description} |\n"));
+        let description = str_at(field, "description")
+            .replace('\n', " ")
+            .replace('|', "\\|");
+        page.push_str(&format!(
+            "| `{path}` | {type_name} | {default} | {description} |\n"
+        ));
         // Built-in types are documented by Kubernetes.
-        let is_builtin = ["resources", "affinity", "tolerations", "overlay", "conditions"]
-            .contains(&name.as_str());
+        let is_builtin = [
+            "resources",
+            "affinity",
+            "tolerations",
+            "overlay",
+            "conditions",
+        ]
+        .contains(&name.as_str());
         if let Some(inner) = inner.filter(|_| !is_builtin) {
-            let separator = if str_at(field, "type") == "array" { "[]." } else { "." };
+            let separator = if str_at(field, "type") == "array" {
+                "[]."
+            } else {
+                "."
+            };
             write_fields(page, inner, &format!("{path}{separator}"));
         }
     }
@@ -299,8 +361,11 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
 /// Returns the display name of a field's type, and its nested schema.
 fn type_of(field: &Value) -> (String, Option<&Value>) {
     if let Some(values) = field["enum"].as_array() {
-        let names: Vec<_> =
-            values.iter().filter_map(Value::as_str).map(|name| format!("`{name}`")).collect();
+        let names: Vec<_> = values
+            .iter()
+            .filter_map(Value::as_str)
+            .map(|name| format!("`{name}`"))
+            .collect();
         return (names.join(", "), None);
     }
     match str_at(field, "type") {

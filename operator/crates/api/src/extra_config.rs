@@ -73,11 +73,19 @@ pub const ALLOWED_KEYS: &[&str] = &[
 /// The schema of `config.extraConfig`.
 pub(crate) fn schema(_: &mut SchemaGenerator) -> Schema {
     let rule = |rule: String, message: String| json_schema!({"rule": rule, "message": message});
-    let use_field =
-        |(key, field)| rule(format!("!('{key}' in self)"), format!("set {field} instead of {key}"));
+    let use_field = |(key, field)| {
+        rule(
+            format!("!('{key}' in self)"),
+            format!("set {field} instead of {key}"),
+        )
+    };
     let mut rules = Vec::from(KEYS_WITH_FIELDS.map(use_field));
 
-    let known: Vec<_> = KEYS_WITH_FIELDS.iter().map(|(key, _)| key).chain(ALLOWED_KEYS).collect();
+    let known: Vec<_> = KEYS_WITH_FIELDS
+        .iter()
+        .map(|(key, _)| key)
+        .chain(ALLOWED_KEYS)
+        .collect();
     rules.push(rule(
         format!("self.all(key, key in {known:?})"),
         "extraConfig has a key that is unknown, has no effect, or is set by the operator (identity, \

@@ -30,10 +30,14 @@ const LABELS_MAX: usize = 64;
 
 fn string_map(values: Schema, rules: &[(String, &str)]) -> Schema {
     let is_key = format!("self.all(key, key.matches(r'{LABEL_KEY}'))");
-    let is_key = (is_key, "keys must be valid in a label, such as example.com/team");
+    let is_key = (
+        is_key,
+        "keys must be valid in a label, such as example.com/team",
+    );
     let rules = rules.iter().chain([&is_key]);
-    let rules: Vec<_> =
-        rules.map(|(rule, message)| json_schema!({"rule": rule, "message": message})).collect();
+    let rules: Vec<_> = rules
+        .map(|(rule, message)| json_schema!({"rule": rule, "message": message}))
+        .collect();
 
     json_schema!({
         "type": "object",

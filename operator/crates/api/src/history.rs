@@ -19,26 +19,28 @@ pub(crate) const RESTORE_POINT_PATTERN: &str =
 #[x_kube(validation = Rule::new("duration(self.interval) >= duration('1s') && duration(self.interval) <= duration('1m')").message("interval must be between 1s and 1m").field_path(".interval"))]
 #[serde(rename_all = "camelCase")]
 pub struct HistorySpec {
-    /// The MetaStoreBackupStore. The archive is under `<prefix>/<namespace>/<cluster>/history`, always compressed. With `pvc`,
-    /// several Pods mount the PVC at once, so it must be ReadWriteMany or bound to a local PV. Changing this field
-    /// starts a new archive.
+    /// The MetaStoreBackupStore. The archive is under `<prefix>/<namespace>/<cluster>/history`,
+    /// always compressed. With `pvc`, several Pods mount the PVC at once, so it must be
+    /// ReadWriteMany or bound to a local PV. Changing this field starts a new archive.
     pub store_ref: LocalReference,
     /// How long changes are retained. At least `1h`.
     #[serde(default = "default_retention")]
     pub retention: DurationText,
-    /// Allows a `retention` shorter than the one recorded in the archive. Older files are deleted immediately.
+    /// Allows a `retention` shorter than the one recorded in the archive. Older files are deleted
+    /// immediately.
     #[serde(default)]
     pub shorten_retention: bool,
-    /// Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the changes since the last
-    /// upload.
+    /// Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the
+    /// changes since the last upload.
     #[serde(default = "default_interval")]
     pub interval: DurationText,
     /// Number of archiver Pods: 1, or 2 for a standby on another node.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 1, max = 2))]
     pub replicas: i32,
-    /// Size of the archiver's cache of current values. Load on the members is lower while all keys fit in the cache.
-    /// Defaults to 128Mi or an eighth of the Pod's memory limit, whichever is less. `0` disables the cache.
+    /// Size of the archiver's cache of current values. Load on the members is lower while all keys
+    /// fit in the cache. Defaults to 128Mi or an eighth of the Pod's memory limit, whichever
+    /// is less. `0` disables the cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_size: Option<QuantityText>,
 }
@@ -68,7 +70,8 @@ pub struct HistoryStatus {
     /// The latest archived revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// Number of gaps in the archive. A gap arises when unarchived changes are compacted, or the cluster is restored.
+    /// Number of gaps in the archive. A gap arises when unarchived changes are compacted, or the
+    /// cluster is restored.
     pub gaps: i64,
     /// When the last gap ended, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,25 +82,29 @@ pub struct HistoryStatus {
     /// Why the last test restore failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification_error: Option<String>,
-    /// The time since which no archiver Pod has reported a restorable point in time. Unset while a Pod reports one.
+    /// The time since which no archiver Pod has reported a restorable point in time. Unset while a
+    /// Pod reports one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_since: Option<Time>,
 }
 
-/// Restores deleted or changed keys in the running cluster. The task fails if it cannot start within an hour.
+/// Restores deleted or changed keys in the running cluster. The task fails if it cannot start
+/// within an hour.
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.dryRun || has(self.expiresAt)").message("expiresAt must be set, unless dryRun is true").field_path(".expiresAt"))]
 #[serde(rename_all = "camelCase")]
 pub struct UndoTask {
-    /// What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an earlier undo. For
-    /// Kubernetes data, also `namespace/NAME`, `crd/NAME`, or objects such as `deployment/front`.
+    /// What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an
+    /// earlier undo. For Kubernetes data, also `namespace/NAME`, `crd/NAME`, or objects such
+    /// as `deployment/front`.
     #[schemars(
         regex(pattern = r"^([A-Za-z][A-Za-z0-9.-]*(/.|$)|key=.|prefix=|revert=[0-9])"),
         length(max = 4096)
     )]
     pub target: String,
-    /// Deadline for starting, so that a stale manifest cannot undo newer changes. Required except for a dry run.
+    /// Deadline for starting, so that a stale manifest cannot undo newer changes. Required except
+    /// for a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
     /// The point to restore values from: a quoted revision or, with `spec.history`, a time such as
@@ -120,24 +127,28 @@ pub struct UndoTask {
     /// Also reverts existing keys to their values at the restore point. Nothing is deleted.
     #[serde(default)]
     pub overwrite: bool,
-    /// The protected Kubernetes objects that may be deleted: `claims`, `volumes`, `namespaces`, `crds`, `nodes`, `finalizers`.
+    /// The protected Kubernetes objects that may be deleted: `claims`, `volumes`, `namespaces`,
+    /// `crds`, `nodes`, `finalizers`.
     #[serde(default)]
     #[schemars(length(max = 8), inner(length(min = 1, max = 16)))]
     pub allow_delete: Vec<String>,
     /// Also writes and deletes keys attached to leases, such as locks.
     #[serde(default)]
     pub with_leases: bool,
-    /// Also writes Kubernetes objects that the safety checks cannot read, usually because they are encrypted.
+    /// Also writes Kubernetes objects that the safety checks cannot read, usually because they are
+    /// encrypted.
     #[serde(default)]
     pub with_unchecked: bool,
-    /// Also changes and deletes keys to match the restore point exactly. By default, only missing keys are written.
+    /// Also changes and deletes keys to match the restore point exactly. By default, only missing
+    /// keys are written.
     #[serde(default)]
     pub exact: bool,
     /// Only reports the plan in `status.undo`, without writing any keys.
     #[serde(default)]
     pub dry_run: bool,
-    /// Set this to `status.undo.plannedAt` of a dry run, so that the undo reverts the same changes and skips keys that
-    /// were written after the dry run. If unset, it skips only keys that clients write while the task is running.
+    /// Set this to `status.undo.plannedAt` of a dry run, so that the undo reverts the same changes
+    /// and skips keys that were written after the dry run. If unset, it skips only keys that
+    /// clients write while the task is running.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub planned_at: Option<i64>,
@@ -149,11 +160,12 @@ pub struct UndoTask {
     #[serde(default)]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub without: Vec<String>,
-    /// Writes encrypted Kubernetes objects even if no current value uses their encryption key. An API server without
-    /// that key will fail to list their resource.
+    /// Writes encrypted Kubernetes objects even if no current value uses their encryption key. An
+    /// API server without that key will fail to list their resource.
     #[serde(default)]
     pub trust_encryption_keys: bool,
-    /// States that every kube-controller-manager is stopped, for a control plane whose leader Lease cannot stop them.
+    /// States that every kube-controller-manager is stopped, for a control plane whose leader
+    /// Lease cannot stop them.
     #[serde(default)]
     pub controllers_stopped: bool,
 }
@@ -168,9 +180,14 @@ impl UndoTask {
             Some(self.target.clone()),
             Some(if self.dry_run { "--dry-run" } else { "--yes" }.to_owned()),
             self.at.as_ref().map(|at| format!("--at={at}")),
-            self.planned_at.map(|revision| format!("--planned-at={revision}")),
-            self.namespace.as_ref().map(|namespace| format!("--namespace={namespace}")),
-            self.selector.as_ref().map(|selector| format!("--selector={selector}")),
+            self.planned_at
+                .map(|revision| format!("--planned-at={revision}")),
+            self.namespace
+                .as_ref()
+                .map(|namespace| format!("--namespace={namespace}")),
+            self.selector
+                .as_ref()
+                .map(|selector| format!("--selector={selector}")),
             list("only", &self.only),
             list("allow-delete", &self.allow_delete),
             self.overwrite.then(|| "--overwrite".to_owned()),
@@ -179,8 +196,10 @@ impl UndoTask {
             self.exact.then(|| "--exact".to_owned()),
             list("with", &self.with),
             list("without", &self.without),
-            self.trust_encryption_keys.then(|| "--trust-encryption-keys".to_owned()),
-            self.controllers_stopped.then(|| "--controllers-stopped".to_owned()),
+            self.trust_encryption_keys
+                .then(|| "--trust-encryption-keys".to_owned()),
+            self.controllers_stopped
+                .then(|| "--controllers-stopped".to_owned()),
         ];
         flags.into_iter().flatten().collect()
     }
@@ -203,7 +222,8 @@ pub struct UndoStatus {
     pub delete: i64,
     /// Number of keys that were written.
     pub written: i64,
-    /// Number of keys that the plan omits for safety, or that could not be written. `text` has the reasons.
+    /// Number of keys that the plan omits for safety, or that could not be written. `text` has the
+    /// reasons.
     pub not_written: i64,
     /// Human-readable plan and outcome.
     pub text: String,

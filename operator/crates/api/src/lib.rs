@@ -1,7 +1,8 @@
 //! The custom resources of the MetaStore operator: types, defaults, validation rules, names.
 //!
-//! Defines the specs that users write and the statuses that the operator reports. Does no I/O. The `crdgen` binary
-//! (`make fix`) generates the files in `crds/`, and a test fails when they are stale.
+//! Defines the specs that users write and the statuses that the operator reports. Does no I/O. The
+//! `crdgen` binary (`make fix`) generates the files in `crds/`, and a test fails when they are
+//! stale.
 //!
 //! * [`MetaStoreCluster`]: the desired state of a cluster.
 //! * [`MetaStoreBackupStore`]: where backups and history archives are kept.
@@ -17,7 +18,8 @@
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
-// False positive: clippy mistakes the repeated `type_` of different print columns for a duplicated attribute.
+// False positive: clippy mistakes the repeated `type_` of different print columns for a duplicated
+// attribute.
 #![allow(clippy::duplicated_attributes)]
 
 mod backup;

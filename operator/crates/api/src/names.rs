@@ -15,33 +15,35 @@ pub const PURPOSE_LABEL: &str = "metastore.io/purpose";
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 /// Value of [`MANAGED_BY_LABEL`].
 pub const MANAGED_BY: &str = "metastore-operator";
-/// Prometheus label with the name of a cluster. It is not called `cluster`, because Thanos and Mimir use that label for
-/// the Kubernetes cluster.
+/// Prometheus label with the name of a cluster. It is not called `cluster`, because Thanos and
+/// Mimir use that label for the Kubernetes cluster.
 pub const CLUSTER_METRIC_LABEL: &str = "metastore_cluster";
 
 /// Annotation on a cluster: `"true"` pauses it as `spec.paused` does.
 pub const PAUSED_ANNOTATION: &str = "metastore.io/paused";
 /// Annotation in `spec.pods.annotations` of a cluster: a new value restarts all members.
 pub const RESTARTED_ANNOTATION: &str = "metastore.io/restarted-at";
-/// Annotation on a PVC: its member has run with peer TLS `Required`. The operator falls back on this
-/// annotation if the `<cluster>-identity` ConfigMap is lost.
+/// Annotation on a PVC: its member has run with peer TLS `Required`. The operator falls back on
+/// this annotation if the `<cluster>-identity` ConfigMap is lost.
 pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
 /// Annotation on a PVC: the spec named no storage class, so the PVC uses the default class.
 pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
 /// Annotation on a PVC: the labels and annotations that it got from `spec.storage`, as JSON.
 pub const CUSTOM_METADATA_ANNOTATION: &str = "metastore.io/custom-metadata";
-/// Annotation on a scheduled backup: when its schedule will have missed two backups, if none follows.
+/// Annotation on a scheduled backup: when its schedule will have missed two backups, if none
+/// follows.
 pub const ABANDONED_AT_ANNOTATION: &str = "metastore.io/abandoned-at";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
-/// Annotation on a backup: `"true"` deletes the stored snapshot, and then the backup object. This is the only way in
-/// which the operator deletes a snapshot that has a backup object.
+/// Annotation on a backup: `"true"` deletes the stored snapshot, and then the backup object. This
+/// is the only way in which the operator deletes a snapshot that has a backup object.
 pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
-/// Annotation on a task: the UID that the task had when it started. Restoring a namespace preserves annotations, but
-/// neither the status nor the UID, so a different UID reveals a restored copy of a task that has already started.
+/// Annotation on a task: the UID that the task had when it started. Restoring a namespace preserves
+/// annotations, but neither the status nor the UID, so a different UID reveals a restored copy of a
+/// task that has already started.
 pub const ORIGINAL_UID_ANNOTATION: &str = "metastore.io/original-uid";
-/// Annotation on an uploaded or failed backup: a copy of its status, because restoring a namespace does not restore
-/// statuses.
+/// Annotation on an uploaded or failed backup: a copy of its status, because restoring a namespace
+/// does not restore statuses.
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
 /// Annotation on a member's StatefulSet: hash of the template it was rendered from.
 pub const TEMPLATE_HASH_ANNOTATION: &str = "metastore.io/template-hash";
@@ -128,8 +130,8 @@ pub fn root_secret(cluster: &str) -> String {
 /// The user that the operator and its Jobs authenticate as. It has the `root` role.
 pub const OPERATOR_USER: &str = "metastore-operator";
 
-/// The Secret with the operator's own password, so that changes to `root` cannot lock the operator out. The Secret also
-/// holds the last applied root password, under [`ROOT_PASSWORD_KEY`].
+/// The Secret with the operator's own password, so that changes to `root` cannot lock the operator
+/// out. The Secret also holds the last applied root password, under [`ROOT_PASSWORD_KEY`].
 pub fn operator_secret(cluster: &str) -> String {
     format!("{cluster}-operator")
 }
@@ -152,7 +154,8 @@ pub fn pod(member: &str) -> String {
     format!("{member}-0")
 }
 
-/// The host name of a member. If `cluster_domain` is empty, the name ends in `.svc`, which resolves in any cluster.
+/// The host name of a member. If `cluster_domain` is empty, the name ends in `.svc`, which resolves
+/// in any cluster.
 pub fn member_host(member: &str, cluster: &str, namespace: &str, cluster_domain: &str) -> String {
     let short = format!("{}.{}.{namespace}.svc", pod(member), peer_service(cluster));
     match cluster_domain {

@@ -39,18 +39,20 @@ pub struct PodsSpec {
     pub priority_class_name: String,
     /// Whether to spread members across nodes and zones.
     pub spread: Spread,
-    /// Node labels that define failure domains. With `Required`, nodes missing any of them are not used.
+    /// Node labels that define failure domains. With `Required`, nodes missing any of them are not
+    /// used.
     #[schemars(length(max = 4), inner(regex(pattern = formats::LABEL_KEY), length(max = 317)))]
     pub topology_keys: Vec<String>,
-    /// How long one node or zone may hold a quorum before the operator replaces a member there, if another node is
-    /// available. The new member is added first. `0s` disables rebalancing.
+    /// How long one node or zone may hold a quorum before the operator replaces a member there, if
+    /// another node is available. The new member is added first. `0s` disables rebalancing.
     pub rebalance_after: DurationText,
-    /// A partial PodTemplateSpec that is merged into the members' template, for settings that have no
-    /// field here. The server's container is named `metastore`.
+    /// A partial PodTemplateSpec that is merged into the members' template, for settings that have
+    /// no field here. The server's container is named `metastore`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlay: Option<PodTemplateSpec>,
-    /// Where backup Pods and archiver Pods differ from members. The first member of a restored cluster
-    /// also uses `resources` and `scratch` during the restore. A change restarts no member.
+    /// Where backup Pods and archiver Pods differ from members. The first member of a restored
+    /// cluster also uses `resources` and `scratch` during the restore. A change restarts no
+    /// member.
     pub jobs: JobsSpec,
 }
 
@@ -84,7 +86,10 @@ pub(crate) fn with_requests(
 ) -> ResourceRequirements {
     let requests = [("cpu", cpu), ("memory", memory)];
     let requests = requests.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
-    ResourceRequirements { requests: Some(BTreeMap::from(requests)), ..resources }
+    ResourceRequirements {
+        requests: Some(BTreeMap::from(requests)),
+        ..resources
+    }
 }
 
 /// The ServiceAccount of a cluster's Pods.
@@ -93,7 +98,8 @@ pub(crate) fn with_requests(
 #[x_kube(validation = Rule::new("self.name == '' || self.labels.size() + self.annotations.size() == 0").message("labels and annotations apply only to the ServiceAccount that the operator creates: remove them or name"))]
 #[serde(default = "ServiceAccountSpec::default", rename_all = "camelCase")]
 pub struct ServiceAccountSpec {
-    /// An existing ServiceAccount. If empty, the operator creates `<cluster>`, without any permissions.
+    /// An existing ServiceAccount. If empty, the operator creates `<cluster>`, without any
+    /// permissions.
     #[schemars(regex(pattern = formats::OPTIONAL_NAME), length(max = 253))]
     pub name: String,
     /// Additional labels.
@@ -112,7 +118,8 @@ pub enum Spread {
     /// Spread where possible.
     #[default]
     Preferred,
-    /// A member stays pending unless it gets its own failure domain. Nodes missing a topology key are not used.
+    /// A member stays pending unless it gets its own failure domain. Nodes missing a topology key
+    /// are not used.
     Required,
 }
 
@@ -120,7 +127,8 @@ pub enum Spread {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JobsSpec {
-    /// CPU and memory. Defaults to a member's limits with small requests, so the Pods fit next to members.
+    /// CPU and memory. Defaults to a member's limits with small requests, so the Pods fit next to
+    /// members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
     /// Node selector. Defaults to that of the members.
@@ -164,7 +172,8 @@ pub struct JobPodSettings {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ScratchSpec {
-    /// Volume size. Verification needs room for the snapshot and the restored data: twice the largest database.
+    /// Volume size. Verification needs room for the snapshot and the restored data: twice the
+    /// largest database.
     pub size: QuantityText,
     /// Storage class. If unset, the Kubernetes default is used.
     #[serde(skip_serializing_if = "Option::is_none")]

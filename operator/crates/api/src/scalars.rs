@@ -15,8 +15,8 @@ use crate::formats;
 pub struct DurationText(pub String);
 
 impl DurationText {
-    /// Returns the duration, or `None` if it is invalid. The API server rejects invalid durations, so they can only
-    /// come from an object that predates that validation.
+    /// Returns the duration, or `None` if it is invalid. The API server rejects invalid durations,
+    /// so they can only come from an object that predates that validation.
     pub fn parse(&self) -> Option<Duration> {
         let duration: kube_core::Duration = self.go_notation().parse().ok()?;
 

@@ -23,12 +23,24 @@ use crate::shared::{LocalReference, default_time_zone};
     derive = "PartialEq",
     crates(kube_core = "::kube_core"),
     doc = "Periodic backups of a MetaStoreCluster, and their retention.",
-    printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
+    printcolumn(
+        name = "Cluster",
+        type_ = "string",
+        json_path = ".spec.clusterRef.name"
+    ),
     printcolumn(name = "Schedule", type_ = "string", json_path = ".spec.schedule"),
     printcolumn(name = "Suspend", type_ = "boolean", json_path = ".spec.suspend"),
     printcolumn(name = "Last", type_ = "string", json_path = ".status.lastSuccessful"),
-    printcolumn(name = "Next", type_ = "string", json_path = ".status.nextScheduleTime"),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+    printcolumn(
+        name = "Next",
+        type_ = "string",
+        json_path = ".status.nextScheduleTime"
+    ),
+    printcolumn(
+        name = "Age",
+        type_ = "date",
+        json_path = ".metadata.creationTimestamp"
+    )
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.clusterRef == oldSelf.clusterRef").message("clusterRef is immutable").field_path(".clusterRef"))]
@@ -36,8 +48,8 @@ use crate::shared::{LocalReference, default_time_zone};
 pub struct ScheduleSpec {
     /// The cluster, in the same namespace. Immutable.
     pub cluster_ref: LocalReference,
-    /// The schedule, as a five-field cron expression or a name such as `@daily`. A failed backup is
-    /// retried after a minute, with a backoff of up to six hours. Mutable.
+    /// The schedule, as a five-field cron expression or a name such as `@daily`. A failed backup
+    /// is retried after a minute, with a backoff of up to six hours. Mutable.
     #[schemars(schema_with = "formats::cron")]
     pub schedule: String,
     /// Time zone of the schedule, such as `Europe/Berlin`. Mutable.
@@ -74,9 +86,10 @@ pub enum ConcurrencyPolicy {
     Allow,
 }
 
-/// Retention policy. Each count keeps the latest backup from that many distinct hours, days, weeks or months. Backups
-/// not covered by any rule are deleted with their artifacts. The latest completed backup is always kept. To keep
-/// another one indefinitely, remove its `metastore.io/schedule` label.
+/// Retention policy. Each count keeps the latest backup from that many distinct hours, days, weeks
+/// or months. Backups not covered by any rule are deleted with their artifacts. The latest
+/// completed backup is always kept. To keep another one indefinitely, remove its
+/// `metastore.io/schedule` label.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RetentionSpec {
@@ -99,7 +112,13 @@ pub struct RetentionSpec {
 
 impl Default for RetentionSpec {
     fn default() -> Self {
-        Self { keep_last: 7, hourly: 0, daily: 0, weekly: 0, monthly: 0 }
+        Self {
+            keep_last: 7,
+            hourly: 0,
+            daily: 0,
+            weekly: 0,
+            monthly: 0,
+        }
     }
 }
 
@@ -123,8 +142,8 @@ pub struct ScheduleStatus {
     /// Name of the last backup that succeeded, including its verification.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_successful: Option<String>,
-    /// Retention of the backups that were taken before the cluster was restored. Absent if it never
-    /// was, and until this schedule has a successful backup of the restored cluster.
+    /// Retention of the backups that were taken before the cluster was restored. Absent if it
+    /// never was, and until this schedule has a successful backup of the restored cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub earlier_backups: Option<EarlierBackupsStatus>,
     /// The conditions Ready, Reconciling and Stalled.

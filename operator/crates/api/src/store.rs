@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::formats;
 use crate::shared::LocalReference;
 
-/// A backup store. Set exactly one of `s3`, `gcs`, `azure` and `pvc`. Only the endpoint, the region,
-/// the credentials and the CA are mutable, because existing backups depend on the rest.
+/// A backup store. Set exactly one of `s3`, `gcs`, `azure` and `pvc`. Only the endpoint, the
+/// region, the credentials and the CA are mutable, because existing backups depend on the rest.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[kube(
     group = "metastore.io",
@@ -23,8 +23,16 @@ use crate::shared::LocalReference;
     doc = "Where backups and history archives are kept. Deleting this object deletes no data.",
     printcolumn(name = "Bucket", type_ = "string", json_path = ".spec.*.bucket"),
     printcolumn(name = "Claim", type_ = "string", json_path = ".spec.pvc.claimName"),
-    printcolumn(name = "Key", type_ = "string", json_path = ".spec.encryptionKeyRef.name"),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+    printcolumn(
+        name = "Key",
+        type_ = "string",
+        json_path = ".spec.encryptionKeyRef.name"
+    ),
+    printcolumn(
+        name = "Age",
+        type_ = "date",
+        json_path = ".metadata.creationTimestamp"
+    )
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1").message("exactly one of s3, gcs, azure and pvc must be set"))]
@@ -46,18 +54,23 @@ pub struct BackupStore {
     pub pvc: Option<PvcStore>,
     /// How artifacts are compressed.
     pub compression: Compression,
-    /// Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
-    /// restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.
+    /// Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted
+    /// with it and cannot be restored without it, so keep a copy elsewhere. If unset,
+    /// artifacts are not encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption_key_ref: Option<LocalReference>,
 }
 
 impl BackupStore {
-    /// Returns the name of the credentials Secret, or `None` if none is needed or the Pod's identity is used.
+    /// Returns the name of the credentials Secret, or `None` if none is needed or the Pod's
+    /// identity is used.
     pub fn credentials_secret(&self) -> Option<&str> {
         let s3 = self.s3.as_ref().map(|s3| &s3.credentials_secret_ref);
         let gcs = self.gcs.as_ref().map(|gcs| &gcs.credentials_secret_ref);
-        let azure = self.azure.as_ref().map(|azure| &azure.credentials_secret_ref);
+        let azure = self
+            .azure
+            .as_ref()
+            .map(|azure| &azure.credentials_secret_ref);
         Some(&s3.or(gcs).or(azure)?.as_ref()?.name)
     }
 
@@ -106,7 +119,8 @@ pub struct S3Store {
     #[serde(default)]
     #[schemars(length(max = 64))]
     pub region: String,
-    /// Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the Pod's identity is used.
+    /// Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the Pod's identity
+    /// is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<LocalReference>,
     /// Secret with a private CA for the endpoint, in PEM format under the key `ca.crt`. The public

@@ -12,7 +12,8 @@ use crate::history::{UndoStatus, UndoTask};
 use crate::scalars::DurationText;
 use crate::shared::LocalReference;
 
-/// A one-off operation on a cluster. Set exactly one field besides `clusterRef` and `ttlSecondsAfterFinished`.
+/// A one-off operation on a cluster. Set exactly one field besides `clusterRef` and
+/// `ttlSecondsAfterFinished`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[kube(
     group = "metastore.io",
@@ -26,10 +27,18 @@ use crate::shared::LocalReference;
     derive = "PartialEq",
     crates(kube_core = "::kube_core"),
     doc = "A one-off operation on a MetaStoreCluster, and the record of its outcome.",
-    printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
+    printcolumn(
+        name = "Cluster",
+        type_ = "string",
+        json_path = ".spec.clusterRef.name"
+    ),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Result", type_ = "string", json_path = ".status.result"),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+    printcolumn(
+        name = "Age",
+        type_ = "date",
+        json_path = ".metadata.creationTimestamp"
+    )
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("[has(self.defrag), has(self.compact), has(self.moveLeader), has(self.replaceMember), has(self.recoverQuorum), has(self.restoreInPlace), has(self.verifyConsistency), has(self.redirectService), has(self.revertService), has(self.cutover), has(self.undo)].filter(x, x).size() == 1").message("exactly one of defrag, compact, moveLeader, replaceMember, recoverQuorum, restoreInPlace, verifyConsistency, redirectService, revertService, cutover and undo must be set"))]
@@ -50,40 +59,44 @@ pub struct TaskSpec {
     /// Replaces a member with a new one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replace_member: Option<ReplaceMemberTask>,
-    /// Recovers from permanent quorum loss using one surviving member. Writes it has not received are lost.
+    /// Recovers from permanent quorum loss using one surviving member. Writes it has not received
+    /// are lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recover_quorum: Option<RecoverQuorumTask>,
-    /// Restores a backup into this cluster. Names, addresses, certificates and the root password are preserved. Writes
-    /// made after the backup are lost, but the old volumes are retained.
+    /// Restores a backup into this cluster. Names, addresses, certificates and the root password
+    /// are preserved. Writes made after the backup are lost, but the old volumes are retained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_in_place: Option<RestoreInPlaceTask>,
     /// Compares the data of all members at the same revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify_consistency: Option<VerifyConsistencyTask>,
-    /// Points a Service of the source etcd at this cluster. Open connections stay on etcd until its Pods restart.
+    /// Points a Service of the source etcd at this cluster. Open connections stay on etcd until
+    /// its Pods restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redirect_service: Option<ServiceTask>,
-    /// Reverts `redirectService`, pointing the Service back at etcd. Rejected after the cutover, because etcd's data
-    /// is then stale.
+    /// Reverts `redirectService`, pointing the Service back at etcd. Rejected after the cutover,
+    /// because etcd's data is then stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revert_service: Option<ServiceTask>,
-    /// Cuts over from the source etcd, briefly pausing writes. If a check fails, the task fails and etcd remains
-    /// authoritative.
+    /// Cuts over from the source etcd, briefly pausing writes. If a check fails, the task fails
+    /// and etcd remains authoritative.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cutover: Option<CutoverTask>,
-    /// Restores deleted or changed keys in the running cluster. Without `spec.history`, only uncompacted changes can be undone.
-    /// Requires a quorum, but does not wait for other tasks.
+    /// Restores deleted or changed keys in the running cluster. Without `spec.history`, only
+    /// uncompacted changes can be undone. Requires a quorum, but does not wait for other
+    /// tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo: Option<UndoTask>,
-    /// Seconds until a finished task is deleted. Tasks with `restoreInPlace`, `recoverQuorum`, `cutover`, or `undo`
-    /// without `dryRun` are kept until you delete them.
+    /// Seconds until a finished task is deleted. Tasks with `restoreInPlace`, `recoverQuorum`,
+    /// `cutover`, or `undo` without `dryRun` are kept until you delete them.
     #[serde(default = "default_ttl_seconds")]
     #[schemars(range(min = 0))]
     pub ttl_seconds_after_finished: i64,
 }
 
 impl TaskSpec {
-    /// Whether the task is kept as a record, because it changes data or switches the authoritative cluster.
+    /// Whether the task is kept as a record, because it changes data or switches the authoritative
+    /// cluster.
     pub fn is_exempt_from_ttl(&self) -> bool {
         self.restore_in_place.is_some()
             || self.recover_quorum.is_some()
@@ -131,7 +144,8 @@ pub struct ReplaceMemberTask {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceTask {
-    /// Name of the Service, in the same namespace. It must not be headless or created by the operator.
+    /// Name of the Service, in the same namespace. It must not be headless or created by the
+    /// operator.
     #[schemars(regex(pattern = formats::NAME), length(max = 63))]
     pub service: String,
 }
@@ -173,7 +187,8 @@ pub struct RecoverQuorumTask {
 #[x_kube(validation = Rule::new("has(self.backupRef) != has(self.source)").message("exactly one of backupRef and source must be set"))]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreInPlaceTask {
-    /// The cluster ID from `status.clusterID`, to confirm that you accept losing the writes made after the backup.
+    /// The cluster ID from `status.clusterID`, to confirm that you accept losing the writes made
+    /// after the backup.
     #[schemars(length(min = 1, max = 32))]
     pub accept_data_loss: String,
     /// A completed MetaStoreBackup in the same namespace.
@@ -182,8 +197,8 @@ pub struct RestoreInPlaceTask {
     /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSourceSpec>,
-    /// Backs up the current data to the same backup store first. This is skipped if the cluster has no quorum
-    /// or is hibernated.
+    /// Backs up the current data to the same backup store first. This is skipped if the cluster
+    /// has no quorum or is hibernated.
     #[serde(default = "default_safety_backup")]
     pub safety_backup: bool,
 }
@@ -222,7 +237,8 @@ pub struct TaskStatus {
     /// When the task finished.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<Time>,
-    /// The conditions Ready, Reconciling, Stalled and, once finished, Complete. A test restore adds Verified.
+    /// The conditions Ready, Reconciling, Stalled and, once finished, Complete. A test restore
+    /// adds Verified.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -21,7 +21,11 @@ use crate::shared::LocalReference;
     derive = "PartialEq",
     crates(kube_core = "::kube_core"),
     doc = "A user of a MetaStoreCluster. Its password is in the Secret `<name>-user`.",
-    printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
+    printcolumn(
+        name = "Cluster",
+        type_ = "string",
+        json_path = ".spec.clusterRef.name"
+    ),
     printcolumn(
         name = "Ready",
         type_ = "string",
@@ -32,7 +36,11 @@ use crate::shared::LocalReference;
         type_ = "string",
         json_path = ".status.conditions[?(@.type==\"Ready\")].message"
     ),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+    printcolumn(
+        name = "Age",
+        type_ = "date",
+        json_path = ".metadata.creationTimestamp"
+    )
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.clusterRef == oldSelf.clusterRef && self.name == oldSelf.name").message("clusterRef and name are immutable"))]
@@ -48,7 +56,8 @@ pub struct UserSpec {
     #[serde(default)]
     #[schemars(length(max = 64))]
     pub permissions: Vec<UserPermission>,
-    /// Additional roles, which must exist in the cluster. `root` always exists and grants full access.
+    /// Additional roles, which must exist in the cluster. `root` always exists and grants full
+    /// access.
     #[serde(default)]
     #[schemars(length(max = 64))]
     pub roles: Vec<String>,
@@ -130,7 +139,8 @@ pub struct UserStatus {
 pub struct AppliedPassword {
     /// Resource version of the Secret that held the password.
     pub secret_version: String,
-    /// ID of the cluster that the password was applied to. A restore changes the ID and reverts the passwords.
+    /// ID of the cluster that the password was applied to. A restore changes the ID and reverts
+    /// the passwords.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
 }

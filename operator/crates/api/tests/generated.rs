@@ -4,7 +4,8 @@ use std::path::Path;
 
 use metastore_operator_api::{definitions, generated_files, root_schema};
 
-/// Above this size, a client-side `kubectl apply` overflows its last-applied-configuration annotation.
+/// Above this size, a client-side `kubectl apply` overflows its last-applied-configuration
+/// annotation.
 const MAX_SIZE_BYTES: usize = 200_000;
 
 #[test]
@@ -20,7 +21,11 @@ fn generated_files_are_up_to_date() {
 fn definitions_are_small_enough_for_kubectl_apply() {
     for definition in definitions() {
         let bytes = serde_json::to_string(&definition).unwrap().len();
-        assert!(bytes < MAX_SIZE_BYTES, "{} has {bytes} bytes", definition.spec.names.kind);
+        assert!(
+            bytes < MAX_SIZE_BYTES,
+            "{} has {bytes} bytes",
+            definition.spec.names.kind
+        );
     }
 }
 
@@ -44,5 +49,9 @@ fn every_field_is_documented() {
         let schema = &root_schema(&definition)["properties"]["spec"];
         check(schema, &definition.spec.names.kind, &mut problems);
     }
-    assert!(problems.is_empty(), "not documented: {}", problems.join(", "));
+    assert!(
+        problems.is_empty(),
+        "not documented: {}",
+        problems.join(", ")
+    );
 }

@@ -1,5 +1,6 @@
-//! Tests each CEL validation rule of the CRDs with a valid and an invalid object, on create and on update.
-//! The rules are evaluated as the API server would; `make e2e SUITE=operator` checks that a real API server accepts them.
+//! Tests each CEL validation rule of the CRDs with a valid and an invalid object, on create and on
+//! update. The rules are evaluated as the API server would; `make e2e SUITE=operator` checks that a
+//! real API server accepts them.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
@@ -28,7 +29,13 @@ fn rule_case(
     accepted: Value,
     rejected: Value,
 ) -> Case {
-    Case { kind, message_prefix, old: None, accepted, rejected }
+    Case {
+        kind,
+        message_prefix,
+        old: None,
+        accepted,
+        rejected,
+    }
 }
 
 fn transition_case(
@@ -38,7 +45,13 @@ fn transition_case(
     accepted: Value,
     rejected: Value,
 ) -> Case {
-    Case { kind, message_prefix, old: Some(old), accepted, rejected }
+    Case {
+        kind,
+        message_prefix,
+        old: Some(old),
+        accepted,
+        rejected,
+    }
 }
 
 /// A pseudo-field of a test spec that sets the object's name, for rules about names.
@@ -49,20 +62,28 @@ const SCHEDULE: &str = "MetaStoreBackupSchedule";
 const STORE: &str = "MetaStoreBackupStore";
 const TASK: &str = "MetaStoreTask";
 const USER: &str = "MetaStoreUser";
-/// kube-cel has no tz database, so only the e2e suite checks that this rule rejects an unknown name.
+/// kube-cel has no tz database, so only the e2e suite checks that this rule rejects an unknown
+/// name.
 const TIME_ZONE: &str = "timeZone must be in the tz database";
 
 /// A rule about one field of a cluster's spec. `path` has dots between its parts.
 fn field_case(message_prefix: &'static str, path: &str, accepted: Value, rejected: Value) -> Case {
-    let nest = |value| path.rsplit('.').fold(value, |inner: Value, name| json!({name: inner}));
+    let nest = |value| {
+        path.rsplit('.')
+            .fold(value, |inner: Value, name| json!({name: inner}))
+    };
     rule_case(CLUSTER, message_prefix, nest(accepted), nest(rejected))
 }
 
 fn cases() -> Vec<Case> {
-    [structure_cases(), setting_cases(), store_cases()].into_iter().flatten().collect()
+    [structure_cases(), setting_cases(), store_cases()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
-/// Rules against settings that would be ignored, or that Kubernetes or the server would reject later.
+/// Rules against settings that would be ignored, or that Kubernetes or the server would reject
+/// later.
 fn setting_cases() -> Vec<Case> {
     let extra = |key: &str| json!({"config": {"extraConfig": {key: "1"}}});
     let use_field = extra_config::KEYS_WITH_FIELDS.map(|(key, field)| {
@@ -82,9 +103,19 @@ fn setting_cases() -> Vec<Case> {
             json!({NAME: "a-1"}),
             json!({NAME: "a.b"}),
         ),
-        rule_case(USER, "the name must not be longer than 248", user(248), user(249)),
+        rule_case(
+            USER,
+            "the name must not be longer than 248",
+            user(248),
+            user(249),
+        ),
         rule_case(SCHEDULE, TIME_ZONE, schedule("UTC"), schedule("Local")),
-        field_case(TIME_ZONE, "maintenance.window", window("1h", "UTC"), window("1h", "Local")),
+        field_case(
+            TIME_ZONE,
+            "maintenance.window",
+            window("1h", "UTC"),
+            window("1h", "Local"),
+        ),
         field_case(
             "duration must not be zero",
             "maintenance.window",
@@ -103,8 +134,18 @@ fn setting_cases() -> Vec<Case> {
             json!({"storage": {"autoGrow": {"maxSize": "1Ti"}}}),
             json!({"storage": {"autoGrow": {"maxSize": "1Ti"}}, "config": {"quota": "1Gi"}}),
         ),
-        field_case("size must be between", "storage.size", json!("1Pi"), json!("10")),
-        field_case("quota must be at least", "config.quota", json!("64Ki"), json!("100m")),
+        field_case(
+            "size must be between",
+            "storage.size",
+            json!("1Pi"),
+            json!("10"),
+        ),
+        field_case(
+            "quota must be at least",
+            "config.quota",
+            json!("64Ki"),
+            json!("100m"),
+        ),
         field_case(
             "heartbeatInterval must be at least",
             "config.electionTimeout",
@@ -159,8 +200,18 @@ fn setting_cases() -> Vec<Case> {
             json!({"loadBalancerClass": "a", "type": "LoadBalancer"}),
             json!({"loadBalancerClass": "a", "type": "NodePort"}),
         ),
-        field_case("duration must be at least 10s", "tls.duration", json!("90d"), json!("9s")),
-        field_case("renewBefore must not be zero", "tls.renewBefore", json!("30d"), json!("0s")),
+        field_case(
+            "duration must be at least 10s",
+            "tls.duration",
+            json!("90d"),
+            json!("9s"),
+        ),
+        field_case(
+            "renewBefore must not be zero",
+            "tls.renewBefore",
+            json!("30d"),
+            json!("0s"),
+        ),
         field_case(
             "client.altNames has no effect",
             "tls",
@@ -185,7 +236,12 @@ fn store_cases() -> Vec<Case> {
     let with_prefix = json!({"s3": {"bucket": "a", "prefix": "p"}});
     let encrypted = json!({"s3": {"bucket": "a"}, "encryptionKeyRef": {"name": "k"}});
     vec![
-        rule_case(STORE, "exactly one of s3, gcs, azure and pvc", bucket.clone(), two_stores),
+        rule_case(
+            STORE,
+            "exactly one of s3, gcs, azure and pvc",
+            bucket.clone(),
+            two_stores,
+        ),
         transition_case(
             STORE,
             "the location is immutable",
@@ -446,12 +502,16 @@ fn structure_cases() -> Vec<Case> {
 
 fn schema(kind: &str) -> &'static Value {
     static SCHEMAS: LazyLock<BTreeMap<String, Value>> = LazyLock::new(|| {
-        definitions().iter().map(|crd| (crd.spec.names.kind.clone(), root_schema(crd))).collect()
+        definitions()
+            .iter()
+            .map(|crd| (crd.spec.names.kind.clone(), root_schema(crd)))
+            .collect()
     });
     &SCHEMAS[kind]
 }
 
-/// Returns the messages of the rules that reject a create or update. Panics if a rule cannot be evaluated.
+/// Returns the messages of the rules that reject a create or update. Panics if a rule cannot be
+/// evaluated.
 fn rejections(schema: &CompiledSchema, spec: &Value, old: Option<&Value>) -> Vec<String> {
     let object = |spec: &Value| {
         let mut spec = spec.clone();
@@ -477,30 +537,48 @@ fn rejections(schema: &CompiledSchema, spec: &Value, old: Option<&Value>) -> Vec
 fn each_rule_accepts_and_rejects_on_create_and_update() {
     let mut schemas = BTreeMap::new();
     for case in cases() {
-        let Case { kind, message_prefix, .. } = case;
-        let schema = &*schemas.entry(kind).or_insert_with(|| compile_schema(schema(kind)));
+        let Case {
+            kind,
+            message_prefix,
+            ..
+        } = case;
+        let schema = &*schemas
+            .entry(kind)
+            .or_insert_with(|| compile_schema(schema(kind)));
         let is_rejected = |spec: &Value, old: Option<&Value>| {
             let messages = rejections(schema, spec, old);
-            messages.iter().any(|message| message.starts_with(message_prefix))
+            messages
+                .iter()
+                .any(|message| message.starts_with(message_prefix))
         };
         let assert_accepted = |spec: &Value, old: Option<&Value>| {
             let messages = rejections(schema, spec, old);
-            assert!(messages.is_empty(), "{kind}: {message_prefix}: {messages:?}");
+            assert!(
+                messages.is_empty(),
+                "{kind}: {message_prefix}: {messages:?}"
+            );
         };
         let old = case.old.as_ref().unwrap_or(&case.accepted);
         assert_accepted(&case.accepted, None);
         assert_accepted(&case.accepted, Some(old));
-        assert!(is_rejected(&case.rejected, Some(old)), "{kind}: {message_prefix}");
+        assert!(
+            is_rejected(&case.rejected, Some(old)),
+            "{kind}: {message_prefix}"
+        );
         if case.old.is_some() {
             // Transition rules do not apply on create.
             assert_accepted(&case.rejected, None);
         } else {
-            assert!(is_rejected(&case.rejected, None), "{kind}: {message_prefix}");
+            assert!(
+                is_rejected(&case.rejected, None),
+                "{kind}: {message_prefix}"
+            );
         }
     }
 }
 
-/// `kubectl metastore restore --to` copies a recorded spec, which may hold an intermediate TLS mode.
+/// `kubectl metastore restore --to` copies a recorded spec, which may hold an intermediate TLS
+/// mode.
 #[test]
 fn cluster_can_be_restored_during_peer_tls_migration() {
     let modes = &schema(CLUSTER)["properties"]["spec"]["properties"]["tls"]["properties"]["peer"];
@@ -525,7 +603,11 @@ fn cluster_can_be_restored_during_peer_tls_migration() {
 #[test]
 fn every_rule_has_a_test_case() {
     fn collect(schema: &Value, messages: &mut BTreeSet<String>) {
-        for rule in schema["x-kubernetes-validations"].as_array().into_iter().flatten() {
+        for rule in schema["x-kubernetes-validations"]
+            .as_array()
+            .into_iter()
+            .flatten()
+        {
             messages.insert(rule["message"].as_str().unwrap().to_owned());
         }
         for inner in schema["properties"].as_object().into_iter().flatten() {
@@ -567,8 +649,16 @@ fn a_mirror_with_a_certificate_needs_mutual_tls_or_the_opt_out() {
         json!({"client": {"mode": "Permissive", "clientAuth": true}}),
         json!({"client": mutual, "peer": {"mode": "Disabled"}}),
     ] {
-        assert_eq!(rejections(&schema, &spec("a", false, &tls), None).len(), 1, "{tls}");
-        assert_eq!(rejections(&schema, &spec("a", true, &tls), None).len(), 0, "{tls}");
+        assert_eq!(
+            rejections(&schema, &spec("a", false, &tls), None).len(),
+            1,
+            "{tls}"
+        );
+        assert_eq!(
+            rejections(&schema, &spec("a", true, &tls), None).len(),
+            0,
+            "{tls}"
+        );
     }
 
     let tls = json!({"client": mutual});
@@ -576,11 +666,21 @@ fn a_mirror_with_a_certificate_needs_mutual_tls_or_the_opt_out() {
     let mut other_endpoints = old.clone();
     other_endpoints["bootstrap"]["mirror"]["endpoints"] = json!(["y"]);
     let bootstrap = |spec: &Value| ClusterSpec::deserialize(spec).unwrap().bootstrap;
-    for (new, is_allowed) in
-        [(spec("a", true, &tls), true), (spec("b", false, &tls), false), (other_endpoints, false)]
-    {
-        assert_eq!(rejections(&schema, &new, Some(&old)).is_empty(), is_allowed, "{new}");
-        assert_eq!(bootstrap(&old).may_change_to(&bootstrap(&new)), is_allowed, "{new}");
+    for (new, is_allowed) in [
+        (spec("a", true, &tls), true),
+        (spec("b", false, &tls), false),
+        (other_endpoints, false),
+    ] {
+        assert_eq!(
+            rejections(&schema, &new, Some(&old)).is_empty(),
+            is_allowed,
+            "{new}"
+        );
+        assert_eq!(
+            bootstrap(&old).may_change_to(&bootstrap(&new)),
+            is_allowed,
+            "{new}"
+        );
     }
 }
 

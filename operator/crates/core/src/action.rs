@@ -6,12 +6,12 @@ use metastore_operator_api::{JobPhase, UndoStatus};
 
 use crate::records::{Alarm, BadTemplate, RestoreRecord};
 
-/// Template hash of a member started with `--force-new-cluster`. No real template has this hash, so the member is
-/// restarted once more, without the flag.
+/// Template hash of a member started with `--force-new-cluster`. No real template has this hash, so
+/// the member is restarted once more, without the flag.
 pub const FORCE_NEW_CLUSTER_HASH: &str = "force-new-cluster";
 
-/// Prefix of the template hash of a member that resets the root password on startup. The rest of the hash is the
-/// Secret's version.
+/// Prefix of the template hash of a member that resets the root password on startup. The rest of
+/// the hash is the Secret's version.
 /// No desired template has such a hash, so the member is restarted once more, without the reset.
 pub const PASSWORD_RESET_TEMPLATE_PREFIX: &str = "password-";
 
@@ -20,7 +20,8 @@ pub const PASSWORD_RESET_TEMPLATE_PREFIX: &str = "password-";
 pub enum Action {
     /// Do nothing, and requeue after this interval.
     Wait(Duration),
-    /// Create the `<cluster>-identity` ConfigMap, which holds the operator's durable state. Fails if it already exists.
+    /// Create the `<cluster>-identity` ConfigMap, which holds the operator's durable state. Fails
+    /// if it already exists.
     CreateState {
         /// The member that will bootstrap the cluster.
         seed: String,
@@ -78,7 +79,8 @@ pub enum Action {
     DeleteMember {
         /// Member name.
         name: String,
-        /// Whether to delete its PVC too, rather than mark it as retired (kept, but never used again).
+        /// Whether to delete its PVC too, rather than mark it as retired (kept, but never used
+        /// again).
         deletes_claim: bool,
     },
     /// Delete the PVC of a removed member, or mark it as retired.
@@ -169,37 +171,58 @@ pub enum Action {
         /// Whether the finalizer should be present.
         present: bool,
     },
-    /// Finalize a deleted cluster: delete its PVCs and identity ConfigMap, then remove the finalizer.
+    /// Finalize a deleted cluster: delete its PVCs and identity ConfigMap, then remove the
+    /// finalizer.
     DeleteData,
 }
 
 impl Action {
     pub(crate) fn create_member(name: &str, start: StartMode) -> Self {
-        Self::CreateMember { name: name.to_owned(), start }
+        Self::CreateMember {
+            name: name.to_owned(),
+            start,
+        }
     }
 
     pub(crate) fn set_start_mode(name: &str, start: StartMode, member_id: Option<u64>) -> Self {
-        Self::SetStartMode { name: name.to_owned(), start, member_id }
+        Self::SetStartMode {
+            name: name.to_owned(),
+            start,
+            member_id,
+        }
     }
 
     pub(crate) fn roll(name: &str) -> Self {
-        Self::Roll { name: name.to_owned() }
+        Self::Roll {
+            name: name.to_owned(),
+        }
     }
 
     pub(crate) fn scale(name: &str, replicas: i32) -> Self {
-        Self::Scale { name: name.to_owned(), replicas }
+        Self::Scale {
+            name: name.to_owned(),
+            replicas,
+        }
     }
 
     pub(crate) fn remove_member(id: u64, name: &str) -> Self {
-        Self::RemoveMember { id, name: name.to_owned() }
+        Self::RemoveMember {
+            id,
+            name: name.to_owned(),
+        }
     }
 
     pub(crate) fn defragment(name: &str) -> Self {
-        Self::Defragment { name: name.to_owned() }
+        Self::Defragment {
+            name: name.to_owned(),
+        }
     }
 
     pub(crate) fn task(name: &str, step: TaskStep) -> Self {
-        Self::Task { name: name.to_owned(), step }
+        Self::Task {
+            name: name.to_owned(),
+            step,
+        }
     }
 
     pub(crate) fn finish_task(name: &str, phase: JobPhase, result: impl Into<String>) -> Self {
@@ -207,8 +230,9 @@ impl Action {
         Self::task(name, TaskStep::Finish { phase, result })
     }
 
-    /// Whether failures are retried with exponential backoff. Availability does not depend on these actions. Each of
-    /// them is either expensive for a member, or may keep being rejected by an admission webhook.
+    /// Whether failures are retried with exponential backoff. Availability does not depend on these
+    /// actions. Each of them is either expensive for a member, or may keep being rejected by an
+    /// admission webhook.
     pub fn backs_off_on_failure(&self) -> bool {
         matches!(
             self,
@@ -227,13 +251,18 @@ impl Action {
         )
     }
 
-    /// Whether both actions attempt the same work. A compaction's revision may differ between attempts.
+    /// Whether both actions attempt the same work. A compaction's revision may differ between
+    /// attempts.
     pub(crate) fn is_retry_of(&self, other: &Self) -> bool {
         self == other
-            || matches!((self, other), (Self::CompactForSpace { .. }, Self::CompactForSpace { .. }))
+            || matches!(
+                (self, other),
+                (Self::CompactForSpace { .. }, Self::CompactForSpace { .. })
+            )
     }
 
-    /// Whether the action is destructive, so the operator must first confirm that it still holds the leader Lease.
+    /// Whether the action is destructive, so the operator must first confirm that it still holds
+    /// the leader Lease.
     pub fn is_destructive(&self) -> bool {
         match self {
             Self::Roll { .. }
@@ -280,10 +309,11 @@ impl Action {
 /// An update to the identity ConfigMap.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StateUpdate {
-    /// The member that bootstrapped the cluster is serving: record its cluster id, and mark the effective spec as known
-    /// good.
+    /// The member that bootstrapped the cluster is serving: record its cluster id, and mark the
+    /// effective spec as known good.
     RecordClusterId(u64),
-    /// The first member has lost its node before it served: this member bootstraps the cluster instead.
+    /// The first member has lost its node before it served: this member bootstraps the cluster
+    /// instead.
     ReplaceSeed(String),
     /// Set or clear the name of the member that is about to be added.
     SetPendingMember(Option<String>),
@@ -316,12 +346,13 @@ pub enum StateUpdate {
     Rebalance(Option<String>),
     /// Space reclamation has finished.
     ReclaimFinished,
-    /// Mark the effective spec as known good. This variant does not carry the spec, because actions are
-    /// logged, and users put secrets in environment variables.
+    /// Mark the effective spec as known good. This variant does not carry the spec, because actions
+    /// are logged, and users put secrets in environment variables.
     RecordGoodSpec,
     /// A member stopped serving with this template.
     BadTemplate(BadTemplate),
-    /// An in-place restore has started: all members will be deleted, and their PVCs marked as retired.
+    /// An in-place restore has started: all members will be deleted, and their PVCs marked as
+    /// retired.
     RestoreStarted(Box<RestoreRecord>),
     /// The old members are gone: this member bootstraps the cluster from the backup.
     Rebootstrap(String),

@@ -1,8 +1,8 @@
 //! Assigns each cluster to a single installation of the operator.
 //!
-//! Two installations with different images would take turns restarting the members forever. So the first installation
-//! holds the cluster. Another installation may request the cluster. A running holder always rejects the request, so the
-//! cluster is reassigned only if the request times out.
+//! Two installations with different images would take turns restarting the members forever. So the
+//! first installation holds the cluster. Another installation may request the cluster. A running
+//! holder always rejects the request, so the cluster is reassigned only if the request times out.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -36,11 +36,16 @@ pub struct Candidate {
 }
 
 impl Assignment {
-    /// Returns the assignment after a reconcile by `installation`, which may modify the cluster only if it
-    /// ends up as the holder.
+    /// Returns the assignment after a reconcile by `installation`, which may modify the cluster
+    /// only if it ends up as the holder.
     pub fn next(current: Option<&Self>, installation: &str, now: Timestamp) -> Self {
-        let acquired = Self { holder: installation.to_owned(), candidate: None };
-        let Some(current) = current else { return acquired };
+        let acquired = Self {
+            holder: installation.to_owned(),
+            candidate: None,
+        };
+        let Some(current) = current else {
+            return acquired;
+        };
         let mut next = current.clone();
         let candidate = next.candidate.as_mut();
         if current.holder == installation {
@@ -51,7 +56,11 @@ impl Assignment {
             return next;
         }
         if let Some(candidate) = candidate {
-            let timeout = if candidate.is_rejected { REQUEST_INTERVAL } else { RESPONSE_TIMEOUT };
+            let timeout = if candidate.is_rejected {
+                REQUEST_INTERVAL
+            } else {
+                RESPONSE_TIMEOUT
+            };
             if now.duration_since(candidate.since) < timeout {
                 return next;
             }
@@ -59,8 +68,11 @@ impl Assignment {
                 return acquired;
             }
         }
-        next.candidate =
-            Some(Candidate { name: installation.to_owned(), is_rejected: false, since: now });
+        next.candidate = Some(Candidate {
+            name: installation.to_owned(),
+            is_rejected: false,
+            since: now,
+        });
         next
     }
 
@@ -101,7 +113,10 @@ mod tests {
             now += SignedDuration::from_mins(1);
         }
         assert!(now.duration_since(gone_at) <= SignedDuration::from_mins(14));
-        assert!(!reconcile("first", now).0, "a reinstalled operator must not regain the cluster");
+        assert!(
+            !reconcile("first", now).0,
+            "a reinstalled operator must not regain the cluster"
+        );
         assert!(writes < 2 * 24 * 7, "{writes} writes in a day");
     }
 }

@@ -1,4 +1,5 @@
-//! Exponential backoff for failed actions. Each is skipped for some reconcile passes, so that later rules can act.
+//! Exponential backoff for failed actions. Each is skipped for some reconcile passes, so that later
+//! rules can act.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +21,24 @@ struct Entry {
 }
 
 impl Backoff {
-    /// Records a failure. `is_permanent` means that the API server rejected the action and would do so again.
+    /// Records a failure. `is_permanent` means that the API server rejected the action and would do
+    /// so again.
     pub fn record_failure(&mut self, cluster: &ClusterName, action: &Action, is_permanent: bool) {
         let entries = self.0.entry(cluster.clone()).or_default();
-        let index = entries.iter().position(|entry| entry.action.is_retry_of(action));
+        let index = entries
+            .iter()
+            .position(|entry| entry.action.is_retry_of(action));
         let previous = index.map_or(0, |index| entries.swap_remove(index).failures);
-        let failures = if is_permanent { MAX_EXPONENT } else { MAX_EXPONENT.min(previous + 1) };
-        entries.push(Entry { action: action.clone(), failures, passes_to_skip: 1 << failures });
+        let failures = if is_permanent {
+            MAX_EXPONENT
+        } else {
+            MAX_EXPONENT.min(previous + 1)
+        };
+        entries.push(Entry {
+            action: action.clone(),
+            failures,
+            passes_to_skip: 1 << failures,
+        });
     }
 
     /// Resets the backoff of an action that succeeded.

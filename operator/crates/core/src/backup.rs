@@ -14,7 +14,8 @@ use crate::readiness::{Readiness, condition};
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// Poll interval for changes that produce no watch event.
 const WAIT_INTERVAL: Duration = Duration::from_secs(10);
-/// Minimum delay between attempts to delete an artifact. The delay grows with the time since the first failure.
+/// Minimum delay between attempts to delete an artifact. The delay grows with the time since the
+/// first failure.
 const MIN_DELETION_BACKOFF: SignedDuration = SignedDuration::from_hours(1);
 /// Maximum delay between attempts to delete an artifact.
 const MAX_DELETION_BACKOFF: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -95,7 +96,8 @@ pub fn awaited_job(
     is_scheduled: bool,
 ) -> Option<JobPurpose> {
     if is_expired {
-        // The cluster id is set once a backup has started. Even a failed backup may have uploaded something.
+        // The cluster id is set once a backup has started. Even a failed backup may have uploaded
+        // something.
         return status.cluster_id.is_some().then_some(JobPurpose::Delete);
     }
     match status.phase {
@@ -115,11 +117,16 @@ pub fn serialize_backup_outcome(status: &BackupStatus) -> Option<String> {
     if matches!(status.phase, JobPhase::Pending | JobPhase::Running) || status.unconfirmed {
         return None;
     }
-    serde_json::to_string(&BackupStatus { pods: None, ..status.clone() }).ok()
+    serde_json::to_string(&BackupStatus {
+        pods: None,
+        ..status.clone()
+    })
+    .ok()
 }
 
-/// Restores the status of a recreated backup from its annotation. Anyone who creates a backup can set that annotation,
-/// so the Pod settings in it are ignored. An artifact of another namespace is rejected, because expiry would delete it.
+/// Restores the status of a recreated backup from its annotation. Anyone who creates a backup can
+/// set that annotation, so the Pod settings in it are ignored. An artifact of another namespace is
+/// rejected, because expiry would delete it.
 ///
 /// Returns `None` for a renamed copy of a backup, which needs an artifact of its own.
 pub fn recreated_backup_status(
@@ -134,8 +141,8 @@ pub fn recreated_backup_status(
         if !stem.ends_with(&format!("/{name}")) {
             return None;
         }
-        // Reject the backup instead of returning `None`: running it again would store today's data under an old
-        // backup's name.
+        // Reject the backup instead of returning `None`: running it again would store today's data
+        // under an old backup's name.
         if !path.starts_with(&format!("{namespace}/")) || path.contains("..") {
             let message =
                 format!("{path} belongs to another namespace: restore it with source.artifact");
@@ -149,11 +156,15 @@ pub fn recreated_backup_status(
     }
     let is_valid_id = |id: &String| u64::from_str_radix(id, 16).is_ok();
     let unconfirmed = status.phase == JobPhase::Succeeded;
-    status.cluster_id.iter().all(is_valid_id).then_some(BackupStatus {
-        pods: None,
-        unconfirmed,
-        ..status
-    })
+    status
+        .cluster_id
+        .iter()
+        .all(is_valid_id)
+        .then_some(BackupStatus {
+            pods: None,
+            unconfirmed,
+            ..status
+        })
 }
 
 /// Decides the next step for a backup. A pure function.
@@ -173,7 +184,10 @@ pub fn decide_backup(
             JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => transition.follow_up(),
         }
     };
-    BackupDecision { action, status: transition.into_status() }
+    BackupDecision {
+        action,
+        status: transition.into_status(),
+    }
 }
 
 /// Returns the status and the exponential retry delay after the API server rejected a backup's Job.
@@ -196,7 +210,10 @@ pub fn status_after_rejected_job(
     };
     transition.set_condition(kind, is_true, reasons::JOB_PENDING, rejection);
     let delay = transition.age_of_last_condition().unsigned_abs();
-    (transition.into_status(), delay.clamp(WAIT_INTERVAL, MAX_REJECTION_BACKOFF))
+    (
+        transition.into_status(),
+        delay.clamp(WAIT_INTERVAL, MAX_REJECTION_BACKOFF),
+    )
 }
 
 struct BackupTransition<'a> {
@@ -211,11 +228,21 @@ struct BackupTransition<'a> {
 impl<'a> BackupTransition<'a> {
     fn new(spec: &'a BackupSpec, observed: &'a BackupObservation, now: Timestamp) -> Self {
         let observed_generation = Some(observed.generation);
-        let status = BackupStatus { observed_generation, ..observed.status.clone() };
-        Self { spec, observed, now, status, readiness: None }
+        let status = BackupStatus {
+            observed_generation,
+            ..observed.status.clone()
+        };
+        Self {
+            spec,
+            observed,
+            now,
+            status,
+            readiness: None,
+        }
     }
 
-    /// Runs the Job that a finished backup still needs, if any. A failed Job is repeated after its TTL.
+    /// Runs the Job that a finished backup still needs, if any. A failed Job is repeated after its
+    /// TTL.
     fn follow_up(&mut self) -> BackupAction {
         let Some(purpose) = awaited_job(&self.status, false, self.observed.schedule.is_some())
         else {
@@ -242,9 +269,10 @@ impl<'a> BackupTransition<'a> {
 
     fn report_follow_up(&mut self, purpose: JobPurpose, problem: Option<&str>) {
         let (reason, step) = match purpose {
-            JobPurpose::Check => {
-                (reasons::RECREATED, "looking for the artifact in the backup store")
-            }
+            JobPurpose::Check => (
+                reasons::RECREATED,
+                "looking for the artifact in the backup store",
+            ),
             _ => (reasons::UPDATING, "removing the schedule from the manifest"),
         };
         let message = problem.map_or(step.to_owned(), |problem| format!("{step}: {problem}"));
@@ -254,10 +282,13 @@ impl<'a> BackupTransition<'a> {
     fn finish_follow_up(&mut self, report: &JobReport) {
         match report {
             JobReport::Check(true) => self.status.unconfirmed = false,
-            // Not Failed, or retention would delete the artifact once a misconfigured store is fixed.
+            // Not Failed, or retention would delete the artifact once a misconfigured store is
+            // fixed.
             JobReport::Check(false) => {
                 self.status.phase = JobPhase::Rejected;
-                self.status.conditions.retain(|old| old.type_ != conditions::VERIFIED);
+                self.status
+                    .conditions
+                    .retain(|old| old.type_ != conditions::VERIFIED);
                 let message = format!("{} is not in the backup store", self.artifact());
                 self.set_condition(
                     conditions::COMPLETE,
@@ -273,9 +304,13 @@ impl<'a> BackupTransition<'a> {
         let conditions = &mut self.status.conditions;
         let find = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);
         let latest = find(conditions::VERIFIED).or_else(|| find(conditions::COMPLETE));
-        let message = latest.map(|condition| condition.message.clone()).unwrap_or_default();
+        let message = latest
+            .map(|condition| condition.message.clone())
+            .unwrap_or_default();
         let previous = &self.observed.status.conditions;
-        let readiness = self.readiness.unwrap_or(Readiness::from_phase(self.status.phase, message));
+        let readiness = self
+            .readiness
+            .unwrap_or(Readiness::from_phase(self.status.phase, message));
         readiness.write(conditions, self.observed.generation, previous, self.now);
         self.status
     }
@@ -289,8 +324,15 @@ impl<'a> BackupTransition<'a> {
     ) {
         let generation = self.observed.generation;
         let old = &self.status.conditions;
-        let new =
-            condition(kind, is_true.into(), reason, message.into(), generation, old, self.now);
+        let new = condition(
+            kind,
+            is_true.into(),
+            reason,
+            message.into(),
+            generation,
+            old,
+            self.now,
+        );
         self.status.conditions.retain(|old| old.type_ != kind);
         self.status.conditions.push(new);
     }
@@ -317,8 +359,8 @@ impl<'a> BackupTransition<'a> {
         self.status.schedule.clone_from(&self.observed.schedule);
         let message = format!("reading from {}", source.member);
         self.set_condition(conditions::COMPLETE, false, reasons::UNKNOWN, message);
-        // An operator that just crashed may already have created the Job, for another member. Jobs are immutable, so
-        // keep the existing Job.
+        // An operator that just crashed may already have created the Job, for another member. Jobs
+        // are immutable, so keep the existing Job.
         match self.observed.job {
             JobState::Missing => BackupAction::StartJob {
                 purpose: JobPurpose::Backup,
@@ -350,7 +392,10 @@ impl<'a> BackupTransition<'a> {
         let pending = conditions.find(|c| c.type_ == kind && c.reason == reasons::JOB_PENDING);
         match pending {
             Some(pending) => {
-                format!("{message}. Before it failed, the Job was pending: {}", pending.message)
+                format!(
+                    "{message}. Before it failed, the Job was pending: {}",
+                    pending.message
+                )
             }
             None => message.to_owned(),
         }
@@ -389,13 +434,14 @@ impl<'a> BackupTransition<'a> {
             self.status.phase = JobPhase::Succeeded;
             return BackupAction::Wait(None);
         }
-        // Jobs are immutable, so the next pass first checks whether the verification Job already exists.
+        // Jobs are immutable, so the next pass first checks whether the verification Job already
+        // exists.
         self.status.phase = JobPhase::Verifying;
         BackupAction::Wait(Some(WAIT_INTERVAL))
     }
 
-    /// Returns the artifact path. It includes the cluster id and the object's UID, so a cluster or backup recreated
-    /// under the same name never overwrites stored data.
+    /// Returns the artifact path. It includes the cluster id and the object's UID, so a cluster or
+    /// backup recreated under the same name never overwrites stored data.
     fn artifact(&self) -> String {
         let recorded = self.status.artifact.clone();
         recorded.unwrap_or_else(|| {
@@ -440,8 +486,8 @@ impl<'a> BackupTransition<'a> {
         BackupAction::Wait(None)
     }
 
-    /// Fails a backup whose Job succeeded but whose report was lost with the Pod. Waiting would block the schedule
-    /// forever, and the next backup is just as good.
+    /// Fails a backup whose Job succeeded but whose report was lost with the Pod. Waiting would
+    /// block the schedule forever, and the next backup is just as good.
     fn fail_on_lost_report(&mut self, kind: &str, report: &JobReport) {
         self.status.phase = JobPhase::Failed;
         let report = match report {
@@ -453,7 +499,11 @@ impl<'a> BackupTransition<'a> {
     }
 
     fn start_job(&self, purpose: JobPurpose) -> BackupAction {
-        BackupAction::StartJob { purpose, artifact: self.artifact(), member: String::new() }
+        BackupAction::StartJob {
+            purpose,
+            artifact: self.artifact(),
+            member: String::new(),
+        }
     }
 
     /// Deletes an expired backup: first the artifact, then the object.
@@ -482,7 +532,12 @@ impl<'a> BackupTransition<'a> {
 
     /// Reports that the artifact could not be deleted, and returns the requeue delay.
     fn postpone_deletion(&mut self, message: &str) -> Duration {
-        self.set_condition(conditions::DELETED, false, reasons::DELETION_FAILED, message);
+        self.set_condition(
+            conditions::DELETED,
+            false,
+            reasons::DELETION_FAILED,
+            message,
+        );
         let delay = self.age_of_last_condition();
         let delay = delay.clamp(MIN_DELETION_BACKOFF, MAX_DELETION_BACKOFF);
         let next = Time(self.now + delay);

@@ -53,8 +53,13 @@ pub struct ScheduleObservation {
 
 impl ScheduleObservation {
     fn last_successful(&self) -> Option<&RetentionCandidate> {
-        let successful = self.backups.iter().filter(|backup| backup.phase == JobPhase::Succeeded);
-        successful.map(|backup| &backup.record).max_by_key(|record| record.taken_at)
+        let successful = self
+            .backups
+            .iter()
+            .filter(|backup| backup.phase == JobPhase::Succeeded);
+        successful
+            .map(|backup| &backup.record)
+            .max_by_key(|record| record.taken_at)
     }
 
     fn earlier_backups(&self) -> Option<&EarlierBackupsStatus> {
@@ -114,7 +119,10 @@ pub fn decide_schedule(
     let cron_schedule = match Schedule::parse(&spec.schedule, &spec.time_zone) {
         Ok(cron_schedule) => cron_schedule,
         Err(error) => {
-            report(Readiness::stalled(reasons::INVALID_SPEC, error.to_string()), &mut status);
+            report(
+                Readiness::stalled(reasons::INVALID_SPEC, error.to_string()),
+                &mut status,
+            );
             status.next_schedule_time = None;
             return ScheduleDecision {
                 new_backup: None,
@@ -133,8 +141,11 @@ pub fn decide_schedule(
         None => due_backup(spec, observed, &cron_schedule, retry_at, &mut status, now),
     };
 
-    let next =
-        cron_schedule.next_after(now).into_iter().chain(retry_at.filter(|at| *at > now)).min();
+    let next = cron_schedule
+        .next_after(now)
+        .into_iter()
+        .chain(retry_at.filter(|at| *at > now))
+        .min();
     status.next_schedule_time = next.filter(|_| !spec.suspend).map(Time);
     status.last_successful = observed.last_successful().map(|record| record.name.clone());
     status.earlier_backups = earlier_backups(observed);
@@ -151,8 +162,11 @@ pub fn decide_schedule(
     report(readiness, &mut status);
 
     let is_pruning = observed.backup_to_prune_after().is_some();
-    let interval =
-        if is_pruning || observed.missing.is_some() { POLL_INTERVAL } else { RESYNC_INTERVAL };
+    let interval = if is_pruning || observed.missing.is_some() {
+        POLL_INTERVAL
+    } else {
+        RESYNC_INTERVAL
+    };
     let next = status.next_schedule_time.as_ref();
     let until_next = next.map(|next| next.0.duration_since(now).unsigned_abs() + DUE_MARGIN);
     ScheduleDecision {
@@ -174,7 +188,9 @@ fn expired(spec: &ScheduleSpec, observed: &ScheduleObservation) -> Vec<String> {
 
     // The backups of the clusters that this one has replaced count as its own.
     if let Some(earlier) = observed.earlier_backups() {
-        for record in finished.iter_mut().filter(|it| earlier.covered_ids.contains(&it.cluster_id))
+        for record in finished
+            .iter_mut()
+            .filter(|it| earlier.covered_ids.contains(&it.cluster_id))
         {
             record.cluster_id.clone_from(&earlier.cluster_id);
         }
@@ -191,9 +207,11 @@ fn earlier_backups(observed: &ScheduleObservation) -> Option<EarlierBackupsStatu
     let previous = observed.earlier_backups().cloned();
     let (covered_ids, remaining, message) = match &observed.prune_job {
         JobState::Missing | JobState::Running | JobState::Waiting(_) => return previous,
-        JobState::Succeeded(JobReport::Prune(report)) => {
-            (report.covered_ids.clone(), Some(report.remaining), report.message.clone())
-        }
+        JobState::Succeeded(JobReport::Prune(report)) => (
+            report.covered_ids.clone(),
+            Some(report.remaining),
+            report.message.clone(),
+        ),
         JobState::Succeeded(_) => (Vec::new(), None, "the Job's report was lost".to_owned()),
         JobState::Failed(message) => (Vec::new(), None, message.clone()),
     };
@@ -220,8 +238,9 @@ fn pending_retry<'a>(
     let failures = finished.iter().take_while(has_failed).count();
 
     let doublings = u32::try_from(failures.checked_sub(1)?).unwrap_or(u32::MAX);
-    let delay =
-        MIN_RETRY_DELAY.saturating_mul(2_i32.saturating_pow(doublings)).min(MAX_RETRY_DELAY);
+    let delay = MIN_RETRY_DELAY
+        .saturating_mul(2_i32.saturating_pow(doublings))
+        .min(MAX_RETRY_DELAY);
     let last = &finished.first()?.record;
     Some((&last.name, last.taken_at.checked_add(delay).ok()?))
 }
@@ -237,19 +256,32 @@ fn due_backup(
 ) -> Option<(String, Option<String>)> {
     let mut is_run_now = observed.run_now.is_some() && observed.run_now != status.last_run_now;
     // An operator that just crashed may already have created the requested backup.
-    if is_run_now && observed.backups.iter().any(|b| b.run_now == observed.run_now) {
+    if is_run_now
+        && observed
+            .backups
+            .iter()
+            .any(|b| b.run_now == observed.run_now)
+    {
         is_run_now = false;
         status.last_run_now.clone_from(&observed.run_now);
     }
-    // Clock skew can put the last schedule time in the future, which would block backups until then.
+    // Clock skew can put the last schedule time in the future, which would block backups until
+    // then.
     if let Some(last) = &mut status.last_schedule_time {
         last.0 = last.0.min(now);
     }
     let last = status.last_schedule_time.as_ref().map(|time| time.0);
     let base = last.or(observed.created_at).unwrap_or(now);
-    let is_unfinished =
-        |phase| matches!(phase, JobPhase::Pending | JobPhase::Running | JobPhase::Verifying);
-    let is_busy = observed.backups.iter().any(|backup| is_unfinished(backup.phase));
+    let is_unfinished = |phase| {
+        matches!(
+            phase,
+            JobPhase::Pending | JobPhase::Running | JobPhase::Verifying
+        )
+    };
+    let is_busy = observed
+        .backups
+        .iter()
+        .any(|backup| is_unfinished(backup.phase));
     let is_due = |due: &Timestamp| *due <= now;
     let due = cron_schedule
         .next_after(base)
@@ -260,7 +292,8 @@ fn due_backup(
         return None;
     }
     let must_wait = is_busy && spec.concurrency_policy == ConcurrencyPolicy::Forbid;
-    // If an unfinished backup blocks the new one, a scheduled run is dropped, whereas a run-now request stays pending.
+    // If an unfinished backup blocks the new one, a scheduled run is dropped, whereas a run-now
+    // request stays pending.
     if due.is_some() || !must_wait {
         status.last_schedule_time = Some(Time(now));
     }

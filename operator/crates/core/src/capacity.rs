@@ -7,8 +7,8 @@ use crate::observation::Observation;
 /// Quota usage from which a store counts as full.
 pub(crate) const FULL_PERCENT: u64 = 95;
 
-/// Returns the highest usage and the lowest quota among the voters. While none responds, returns what
-/// they last reported.
+/// Returns the highest usage and the lowest quota among the voters. While none responds, returns
+/// what they last reported.
 pub(crate) fn capacity(observed: &Observation) -> Option<CapacityStatus> {
     // A learner that is catching up may hold history that the voters have already compacted.
     let voters = || observed.responses().filter(|response| !response.is_learner);
@@ -16,10 +16,16 @@ pub(crate) fn capacity(observed: &Observation) -> Option<CapacityStatus> {
         return observed.previous_status.capacity.clone();
     };
 
-    let quotas = voters().map(|response| response.db_quota_bytes).filter(|bytes| *bytes > 0);
-    let quota_bytes =
-        quotas.min().unwrap_or(i64::try_from(observed.quota_bytes).unwrap_or(i64::MAX));
-    let max_db_bytes = observed.responses().map(|response| response.db_size_bytes).max()?;
+    let quotas = voters()
+        .map(|response| response.db_quota_bytes)
+        .filter(|bytes| *bytes > 0);
+    let quota_bytes = quotas
+        .min()
+        .unwrap_or(i64::try_from(observed.quota_bytes).unwrap_or(i64::MAX));
+    let max_db_bytes = observed
+        .responses()
+        .map(|response| response.db_size_bytes)
+        .max()?;
     Some(CapacityStatus {
         quota_bytes,
         quota_used_bytes,

@@ -36,7 +36,11 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
     let mut ids = observed.responses().map(|response| response.cluster_id);
     let first_id = ids.next();
     let expected = persisted.cluster_id.or(first_id);
-    if first_id.into_iter().chain(ids).any(|id| Some(id) != expected) {
+    if first_id
+        .into_iter()
+        .chain(ids)
+        .any(|id| Some(id) != expected)
+    {
         return ClusterHealth::SplitBrain;
     }
     let any_pod_ready = observed
@@ -54,9 +58,13 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
         return ClusterHealth::QuorumLost;
     };
     let all_voters_healthy = list.iter().all(|m| m.is_learner || is_healthy(observed, m));
-    // The member list comes from a linearizable read, so there is a quorum even if the operator reaches only one
-    // member.
-    if all_voters_healthy { ClusterHealth::Healthy } else { ClusterHealth::Degraded }
+    // The member list comes from a linearizable read, so there is a quorum even if the operator
+    // reaches only one member.
+    if all_voters_healthy {
+        ClusterHealth::Healthy
+    } else {
+        ClusterHealth::Degraded
+    }
 }
 
 /// Whether a listed member is serving.
@@ -64,7 +72,8 @@ pub(crate) fn is_healthy(observed: &Observation, listed: &ListedMember) -> bool 
     let Some(member) = observed_member(observed, listed) else {
         return false;
     };
-    // While the CORRUPT alarm is raised, every member reports that it is not ready, so ignore readiness.
+    // While the CORRUPT alarm is raised, every member reports that it is not ready, so ignore
+    // readiness.
     let check_readiness = observed.alarm(AlarmKind::Corrupt).is_none();
     let is_unavailable = member
         .pod
@@ -74,17 +83,23 @@ pub(crate) fn is_healthy(observed: &Observation, listed: &ListedMember) -> bool 
         .probe
         .response()
         .is_some_and(|response| response.member_id == listed.id && response.leader_id != 0);
-    let is_corrupt =
-        observed.alarms.contains(&Alarm { member_id: listed.id, kind: AlarmKind::Corrupt });
+    let is_corrupt = observed.alarms.contains(&Alarm {
+        member_id: listed.id,
+        kind: AlarmKind::Corrupt,
+    });
     is_serving && !is_unavailable && !is_corrupt && damage(observed, member).is_none()
 }
 
-/// Finds the StatefulSet of a listed member: by recorded id, then by name, or by peer URL if it has never started.
+/// Finds the StatefulSet of a listed member: by recorded id, then by name, or by peer URL if it has
+/// never started.
 pub(crate) fn observed_member<'a>(
     observed: &'a Observation,
     listed: &ListedMember,
 ) -> Option<&'a MemberObservation> {
-    observed.members.iter().find(|member| is_same_member(observed, member, listed))
+    observed
+        .members
+        .iter()
+        .find(|member| is_same_member(observed, member, listed))
 }
 
 /// Finds the member list entry for a StatefulSet.
@@ -92,7 +107,11 @@ pub(crate) fn list_entry_of<'a>(
     observed: &'a Observation,
     member: &MemberObservation,
 ) -> Option<&'a ListedMember> {
-    observed.member_list.as_ref()?.iter().find(|listed| is_same_member(observed, member, listed))
+    observed
+        .member_list
+        .as_ref()?
+        .iter()
+        .find(|listed| is_same_member(observed, member, listed))
 }
 
 fn is_same_member(

@@ -5,10 +5,14 @@ use metastore_operator_api::{ClusterStatus, MemberState};
 
 use crate::observation::{MemberObservation, Observation, StorageState};
 
-/// The states in which a member counts as failing. Moving between them does not reset `MemberStatus::since`, from which
-/// the replacement timeout is measured. Otherwise, a member that crashes during every repair would never be replaced.
-pub(crate) const FAILING_STATES: [MemberState; 3] =
-    [MemberState::Unhealthy, MemberState::Corrupt, MemberState::Repairing];
+/// The states in which a member counts as failing. Moving between them does not reset
+/// `MemberStatus::since`, from which the replacement timeout is measured. Otherwise, a member that
+/// crashes during every repair would never be replaced.
+pub(crate) const FAILING_STATES: [MemberState; 3] = [
+    MemberState::Unhealthy,
+    MemberState::Corrupt,
+    MemberState::Repairing,
+];
 
 /// Known damage to a member's storage.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +23,8 @@ pub(crate) struct StorageDamage<'a> {
     pub(crate) message: &'a str,
 }
 
-/// Returns the `reason` to use in conditions and events, or `None` if the state does not indicate damage.
+/// Returns the `reason` to use in conditions and events, or `None` if the state does not indicate
+/// damage.
 pub(crate) fn damage_reason(state: MemberState) -> Option<&'static str> {
     match state {
         MemberState::Corrupt => Some(reasons::STORAGE_CORRUPT),
@@ -28,13 +33,14 @@ pub(crate) fn damage_reason(state: MemberState) -> Option<&'static str> {
     }
 }
 
-/// Whether this reconcile pass has no report on the member's storage, either from the member or from a peer.
+/// Whether this reconcile pass has no report on the member's storage, either from the member or
+/// from a peer.
 pub(crate) fn lacks_storage_report(member: &MemberObservation) -> bool {
     member.storage == StorageState::Unknown && member.probe.response().is_none()
 }
 
-/// Returns the damage that a member reports. A member does not respond while it restarts for a repair, so its last
-/// report stays valid as long as its container is running.
+/// Returns the damage that a member reports. A member does not respond while it restarts for a
+/// repair, so its last report stays valid as long as its container is running.
 pub(crate) fn damage<'a>(
     observed: &'a Observation,
     member: &'a MemberObservation,
@@ -68,7 +74,8 @@ pub struct StorageEvent {
     pub note: String,
 }
 
-/// Returns the events since the previous status: corruption detected, repair started or repair finished.
+/// Returns the events since the previous status: corruption detected, repair started or repair
+/// finished.
 pub fn storage_events(observed: &Observation, status: &ClusterStatus) -> Vec<StorageEvent> {
     let events = status.members.iter().filter_map(|member| {
         let name = &member.name;
@@ -82,7 +89,10 @@ pub fn storage_events(observed: &Observation, status: &ClusterStatus) -> Vec<Sto
             }
             None => return None,
         };
-        Some(StorageEvent { reason, note: format!("{name}: {message}") })
+        Some(StorageEvent {
+            reason,
+            note: format!("{name}: {message}"),
+        })
     });
     events.collect()
 }

@@ -1,7 +1,8 @@
 //! Picks one action for an observation.
 //!
-//! Rules are evaluated in priority order, and the first one that acts wins. A rule that is waiting, or whose action is
-//! backing off, blocks only the later rules that change the same part of the cluster.
+//! Rules are evaluated in priority order, and the first one that acts wins. A rule that is waiting,
+//! or whose action is backing off, blocks only the later rules that change the same part of the
+//! cluster.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::step::{Context, Decision, Scope, Step};
 
 /// Requeue delay after an action: long enough for its effect to be visible to the next step.
 const REQUEUE_AFTER_ACTION: Duration = Duration::from_millis(300);
-/// Maximum requeue delay during a NOSPACE alarm, so that writes resume soon after a user deletes keys.
+/// Maximum requeue delay during a NOSPACE alarm, so that writes resume soon after a user deletes
+/// keys.
 const FULL_STORE_INTERVAL: Duration = Duration::from_secs(3);
 
 type Rule = fn(&Context<'_>) -> Option<Step>;
@@ -31,17 +33,19 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Cluster, restore::restore_in_place),
     (Scope::Cluster, lifecycle::freeze_split_brain),
     (Scope::Objects, start::apply_objects),
-    // Must work without a quorum, because all members tend to run out of disk space at the same time.
+    // Must work without a quorum, because all members tend to run out of disk space at the same
+    // time.
     (Scope::Volumes, storage::expand_undersized_volume),
     (Scope::Cluster, lifecycle::wait_while_unreachable),
     (Scope::Cluster, lifecycle::reset_root_password),
     (Scope::Cluster, start::bootstrap_cluster),
     (Scope::Cluster, lifecycle::hibernate),
     (Scope::Cluster, recovery::recover_from_survivor),
-    // Must not wait for members or other tasks: an unfinished `recoverQuorum` task would mistake the next election for
-    // quorum loss, and force a new cluster.
+    // Must not wait for members or other tasks: an unfinished `recoverQuorum` task would mistake
+    // the next election for quorum loss, and force a new cluster.
     (Scope::Jobs, tasks::finish_recovery_task),
-    // Must run before any work on members, because the next compaction may remove the values that the undo needs.
+    // Must run before any work on members, because the next compaction may remove the values that
+    // the undo needs.
     (Scope::Jobs, history::run_undo),
     (Scope::Members, start::prevent_rejoin),
     (Scope::Members, start::fix_config_drift),
@@ -65,7 +69,8 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Members, membership::update_peer_url),
     (Scope::Members, membership::finish_replacement),
     (Scope::Members, membership::remove_surplus_voter),
-    // Must run before any rule terminates the member's Pod, because only that Pod keeps the terminating PVC alive.
+    // Must run before any rule terminates the member's Pod, because only that Pod keeps the
+    // terminating PVC alive.
     (Scope::Members, membership::replace_for_deleted_claim),
     (Scope::Members, membership::replace_for_cordoned_node),
     (Scope::Members, rollout::restart_outdated_member),
@@ -108,12 +113,20 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
         .unwrap_or_else(|| Step::idle(Scope::Cluster, "nothing to do"));
     let (action, why, requeue_after) = match step {
         Step::Act { action, why } => (action, why, REQUEUE_AFTER_ACTION),
-        Step::Hold { why, mut interval, .. } => {
+        Step::Hold {
+            why, mut interval, ..
+        } => {
             if observed.alarm(AlarmKind::Nospace).is_some() {
                 interval = interval.min(FULL_STORE_INTERVAL);
             }
             (Action::Wait(interval), why, interval)
         }
     };
-    Decision { status: status(&context, &why), action, why: why.text, requeue_after, in_backoff }
+    Decision {
+        status: status(&context, &why),
+        action,
+        why: why.text,
+        requeue_after,
+        in_backoff,
+    }
 }

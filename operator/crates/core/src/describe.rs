@@ -27,11 +27,25 @@ impl Display for Action {
             Self::Scale { name, replicas: 0 } => write!(f, "stop {name}"),
             Self::Scale { name, .. } => write!(f, "start {name}"),
             Self::Fence { name } => write!(f, "stop {name} until it is replaced"),
-            Self::DeleteMember { name, deletes_claim } => {
-                write!(f, "delete {name}, and {} its volume", claim_verb(deletes_claim))
+            Self::DeleteMember {
+                name,
+                deletes_claim,
+            } => {
+                write!(
+                    f,
+                    "delete {name}, and {} its volume",
+                    claim_verb(deletes_claim)
+                )
             }
-            Self::RetireClaim { name, deletes_claim } => {
-                write!(f, "{} the volume of the former member {name}", claim_verb(deletes_claim))
+            Self::RetireClaim {
+                name,
+                deletes_claim,
+            } => {
+                write!(
+                    f,
+                    "{} the volume of the former member {name}",
+                    claim_verb(deletes_claim)
+                )
             }
             Self::ExpandVolume { name, bytes } => {
                 write!(f, "expand the volume of {name} to {}Mi", bytes >> 20)
@@ -50,7 +64,11 @@ impl Display for Action {
             }
             Self::Defragment { name } => write!(f, "defragment {name}"),
             Self::Disarm(alarm) => {
-                write!(f, "disarm the {} alarm of {:x}", alarm.kind, alarm.member_id)
+                write!(
+                    f,
+                    "disarm the {} alarm of {:x}",
+                    alarm.kind, alarm.member_id
+                )
             }
             Self::EnableAuth => f.write_str("enable authentication"),
             Self::SetRootPassword => f.write_str("set the root password from its Secret"),
@@ -100,7 +118,11 @@ impl Display for StateUpdate {
             Self::RecordGoodSpec => f.write_str("record this spec as the one to roll back to"),
             Self::BadTemplate(bad) => write!(f, "roll back, because {}", bad.message),
             Self::RestoreStarted(record) => {
-                write!(f, "start restoring {} in place", record.source.display_name())
+                write!(
+                    f,
+                    "start restoring {} in place",
+                    record.source.display_name()
+                )
             }
             Self::Rebootstrap(name) => write!(f, "bootstrap the restored cluster with {name}"),
             Self::RestoreFinished => f.write_str("record that the restore is complete"),
@@ -125,7 +147,11 @@ impl Display for TaskStep {
             Self::Defragment(name) => write!(f, "defragment {name}"),
             Self::Compact(0) => f.write_str("compact at the current revision"),
             Self::Compact(revision) => write!(f, "compact at revision {revision}"),
-            Self::MoveLeader { from, to } => Action::MoveLeader { from: *from, to: *to }.fmt(f),
+            Self::MoveLeader { from, to } => Action::MoveLeader {
+                from: *from,
+                to: *to,
+            }
+            .fmt(f),
             Self::VerifyConsistency => f.write_str("compare the data of all members"),
             Self::RedirectService(name) => write!(f, "point the Service {name} at this cluster"),
             Self::RevertService(name) => write!(f, "point the Service {name} back at etcd"),

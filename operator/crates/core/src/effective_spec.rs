@@ -1,4 +1,5 @@
-//! The effective spec: the user's spec, constrained by the existing volumes and the last known good spec.
+//! The effective spec: the user's spec, constrained by the existing volumes and the last known good
+//! spec.
 
 use jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
@@ -11,7 +12,8 @@ use crate::version::Version;
 /// The cluster state that is needed to interpret a spec.
 #[derive(Clone, Debug, Default)]
 pub struct SpecContext {
-    /// `None` if the cluster has not been bootstrapped, or its `<cluster>-identity` ConfigMap was lost.
+    /// `None` if the cluster has not been bootstrapped, or its `<cluster>-identity` ConfigMap was
+    /// lost.
     pub persisted: Option<PersistedState>,
     /// The members' PVCs, excluding those retained from former members.
     pub claims: Vec<ClaimObservation>,
@@ -22,7 +24,8 @@ pub struct SpecContext {
 /// The spec that the operator reconciles towards. It is never written back to the MetaStoreCluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EffectiveSpec {
-    /// The user's spec, with the cluster's actual version and volume size, and a quota that fits the volumes.
+    /// The user's spec, with the cluster's actual version and volume size, and a quota that fits
+    /// the volumes.
     pub spec: ClusterSpec,
     /// Size of the smallest member volume, or `None` if there is no volume yet.
     pub smallest_volume_bytes: Option<u64>,
@@ -44,12 +47,18 @@ impl EffectiveSpec {
         };
         let last_good = persisted.and_then(good_spec);
         let good_mode = last_good.as_ref().map(|last_good| last_good.tls.peer.mode);
-        let had_peer_tls = spec_context.claims.iter().any(|claim| claim.requires_peer_tls);
+        let had_peer_tls = spec_context
+            .claims
+            .iter()
+            .any(|claim| claim.requires_peer_tls);
         let good_mode = good_mode.or((has_members && had_peer_tls).then_some(TlsMode::Required));
-        let good_quota = last_good.as_ref().and_then(|last_good| last_good.config.quota.clone());
+        let good_quota = last_good
+            .as_ref()
+            .and_then(|last_good| last_good.config.quota.clone());
         spec.tls.peer.mode = next_tls_mode(good_mode, has_members, spec.tls.peer.mode);
         if spec.version.is_none() {
-            // Pin the last known good version, so that upgrading the operator does not restart every cluster.
+            // Pin the last known good version, so that upgrading the operator does not restart
+            // every cluster.
             spec.version = match last_good {
                 Some(last_good) => last_good.version,
                 // The identity ConfigMap was lost and recreated.
@@ -59,17 +68,24 @@ impl EffectiveSpec {
         }
         let claims = spec_context.claims.iter();
         let requested_sizes = claims.clone().map(|claim| claim.requested_bytes);
-        // Volumes never shrink: even without `autoGrow`, the size is at least that of the smallest existing PVC.
+        // Volumes never shrink: even without `autoGrow`, the size is at least that of the smallest
+        // existing PVC.
         let claim_bytes = match spec.storage.auto_grow {
             // All volumes grow to match the largest.
             Some(_) => requested_sizes.max(),
             None => requested_sizes.min(),
         };
-        // During an in-place restore, the backup's data may need volumes as large as those of the old members.
+        // During an in-place restore, the backup's data may need volumes as large as those of the
+        // old members.
         let restore = persisted.and_then(|persisted| persisted.restore.as_ref());
         let restore_bytes = restore.map(|record| record.storage_bytes);
         let min_bytes = claim_bytes.max(restore_bytes).unwrap_or(0);
-        if spec.storage.size.units().is_none_or(|size| size < min_bytes) {
+        if spec
+            .storage
+            .size
+            .units()
+            .is_none_or(|size| size < min_bytes)
+        {
             spec.storage.size = QuantityText::from_bytes(min_bytes);
         }
         let capacities = claims.map(|claim| claim.capacity_bytes);
@@ -78,7 +94,8 @@ impl EffectiveSpec {
             let good_quota = good_quota.filter(|quota| fits_in(quota, volume_bytes));
             let is_expansion_complete = fits_in(&spec.storage.size, volume_bytes);
             let quota = spec.config.quota.take();
-            // Keep the old quota until the volumes have been expanded, since lowering it could block writes.
+            // Keep the old quota until the volumes have been expanded, since lowering it could
+            // block writes.
             spec.config.quota = match &quota {
                 Some(quota) if !fits_in(quota, volume_bytes) => good_quota,
                 None if !is_expansion_complete => good_quota,
@@ -86,14 +103,20 @@ impl EffectiveSpec {
             };
         }
         let unapplied_setting = shrinking_error(user_spec, spec_context);
-        Self { spec, smallest_volume_bytes, good_template: None, unapplied_setting }
+        Self {
+            spec,
+            smallest_volume_bytes,
+            good_template: None,
+            unapplied_setting,
+        }
     }
 
-    /// Returns the spec to roll back to, with a reason and message. `observed` must be based on this spec. Returns
-    /// `None` if this spec is acceptable, or if there is no known good spec.
+    /// Returns the spec to roll back to, with a reason and message. `observed` must be based on
+    /// this spec. Returns `None` if this spec is acceptable, or if there is no known good spec.
     ///
-    /// A spec can also be rejected for an external reason, such as a deleted Secret. The operator does not reconcile
-    /// members under a rejected spec, so it rolls back even if this spec equals the known good spec.
+    /// A spec can also be rejected for an external reason, such as a deleted Secret. The operator
+    /// does not reconcile members under a rejected spec, so it rolls back even if this spec
+    /// equals the known good spec.
     pub fn roll_back(
         &self,
         observed: &Observation,
@@ -103,7 +126,8 @@ impl EffectiveSpec {
         let persisted = spec_context.persisted.as_ref()?;
         let rollback_spec = good_spec(persisted)?;
         let is_operator_change = persisted.good_spec.as_ref() == Some(&observed.serialized_spec);
-        // Do not retry a failed template during a restore, because it could take down the cluster's only member.
+        // Do not retry a failed template during a restore, because it could take down the cluster's
+        // only member.
         let may_retry = is_operator_change && persisted.restore.is_none();
         let should_retry = |bad_template: &BadTemplate| may_retry && bad_template.is_retry_due(now);
         let bad_template = persisted.bad_template.as_ref();
@@ -117,7 +141,8 @@ impl EffectiveSpec {
             };
             Some((reason.to_owned(), bad_template?.message.clone()))
         })?;
-        // Otherwise the last known good spec belongs to an earlier MetaStoreCluster of the same name.
+        // Otherwise the last known good spec belongs to an earlier MetaStoreCluster of the same
+        // name.
         if !rollback_spec.bootstrap.may_change_to(&self.spec.bootstrap) {
             return None;
         }
@@ -131,7 +156,8 @@ impl EffectiveSpec {
             ..rollback_spec
         };
         rollback_spec.storage.retain = self.spec.storage.retain.clone();
-        // Rolling back must not disable authentication. If no member responds, assume that it is enabled.
+        // Rolling back must not disable authentication. If no member responds, assume that it is
+        // enabled.
         if !rollback_spec.auth.enabled && observed.is_auth_enabled != Some(false) {
             rollback_spec.auth = self.spec.auth.clone();
         }
@@ -149,7 +175,10 @@ fn shrinking_error(
     spec_context: &SpecContext,
 ) -> Option<(&'static str, String)> {
     // A provisioner may round a request up, and an expansion may have failed.
-    let sizes = spec_context.claims.iter().map(|it| it.requested_bytes.min(it.capacity_bytes));
+    let sizes = spec_context
+        .claims
+        .iter()
+        .map(|it| it.requested_bytes.min(it.capacity_bytes));
     let smallest = sizes.min().filter(|_| spec.storage.auto_grow.is_none())?;
 
     (spec.storage.size.units()? < smallest).then(|| {
@@ -175,12 +204,13 @@ fn oldest_version(image_tags: &[String]) -> Option<String> {
     versions.min().map(|(_, tag)| tag.clone())
 }
 
-/// Returns the next peer TLS mode on the way to `desired`. Each step takes a rolling restart, and the next one
-/// starts once all members are serving with the previous mode, `good`.
+/// Returns the next peer TLS mode on the way to `desired`. Each step takes a rolling restart, and
+/// the next one starts once all members are serving with the previous mode, `good`.
 pub fn next_tls_mode(good: Option<TlsMode>, has_members: bool, desired: TlsMode) -> TlsMode {
     match good {
         Some(good) => good.towards(desired),
-        // The identity ConfigMap was lost or recreated, so members may have peer URLs with either scheme.
+        // The identity ConfigMap was lost or recreated, so members may have peer URLs with either
+        // scheme.
         None if has_members && desired == TlsMode::Required => TlsMode::Preferred,
         None => desired,
     }

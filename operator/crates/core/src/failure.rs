@@ -21,7 +21,8 @@ pub struct ReconcileFailure {
     pub forbidden: Option<String>,
 }
 
-/// Returns the status after attempting the action. An error is reported until the action succeeds or is not needed.
+/// Returns the status after attempting the action. An error is reported until the action succeeds
+/// or is not needed.
 pub fn status_after_action(
     decision: &Decision,
     previous: &ClusterStatus,
@@ -38,12 +39,22 @@ pub fn status_after_action(
                 let message = format!("{}: {}", decision.why, failure.message);
                 set_progress_error(&mut status, reasons::RECONCILE_FAILED, message);
             }
-            forbidden = failure.forbidden.as_deref().map(Forbidden::from_response).or(forbidden);
+            forbidden = failure
+                .forbidden
+                .as_deref()
+                .map(Forbidden::from_response)
+                .or(forbidden);
         }
         None if decision.in_backoff => {
-            let error = old.iter().find(|old| old.reason == reasons::RECONCILE_FAILED);
+            let error = old
+                .iter()
+                .find(|old| old.reason == reasons::RECONCILE_FAILED);
             if let Some(error) = error.filter(|_| forbidden.is_none()) {
-                set_progress_error(&mut status, reasons::RECONCILE_FAILED, error.message.clone());
+                set_progress_error(
+                    &mut status,
+                    reasons::RECONCILE_FAILED,
+                    error.message.clone(),
+                );
             }
         }
         None => forbidden = None,
@@ -68,11 +79,18 @@ pub fn status_after_failed_observation(
 
     // What was healthy is no longer known to be.
     let is_observed = |kind: &str| {
-        ![conditions::ACCEPTED, conditions::PAUSED, conditions::RECONCILING, conditions::STALLED]
-            .contains(&kind)
+        ![
+            conditions::ACCEPTED,
+            conditions::PAUSED,
+            conditions::RECONCILING,
+            conditions::STALLED,
+        ]
+        .contains(&kind)
     };
-    for healthy in
-        status.conditions.iter_mut().filter(|c| c.status == "True" && is_observed(&c.type_))
+    for healthy in status
+        .conditions
+        .iter_mut()
+        .filter(|c| c.status == "True" && is_observed(&c.type_))
     {
         let message = "the operator cannot observe the cluster".to_owned();
         *healthy = condition(&healthy.type_, None, reason, message, generation, old, now);
@@ -80,7 +98,10 @@ pub fn status_after_failed_observation(
 
     if let Some(message) = &failure.forbidden {
         set_forbidden(&mut status, Forbidden::from_response(message), old, now);
-    } else if old.iter().any(|c| c.type_ == conditions::READY && c.status == "False") {
+    } else if old
+        .iter()
+        .any(|c| c.type_ == conditions::READY && c.status == "False")
+    {
         set_progress_error(&mut status, reason, message);
     } else {
         Readiness::unknown(reason, message).write(&mut status.conditions, generation, old, now);
@@ -109,7 +130,8 @@ pub fn undecodable_conditions(
     all
 }
 
-/// Reports an error in the Reconciling condition, without changing the condition's status or timestamp.
+/// Reports an error in the Reconciling condition, without changing the condition's status or
+/// timestamp.
 fn set_progress_error(status: &mut ClusterStatus, reason: &str, message: String) {
     let is_reconciling = |condition: &&mut Condition| condition.type_ == conditions::RECONCILING;
     if let Some(condition) = status.conditions.iter_mut().find(is_reconciling) {
@@ -125,20 +147,31 @@ struct Forbidden {
 }
 
 impl Forbidden {
-    /// RBAC and admission return the same status code, so only the API server's message tells them apart.
+    /// RBAC and admission return the same status code, so only the API server's message tells them
+    /// apart.
     fn from_response(message: &str) -> Self {
         let is_rbac = message.contains("User ") && message.contains(" cannot ");
-        let reason =
-            if is_rbac { reasons::FORBIDDEN_BY_RBAC } else { reasons::FORBIDDEN_BY_ADMISSION };
-        Self { reason, message: format!("the API server denied the request: {message}") }
+        let reason = if is_rbac {
+            reasons::FORBIDDEN_BY_RBAC
+        } else {
+            reasons::FORBIDDEN_BY_ADMISSION
+        };
+        Self {
+            reason,
+            message: format!("the API server denied the request: {message}"),
+        }
     }
 
     fn from_condition(condition: &Condition) -> Option<Self> {
-        let reason =
-            [reasons::FORBIDDEN_BY_RBAC, reasons::FORBIDDEN_BY_ADMISSION].into_iter().find(
-                |reason| condition.type_ == conditions::ACCEPTED && condition.reason == *reason,
-            )?;
-        Some(Self { reason, message: condition.message.clone() })
+        let reason = [reasons::FORBIDDEN_BY_RBAC, reasons::FORBIDDEN_BY_ADMISSION]
+            .into_iter()
+            .find(|reason| {
+                condition.type_ == conditions::ACCEPTED && condition.reason == *reason
+            })?;
+        Some(Self {
+            reason,
+            message: condition.message.clone(),
+        })
     }
 }
 
@@ -151,8 +184,20 @@ fn set_forbidden(
     let Forbidden { reason, message } = forbidden;
     let generation = status.observed_generation.unwrap_or(0);
     let kind = conditions::ACCEPTED;
-    let accepted = condition(kind, Some(false), reason, message.clone(), generation, old, now);
-    match status.conditions.iter_mut().find(|existing| existing.type_ == kind) {
+    let accepted = condition(
+        kind,
+        Some(false),
+        reason,
+        message.clone(),
+        generation,
+        old,
+        now,
+    );
+    match status
+        .conditions
+        .iter_mut()
+        .find(|existing| existing.type_ == kind)
+    {
         Some(existing) => *existing = accepted,
         None => status.conditions.push(accepted),
     }

@@ -1,4 +1,5 @@
-//! The state of a cluster's history archive, derived from the archiver Pods' reports and the test restore.
+//! The state of a cluster's history archive, derived from the archiver Pods' reports and the test
+//! restore.
 
 use std::time::Duration;
 
@@ -17,10 +18,12 @@ const MAX_LAG: Duration = Duration::from_secs(60);
 const GAP_WARNING_PERIOD: Duration = Duration::from_secs(24 * 3600);
 const GAP_CAUSES: &str =
     "changes were compacted before they were archived, or the cluster was restored";
-/// Interval between successful test restores. A failed test restore is retried once Kubernetes has removed its Job.
+/// Interval between successful test restores. A failed test restore is retried once Kubernetes has
+/// removed its Job.
 const TEST_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the report of the archiver Pod with the least lag, or `None` if no Pod reports a restorable point in time.
+/// Returns the report of the archiver Pod with the least lag, or `None` if no Pod reports a
+/// restorable point in time.
 fn freshest_report<'a>(context: &Context<'a>) -> Option<&'a HistoryReport> {
     let reports = context.observed.history.reports.iter();
     let usable = reports.filter(|report| report.from.is_some() && report.until.is_some());
@@ -34,7 +37,11 @@ fn should_be_archiving(context: &Context<'_>) -> bool {
 
 /// Whether an archiver Pod reports that the archive is up to date.
 pub(crate) fn is_archive_current(context: &Context<'_>) -> bool {
-    let interval = context.spec.history.as_ref().and_then(|history| history.interval.parse());
+    let interval = context
+        .spec
+        .history
+        .as_ref()
+        .and_then(|history| history.interval.parse());
     let limit = MAX_LAG + interval.unwrap_or_default();
     freshest_report(context).is_some_and(|report| report.lag_seconds < limit.as_secs_f64())
 }
@@ -45,12 +52,17 @@ pub(crate) fn is_test_restore_due(context: &Context<'_>) -> bool {
     last.is_none_or(|last| context.has_elapsed(last.0, TEST_RESTORE_INTERVAL))
 }
 
-/// Returns the archive's status, keeping the previous values while there is no report from an archiver Pod. `None` if
-/// the spec has no `history`.
+/// Returns the archive's status, keeping the previous values while there is no report from an
+/// archiver Pod. `None` if the spec has no `history`.
 pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     context.spec.history.as_ref()?;
     let truncate = |time| Time(truncate_to_seconds(time));
-    let mut status = context.observed.previous_status.history.clone().unwrap_or_default();
+    let mut status = context
+        .observed
+        .previous_status
+        .history
+        .clone()
+        .unwrap_or_default();
     let unknown_since = status.unknown_since.take();
     if let Some(report) = freshest_report(context) {
         status.from = report.from.map(truncate);
@@ -73,7 +85,8 @@ pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     Some(status)
 }
 
-/// Returns the reason and message for the BackupHealthy condition, or `None` if the archive is healthy.
+/// Returns the reason and message for the BackupHealthy condition, or `None` if the archive is
+/// healthy.
 pub(crate) fn health_problem(
     context: &Context<'_>,
     status: &HistoryStatus,
@@ -86,8 +99,11 @@ pub(crate) fn health_problem(
     }
     if is_behind(context, status) {
         let observed = &context.observed.history;
-        let mut errors =
-            observed.reports.iter().map(|report| &report.error).chain([&observed.problem]);
+        let mut errors = observed
+            .reports
+            .iter()
+            .map(|report| &report.error)
+            .chain([&observed.problem]);
         let cause = errors.find(|error| !error.is_empty());
         let cause = cause.map_or("the archiver Pod reports no error", String::as_str);
         let message = match &status.until {
@@ -107,8 +123,10 @@ pub(crate) fn health_problem(
             format!("the history was last verified at {}", time.0),
         ));
     }
-    let gap =
-        status.last_gap.as_ref().filter(|gap| !context.has_elapsed(gap.0, GAP_WARNING_PERIOD))?;
+    let gap = status
+        .last_gap
+        .as_ref()
+        .filter(|gap| !context.has_elapsed(gap.0, GAP_WARNING_PERIOD))?;
     let message = format!("the history has a gap before {}: {GAP_CAUSES}", gap.0);
     Some((reasons::HISTORY_GAP, message))
 }
@@ -117,8 +135,8 @@ fn is_behind(context: &Context<'_>, status: &HistoryStatus) -> bool {
     let mut conditions = context.observed.previous_status.conditions.iter();
     let was_behind = conditions.any(|condition| condition.reason == reasons::HISTORY_BEHIND);
     match &status.unknown_since {
-        // A restarting archiver Pod gets a minute to report again. An archive that was already behind gets no grace
-        // period.
+        // A restarting archiver Pod gets a minute to report again. An archive that was already
+        // behind gets no grace period.
         Some(since) => was_behind || context.has_elapsed(since.0, MAX_LAG),
         None => should_be_archiving(context) && !is_archive_current(context),
     }

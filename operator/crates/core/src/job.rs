@@ -81,12 +81,14 @@ pub struct BackupReport {
     pub sha256: String,
     /// Revision of the data.
     pub revision: i64,
-    /// The server's HashKV at that revision. Absent if the request failed, for example after a compaction.
+    /// The server's HashKV at that revision. Absent if the request failed, for example after a
+    /// compaction.
     pub hash_kv: Option<u32>,
     /// The compact revision when the data was hashed. The hash depends on it.
     #[serde(default)]
     pub compact_revision: Option<i64>,
-    /// When the snapshot was taken. The file's timestamp is unreliable, because copying the file changes it.
+    /// When the snapshot was taken. The file's timestamp is unreliable, because copying the file
+    /// changes it.
     #[serde(default)]
     pub created_at: Option<Timestamp>,
 }

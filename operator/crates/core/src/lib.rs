@@ -4,15 +4,17 @@
 //! spec, observation, now ──► classify ──► rules ──► decide ──► one action, and the status
 //! ```
 //!
-//! `effective_spec.rs` chooses between the user's spec and the last known good one, and `rejection.rs` validates specs.
-//! `decide.rs` lists the rules in priority order, and `rules/` implements them. `backup.rs`, `backup_schedule.rs` and
-//! `user.rs` make the decisions about backups, schedules and users.
+//! `effective_spec.rs` chooses between the user's spec and the last known good one, and
+//! `rejection.rs` validates specs. `decide.rs` lists the rules in priority order, and `rules/`
+//! implements them. `backup.rs`, `backup_schedule.rs` and `user.rs` make the decisions about
+//! backups, schedules and users.
 //!
-//! This crate makes every decision about clusters, backup schedules and retention, but performs no I/O. It uses no
-//! clock, socket, thread or randomness: the time and fresh names are arguments. That lets a deterministic simulation
-//! run it against thousands of failures (`tests/simulation`).
+//! This crate makes every decision about clusters, backup schedules and retention, but performs no
+//! I/O. It uses no clock, socket, thread or randomness: the time and fresh names are arguments.
+//! That lets a deterministic simulation run it against thousands of failures (`tests/simulation`).
 //!
-//! *Invariant: every action is a single idempotent step*, so the operator may crash after any of them.
+//! *Invariant: every action is a single idempotent step*, so the operator may crash after any of
+//! them.
 
 mod action;
 mod assignment;

@@ -87,7 +87,10 @@ impl Manifest {
         let mut all = self.origin.predecessors.clone();
         let id = self.report.artifact.rsplit('/').nth(1);
         let id = id.filter(|id| u64::from_str_radix(id, 16).is_ok());
-        all.extend(id.map(|id| Predecessor { id: id.to_owned(), restored_at: now }));
+        all.extend(id.map(|id| Predecessor {
+            id: id.to_owned(),
+            restored_at: now,
+        }));
 
         all.split_off(all.len().saturating_sub(MAX_PREDECESSORS))
     }

@@ -1,4 +1,5 @@
-//! The observed state of a cluster. An unresponsive member is recorded as a fact, not treated as an error.
+//! The observed state of a cluster. An unresponsive member is recorded as a fact, not treated as an
+//! error.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +40,8 @@ pub struct Observation {
     pub is_paused_by_annotation: bool,
     /// Reason and message if a setting cannot take effect, while the rest of the spec does.
     pub unapplied_setting: Option<(&'static str, String)>,
-    /// The backup artifact to bootstrap from, or why it is unavailable. `None` if the spec names no backup.
+    /// The backup artifact to bootstrap from, or why it is unavailable. `None` if the spec names
+    /// no backup.
     pub bootstrap_artifact: Option<Result<String, BackupUnavailable>>,
     /// The cert-manager API is installed.
     pub has_cert_manager: bool,
@@ -49,7 +51,8 @@ pub struct Observation {
     pub name_conflicts: Vec<String>,
     /// Durable operator state. Absent until bootstrapping starts, or if its ConfigMap is lost.
     pub persisted: Option<PersistedState>,
-    /// Names of shared objects, such as Services and disruption budgets, that differ from the desired state.
+    /// Names of shared objects, such as Services and disruption budgets, that differ from the
+    /// desired state.
     pub stale_objects: Vec<String>,
     /// The subset of `stale_objects` that do not exist at all.
     pub missing_objects: Vec<String>,
@@ -57,10 +60,11 @@ pub struct Observation {
     pub certificates: CertificatesObservation,
     /// One entry per member StatefulSet, sorted by name.
     pub members: Vec<MemberObservation>,
-    /// Members that have a PVC but no StatefulSet, excluding former members whose PVCs were retained.
+    /// Members that have a PVC but no StatefulSet, excluding former members whose PVCs were
+    /// retained.
     pub orphan_claims: Vec<String>,
-    /// Members whose PVCs have lost their labels, and were recognized by their names instead. Only set while there is
-    /// no identity ConfigMap.
+    /// Members whose PVCs have lost their labels, and were recognized by their names instead. Only
+    /// set while there is no identity ConfigMap.
     pub unlabelled_members: Vec<String>,
     /// The cluster's member list, from a linearizable read made after `members` was observed.
     pub member_list: Option<Vec<ListedMember>>,
@@ -80,13 +84,15 @@ pub struct Observation {
     pub rollback: Option<(String, String)>,
     /// Recently failed actions, which this pass skips.
     pub backed_off: Vec<Action>,
-    /// The Kubernetes nodes. Empty if the operator lacks permission to read them, or has not read them yet.
+    /// The Kubernetes nodes. Empty if the operator lacks permission to read them, or has not read
+    /// them yet.
     pub nodes: Vec<NodeObservation>,
     /// Namespace of a second operator installation that is trying to manage the cluster, if any.
     pub duplicate_operator: Option<String>,
     /// Restarts caused by an operator upgrade must wait, because other clusters are being rolled.
     pub must_defer_rollout: bool,
-    /// The desired member template, serialized. It excludes the quota, which depends on the volumes.
+    /// The desired member template, serialized. It excludes the quota, which depends on the
+    /// volumes.
     pub serialized_template: String,
     /// Hash of the desired template, including the quota.
     pub desired_template_hash: String,
@@ -115,38 +121,47 @@ impl Observation {
     }
 
     pub(crate) fn previous_member_status(&self, name: &str) -> Option<&MemberStatus> {
-        self.previous_status.members.iter().find(|member| member.name == name)
+        self.previous_status
+            .members
+            .iter()
+            .find(|member| member.name == name)
     }
 
     /// Returns the probe responses of all members that responded.
     pub fn responses(&self) -> impl Iterator<Item = &ProbeResponse> {
-        self.members.iter().filter_map(|member| member.probe.response())
+        self.members
+            .iter()
+            .filter_map(|member| member.probe.response())
     }
 
     fn is_bootstrapped(&self) -> bool {
-        self.persisted.as_ref().is_some_and(|persisted| persisted.cluster_id.is_some())
+        self.persisted
+            .as_ref()
+            .is_some_and(|persisted| persisted.cluster_id.is_some())
     }
 
-    /// Whether clients may be routed to the members: only when the cluster is bootstrapped, and authentication is
-    /// enabled if the spec requires it.
+    /// Whether clients may be routed to the members: only when the cluster is bootstrapped, and
+    /// authentication is enabled if the spec requires it.
     pub fn may_serve_clients(&self, spec: &ClusterSpec) -> bool {
         self.is_bootstrapped() && !(spec.auth.enabled && self.is_auth_enabled == Some(false))
     }
 
-    /// Whether Pods should use TLS to call the Service. While TLS is being enabled, some backends still lack it.
+    /// Whether Pods should use TLS to call the Service. While TLS is being enabled, some backends
+    /// still lack it.
     pub fn service_uses_tls(&self, spec: &ClusterSpec) -> bool {
         spec.tls.client.mode.is_encrypted() && !self.members.iter().any(|member| member.lacks_tls)
     }
 
-    /// Whether the root password can be changed: none is set yet, the operator's user can set it, or the members
-    /// reject all logins, in which case a member resets it on startup.
+    /// Whether the root password can be changed: none is set yet, the operator's user can set it,
+    /// or the members reject all logins, in which case a member resets it on startup.
     pub fn can_set_root_password(&self) -> bool {
         !self.is_bootstrapped()
             || self.is_auth_enabled == Some(false)
             || matches!(self.login, LoginState::Operator | LoginState::Rejected)
     }
 
-    /// Whether the cluster is mirroring a source cluster, which then controls alarms, users and the quota.
+    /// Whether the cluster is mirroring a source cluster, which then controls alarms, users and the
+    /// quota.
     pub fn is_mirroring(&self) -> bool {
         self.responses().any(|response| response.is_mirroring)
     }
@@ -158,12 +173,16 @@ impl Observation {
 
     /// Returns the leader's id, or `None` if no member reports one or they disagree.
     pub fn leader_id(&self) -> Option<u64> {
-        let mut leaders = self.responses().map(|response| response.leader_id).filter(|id| *id != 0);
+        let mut leaders = self
+            .responses()
+            .map(|response| response.leader_id)
+            .filter(|id| *id != 0);
         let first = leaders.next()?;
         leaders.all(|id| id == first).then_some(first)
     }
 
-    /// Returns the leader's name, or `None` if its id is unknown or not yet recorded on its StatefulSet.
+    /// Returns the leader's name, or `None` if its id is unknown or not yet recorded on its
+    /// StatefulSet.
     pub fn leader_name(&self) -> Option<String> {
         let leader = self.leader_id()?;
         let mut members = self.members.iter();
@@ -185,7 +204,8 @@ pub struct PersistedState {
     pub pending_member: Option<String>,
     /// A healthy member to be replaced. Its replacement is added first.
     pub member_to_replace: Option<String>,
-    /// `member_to_replace` is only being relocated to another node, so the replacement can be cancelled.
+    /// `member_to_replace` is only being relocated to another node, so the replacement can be
+    /// cancelled.
     pub is_relocating: bool,
     /// When a relocation was last abandoned.
     pub relocation_abandoned_at: Option<Timestamp>,
@@ -198,17 +218,21 @@ pub struct PersistedState {
 
     /// The revision of the operator's last compaction.
     pub compacted_revision: i64,
-    /// The lowest quota usage in percent since the operator's last compaction: an estimate of the live data.
+    /// The lowest quota usage in percent since the operator's last compaction: an estimate of the
+    /// live data.
     pub live_data_percent: u64,
-    /// The target revision of the next compaction to free space, and when that compaction was planned.
+    /// The target revision of the next compaction to free space, and when that compaction was
+    /// planned.
     pub planned_compaction: Option<(i64, Timestamp)>,
-    /// Names and UIDs of started tasks, newest last. A task that reuses one of these names does not run.
+    /// Names and UIDs of started tasks, newest last. A task that reuses one of these names does
+    /// not run.
     pub started_tasks: Vec<(String, String)>,
     /// Names of the started tasks that have succeeded.
     pub succeeded_tasks: Vec<String>,
     /// The number of unsuccessful rebalancing attempts, and the time of the last one.
     pub rebalance_attempts: Option<(u32, Timestamp)>,
-    /// The backup that the cluster was bootstrapped from: an empty string if there was none, `None` if unknown.
+    /// The backup that the cluster was bootstrapped from: an empty string if there was none,
+    /// `None` if unknown.
     pub restored_from: Option<String>,
     /// The clusters whose backups this one was restored from, oldest first.
     pub predecessors: Vec<Predecessor>,
@@ -233,7 +257,11 @@ impl BadTemplate {
     /// Hashes the desired template without the quota, which changes when the volumes grow.
     pub fn hash(observed: &Observation) -> String {
         let digest = Sha256::digest(&observed.serialized_template);
-        digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+        digest
+            .iter()
+            .take(8)
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
     }
 }
 
@@ -295,7 +323,8 @@ pub enum LoginState {
     Unknown,
     /// The operator's user is accepted.
     Operator,
-    /// The operator's user is accepted, but the root Secret has a new password that has not been applied yet.
+    /// The operator's user is accepted, but the root Secret has a new password that has not been
+    /// applied yet.
     RootPasswordChanged,
     /// Only root is accepted: the operator's user is missing or has a different password.
     OnlyRoot,
@@ -356,7 +385,8 @@ pub enum StorageState {
     Repairing(String),
 }
 
-/// The lifecycle phase of a member, stored in an annotation. The default is the most restrictive phase.
+/// The lifecycle phase of a member, stored in an annotation. The default is the most restrictive
+/// phase.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, strum::EnumString, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum MemberPhase {
@@ -390,8 +420,8 @@ pub struct PodObservation {
     pub waiting_reason: Option<String>,
     /// The report of the init container that restores a backup.
     pub restore_result: Option<RestoreReport>,
-    /// The deadline for the kubelet to start or terminate the Pod, which may be in the future. Once the deadline has
-    /// passed, the node counts as unresponsive.
+    /// The deadline for the kubelet to start or terminate the Pod, which may be in the future.
+    /// Once the deadline has passed, the node counts as unresponsive.
     pub node_unresponsive_since: Option<Timestamp>,
 }
 
@@ -410,8 +440,8 @@ pub struct ClaimObservation {
     pub has_default_class: bool,
     /// The member that uses this PVC has run in the peer TLS mode `Required`.
     pub requires_peer_tls: bool,
-    /// The volume's node affinity, if any and known. It is fetched only in a single-member cluster, or while the Pod is
-    /// unscheduled or on a cordoned node.
+    /// The volume's node affinity, if any and known. It is fetched only in a single-member
+    /// cluster, or while the Pod is unscheduled or on a cordoned node.
     pub node_affinity: Option<NodeSelector>,
     /// Its volume is permanently lost.
     pub is_lost: bool,
@@ -514,7 +544,8 @@ pub struct CertificatesObservation {
     pub problem: Option<(String, String)>,
     /// The earliest expiry.
     pub next_expiry: Option<Timestamp>,
-    /// Secrets that the operator must write, because a certificate is missing, expires soon or lacks a required SAN.
+    /// Secrets that the operator must write, because a certificate is missing, expires soon or
+    /// lacks a required SAN.
     pub due: Vec<String>,
 }
 
@@ -542,8 +573,8 @@ pub struct BackupsObservation {
     pub has_schedule: bool,
     /// Reason and message if a schedule cannot run.
     pub schedule_problem: Option<(&'static str, String)>,
-    /// The earliest time at which any schedule is due, counting from its last good backup or its creation.
-    /// May be in the past.
+    /// The earliest time at which any schedule is due, counting from its last good backup or its
+    /// creation. May be in the past.
     pub next_due: Option<Timestamp>,
     /// The revision of the last complete backup, or 0.
     pub last_revision: i64,

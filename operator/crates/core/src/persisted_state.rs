@@ -6,10 +6,11 @@ use crate::action::StateUpdate;
 use crate::observation::{AlarmKind, Observation, PersistedState, RestoreRecord};
 use crate::rules::storage::quota_used_percent;
 
-/// How many member replacements are recorded: enough to enforce any sensible limit on replacements per hour.
+/// How many member replacements are recorded: enough to enforce any sensible limit on replacements
+/// per hour.
 const MAX_REPLACEMENTS: usize = 100;
-/// How many tasks are recorded. With maximum-length names, the records take a third of a ConfigMap's size limit, or
-/// half of it if all the tasks succeed.
+/// How many tasks are recorded. With maximum-length names, the records take a third of a
+/// ConfigMap's size limit, or half of it if all the tasks succeed.
 const MAX_STARTED_TASKS: usize = 1000;
 
 /// Returns the updated state. `observed` supplies the effective spec and template.
@@ -22,7 +23,9 @@ pub fn change_state(
     match change {
         StateUpdate::RecordClusterId(id) => {
             persisted.cluster_id = Some(*id);
-            let seed = observed.member(&persisted.seed).and_then(|seed| seed.pod.as_ref());
+            let seed = observed
+                .member(&persisted.seed)
+                .and_then(|seed| seed.pod.as_ref());
             let restore = seed.and_then(|pod| pod.restore_result.clone());
             persisted.predecessors = restore.unwrap_or_default().predecessors;
             // The first member is serving and is the only member, so the spec is known to be good.
@@ -51,7 +54,10 @@ pub fn change_state(
         }
         StateUpdate::ReplacementStarted(name) => {
             persisted.replacements.push((name.clone(), now));
-            let surplus = persisted.replacements.len().saturating_sub(MAX_REPLACEMENTS);
+            let surplus = persisted
+                .replacements
+                .len()
+                .saturating_sub(MAX_REPLACEMENTS);
             persisted.replacements.drain(..surplus);
         }
         StateUpdate::SetSurvivor(name) => {
@@ -74,15 +80,22 @@ pub fn change_state(
         StateUpdate::UsageDropped(percent) => persisted.live_data_percent = *percent,
         StateUpdate::TaskStarted { name, uid } => {
             persisted.started_tasks.push((name.clone(), uid.clone()));
-            let surplus = persisted.started_tasks.len().saturating_sub(MAX_STARTED_TASKS);
+            let surplus = persisted
+                .started_tasks
+                .len()
+                .saturating_sub(MAX_STARTED_TASKS);
             for (name, _) in persisted.started_tasks.drain(..surplus) {
-                persisted.succeeded_tasks.retain(|succeeded| *succeeded != name);
+                persisted
+                    .succeeded_tasks
+                    .retain(|succeeded| *succeeded != name);
             }
         }
         StateUpdate::TaskSucceeded(name) => persisted.succeeded_tasks.push(name.clone()),
         StateUpdate::Rebalance(None) => persisted.rebalance_attempts = None,
         StateUpdate::Rebalance(Some(name)) => {
-            let attempts = persisted.rebalance_attempts.map_or(0, |(attempts, _)| attempts);
+            let attempts = persisted
+                .rebalance_attempts
+                .map_or(0, |(attempts, _)| attempts);
             persisted.rebalance_attempts = Some((attempts.saturating_add(1), now));
             persisted.member_to_replace = Some(name.clone());
             persisted.is_relocating = true;
@@ -95,7 +108,8 @@ pub fn change_state(
             persisted.bad_template = None;
         }
         StateUpdate::BadTemplate(bad) => persisted.bad_template = Some(bad.clone()),
-        // Both restore steps check preconditions, so that a stale decision cannot discard the restored cluster.
+        // Both restore steps check preconditions, so that a stale decision cannot discard the
+        // restored cluster.
         StateUpdate::RestoreStarted(record) => {
             let restoring_id = persisted.restore.as_ref().map(|record| record.cluster_id);
             if persisted.cluster_id.or(restoring_id) == Some(record.cluster_id) {
@@ -103,7 +117,11 @@ pub fn change_state(
             }
         }
         StateUpdate::Rebootstrap(seed) => {
-            if !persisted.restore.as_ref().is_some_and(|r| r.is_retiring_members) {
+            if !persisted
+                .restore
+                .as_ref()
+                .is_some_and(|r| r.is_retiring_members)
+            {
                 return persisted;
             }
             return PersistedState {
@@ -117,9 +135,10 @@ pub fn change_state(
                 good_spec_uid: persisted.good_spec_uid,
                 good_template: persisted.good_template,
                 bad_template: persisted.bad_template,
-                restore: persisted
-                    .restore
-                    .map(|record| RestoreRecord { is_retiring_members: false, ..record }),
+                restore: persisted.restore.map(|record| RestoreRecord {
+                    is_retiring_members: false,
+                    ..record
+                }),
                 ..PersistedState::default()
             };
         }

@@ -18,8 +18,8 @@ use crate::step::Context;
 
 /// Rolling restarts wait while any member has more unapplied entries than this.
 const MAX_LAG_ENTRIES: u64 = 10_000;
-/// A voter with more unapplied entries than this is slow. The limit exceeds what a cluster commits between the probes
-/// of one reconcile pass. At this lag, etcd would send the voter a snapshot.
+/// A voter with more unapplied entries than this is slow. The limit exceeds what a cluster commits
+/// between the probes of one reconcile pass. At this lag, etcd would send the voter a snapshot.
 const SLOW_LAG_ENTRIES: u64 = 50_000;
 const _: () = assert!(SLOW_LAG_ENTRIES > MAX_LAG_ENTRIES);
 /// A member is slow if its status request, which needs no disk I/O, takes longer than this.
@@ -37,7 +37,8 @@ const START_FAILURE_REASONS: [&str; 8] = [
     "SignatureValidationFailed",
     "CreateContainerConfigError",
 ];
-/// How long a kubelet may take to acknowledge a new or terminated Pod before its node is reported as unresponsive.
+/// How long a kubelet may take to acknowledge a new or terminated Pod before its node is reported
+/// as unresponsive.
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sliding window of the replacement rate limit.
 const REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
@@ -55,7 +56,8 @@ pub(crate) fn voting_members(observed: &Observation) -> impl Iterator<Item = &Me
     observed.members.iter().filter(is_voter)
 }
 
-/// Returns the member list entry with this name, or `None` if there is none or the list is unavailable.
+/// Returns the member list entry with this name, or `None` if there is none or the list is
+/// unavailable.
 pub(crate) fn list_entry_by_name<'a>(
     observed: &'a Observation,
     name: &str,
@@ -73,7 +75,8 @@ pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
     desired + usize::from(is_listed)
 }
 
-/// Whether this member can be removed: the other healthy voters form a quorum, and no repair depends on it.
+/// Whether this member can be removed: the other healthy voters form a quorum, and no repair
+/// depends on it.
 pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let voters = voters(observed);
@@ -83,18 +86,22 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
         && !corruption_blocks_removal(context, listed)
 }
 
-/// Whether `listed` must not be removed because another voter is corrupt. If `listed` is failing too, its removal is
-/// blocked only while the corrupt voter can still be expected to repair itself. Otherwise, two failing disks would
-/// block each other's replacement.
+/// Whether `listed` must not be removed because another voter is corrupt. If `listed` is failing
+/// too, its removal is blocked only while the corrupt voter can still be expected to repair itself.
+/// Otherwise, two failing disks would block each other's replacement.
 pub(crate) fn corruption_blocks_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let has_intact_data = observed_member(observed, listed).is_some_and(|member| {
         member.probe.response().is_some() && damage(observed, member).is_none()
     });
-    let others = voters(observed).into_iter().filter(|other| other.id != listed.id);
-    others.filter_map(|other| observed_member(observed, other)).any(|other| {
-        is_repairing(context, other) || (has_intact_data && damage(observed, other).is_some())
-    })
+    let others = voters(observed)
+        .into_iter()
+        .filter(|other| other.id != listed.id);
+    others
+        .filter_map(|other| observed_member(observed, other))
+        .any(|other| {
+            is_repairing(context, other) || (has_intact_data && damage(observed, other).is_some())
+        })
 }
 
 /// Returns the reason of the Reconciling condition while a member is being added.
@@ -116,7 +123,8 @@ pub(crate) fn peer_url(context: &Context<'_>, name: &str) -> String {
     format!("{scheme}://{host}:{}", names::PEER_PORT)
 }
 
-/// Returns the initial cluster for a new member: the names and peer URLs of all members, including itself.
+/// Returns the initial cluster for a new member: the names and peer URLs of all members, including
+/// itself.
 pub(crate) fn initial_cluster_for_new_member(observed: &Observation) -> Vec<(String, String)> {
     let list = observed.member_list.iter().flatten();
     let mut members: Vec<_> = list
@@ -138,8 +146,8 @@ pub(crate) fn prefer_follower<'a>(
     members.min_by_key(|member| leader.is_some() && member.recorded_id == leader)
 }
 
-/// Picks a healthy voter to take over leadership from `from`, preferring voters that run the desired Pod template,
-/// then the highest applied index.
+/// Picks a healthy voter to take over leadership from `from`, preferring voters that run the
+/// desired Pod template, then the highest applied index.
 pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
     let observed = context.observed;
     voters(observed)
@@ -157,8 +165,8 @@ pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
         .map(|listed| listed.id)
 }
 
-/// Returns a leadership transfer away from this member, or `None` if it is not the leader or no healthy voter can take
-/// over.
+/// Returns a leadership transfer away from this member, or `None` if it is not the leader or no
+/// healthy voter can take over.
 pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Action> {
     let is_leader = context.observed.leader_id() == Some(from);
     let to = pick_transferee(context, from).filter(|_| is_leader)?;
@@ -173,8 +181,8 @@ pub(crate) fn is_outdated(observed: &Observation, member: &MemberObservation) ->
         && member.phase != MemberPhase::Recovering
 }
 
-/// Whether the member is down and has an outdated template. A member without a Pod counts as down: the old template may
-/// be why Kubernetes cannot create the Pod.
+/// Whether the member is down and has an outdated template. A member without a Pod counts as down:
+/// the old template may be why Kubernetes cannot create the Pod.
 pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObservation) -> bool {
     is_outdated(context.observed, member)
         && !is_repairing(context, member)
@@ -183,8 +191,9 @@ pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObserva
         && (member.pod.as_ref()).is_none_or(|pod| !pod.is_ready && is_pod_current(member))
 }
 
-/// Whether the member is running a new template that has not yet worked on any member. A failure may then be caused by
-/// the template rather than the member, and `roll_back_bad_template` will handle it.
+/// Whether the member is running a new template that has not yet worked on any member. A failure
+/// may then be caused by the template rather than the member, and `roll_back_bad_template` will
+/// handle it.
 pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;
     let good = context.persisted.good_template.as_ref();
@@ -195,7 +204,10 @@ pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bo
     let pod = member.pod.as_ref();
     is_template_new
         && has_template(member)
-        && !observed.members.iter().any(|m| has_template(m) && is_serving(m))
+        && !observed
+            .members
+            .iter()
+            .any(|m| has_template(m) && is_serving(m))
         && pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
 }
 
@@ -205,12 +217,14 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
         return Some(damage.message.to_owned());
     }
     let is_node_unresponsive = |pod: &PodObservation| {
-        pod.node_unresponsive_since.is_some_and(|since| context.has_elapsed(since, KUBELET_TIMEOUT))
+        pod.node_unresponsive_since
+            .is_some_and(|since| context.has_elapsed(since, KUBELET_TIMEOUT))
     };
     match (&member.probe, &member.pod) {
-        (_, Some(pod)) if is_node_unresponsive(pod) => {
-            Some(format!("its node {} is unresponsive", pod.node.as_deref().unwrap_or("(unknown)")))
-        }
+        (_, Some(pod)) if is_node_unresponsive(pod) => Some(format!(
+            "its node {} is unresponsive",
+            pod.node.as_deref().unwrap_or("(unknown)")
+        )),
         (_, Some(pod)) if pod.waiting_reason.is_some() => pod.waiting_reason.clone(),
         (_, None) => Some(match &member.pod_error {
             Some(rejection) => rejection.clone(),
@@ -253,7 +267,8 @@ pub(crate) fn has_lost_volume(member: &MemberObservation) -> bool {
     member.claim.as_ref().is_none_or(|claim| claim.is_lost)
 }
 
-/// Whether the PVC is unbound and has a different storage class from the spec. A PVC's class is immutable.
+/// Whether the PVC is unbound and has a different storage class from the spec. A PVC's class is
+/// immutable.
 pub(crate) fn is_pending_on_old_storage_class(
     context: &Context<'_>,
     member: &MemberObservation,
@@ -268,14 +283,22 @@ pub(crate) fn is_pending_on_old_storage_class(
 
 /// Whether the member must be replaced to get a volume of the spec's storage class.
 pub(crate) fn has_other_storage_class(context: &Context<'_>, member: &MemberObservation) -> bool {
-    let class = member.claim.as_ref().and_then(|claim| claim.storage_class.as_ref());
+    let class = member
+        .claim
+        .as_ref()
+        .and_then(|claim| claim.storage_class.as_ref());
     let desired = context.spec.storage.storage_class_name.as_ref();
-    class.zip(desired).is_some_and(|(class, desired)| class != desired)
+    class
+        .zip(desired)
+        .is_some_and(|(class, desired)| class != desired)
 }
 
 /// Returns how many entries the member has yet to apply to catch up, or 0 if it is not responding.
 fn lag_entries(observed: &Observation, member: &MemberObservation) -> u64 {
-    let highest_commit_index = observed.responses().map(|response| response.raft_index).max();
+    let highest_commit_index = observed
+        .responses()
+        .map(|response| response.raft_index)
+        .max();
     member.probe.response().map_or(0, |response| {
         let highest_commit_index = highest_commit_index.unwrap_or(0);
         highest_commit_index.saturating_sub(response.raft_applied_index)
@@ -294,12 +317,16 @@ pub(crate) fn is_catching_up(observed: &Observation, learner: &ProbeResponse) ->
     leader.is_some_and(|leader| learner.raft_index * 100 < leader.raft_index * CAUGHT_UP_PERCENT)
 }
 
-/// Returns why a serving voter is slow, if it is. The text goes into the status, so it must not vary between passes.
+/// Returns why a serving voter is slow, if it is. The text goes into the status, so it must not
+/// vary between passes.
 pub(crate) fn slow_reason(
     observed: &Observation,
     member: &MemberObservation,
 ) -> Option<&'static str> {
-    let response = member.probe.response().filter(|response| !response.is_learner)?;
+    let response = member
+        .probe
+        .response()
+        .filter(|response| !response.is_learner)?;
     if lag_entries(observed, member) > SLOW_LAG_ENTRIES {
         Some("it is far behind the others")
     } else if response.response_time > SLOW_RESPONSE {
@@ -309,8 +336,8 @@ pub(crate) fn slow_reason(
     }
 }
 
-/// Whether a member is damaged but can still be expected to repair itself. A repair is as much work as catching up a
-/// new member, so it gets the same timeout.
+/// Whether a member is damaged but can still be expected to repair itself. A repair is as much work
+/// as catching up a new member, so it gets the same timeout.
 pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;
     if damage(observed, member).is_none_or(|damage| damage.message.contains(FAILING_DISK_ADVICE)) {
@@ -320,8 +347,11 @@ pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) ->
         return true;
     };
     // A repair needs a quorum, so its timeout restarts when the quorum returns.
-    let available =
-        observed.previous_status.conditions.iter().find(|c| c.type_ == conditions::AVAILABLE);
+    let available = observed
+        .previous_status
+        .conditions
+        .iter()
+        .find(|c| c.type_ == conditions::AVAILABLE);
     let quorum_has_returned =
         observed.member_list.is_some() && available.is_some_and(|c| is_outage(&c.reason));
     let since = available.map_or(since, |c| since.max(c.last_transition_time.0));
@@ -349,14 +379,19 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     if has_lost_volume(member) {
         return Some(format!("the volume of {name} is gone"));
     }
-    // If Kubernetes cannot create this member's Pod, it could not create a Pod for a replacement either.
+    // If Kubernetes cannot create this member's Pod, it could not create a Pod for a replacement
+    // either.
     let pod = member.pod.as_ref()?;
-    // The readiness probe does a quorum read, so a member with a ready Pod works, even if the operator cannot reach it.
+    // The readiness probe does a quorum read, so a member with a ready Pod works, even if the
+    // operator cannot reach it.
     if pod.is_ready || is_down_and_outdated(context, member) || is_canary(context, member) {
         return None;
     }
     let waiting_reason = pod.waiting_reason.as_deref().unwrap_or_default();
-    if START_FAILURE_REASONS.iter().any(|reason| waiting_reason.starts_with(reason)) {
+    if START_FAILURE_REASONS
+        .iter()
+        .any(|reason| waiting_reason.starts_with(reason))
+    {
         return None;
     }
     let since = failing_since(context, member)?;
@@ -375,8 +410,9 @@ pub(crate) fn entered_state_at(
     states.contains(&member.state).then_some(since.0)
 }
 
-/// Returns when a voter stopped serving, or `None` if it is serving or repairing itself. A new Pod resets this time,
-/// because the Pod may have a different template, and its node may need to pull the image.
+/// Returns when a voter stopped serving, or `None` if it is serving or repairing itself. A new Pod
+/// resets this time, because the Pod may have a different template, and its node may need to pull
+/// the image.
 pub(crate) fn failing_since(
     context: &Context<'_>,
     member: &MemberObservation,
@@ -404,8 +440,9 @@ pub(crate) fn is_learner_stuck(context: &Context<'_>, member: &MemberObservation
 
 /// Whether a learner, or a first member that has not served, is on a lost node.
 ///
-/// Kubernetes does not reschedule the Pods of such a node. Abandoning the learner is safe: it does not count towards
-/// the quorum, and its name and volume are never reused, even if the node comes back.
+/// Kubernetes does not reschedule the Pods of such a node. Abandoning the learner is safe: it does
+/// not count towards the quorum, and its name and volume are never reused, even if the node comes
+/// back.
 pub(crate) fn is_on_lost_node(context: &Context<'_>, member: &MemberObservation) -> bool {
     let pod = member.pod.as_ref();
     member.probe.response().is_none()

@@ -5,12 +5,14 @@ pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Whether a voter can be removed: the other healthy voters must form a quorum of the remaining cluster.
+/// Whether a voter can be removed: the other healthy voters must form a quorum of the remaining
+/// cluster.
 pub(crate) fn removal_keeps_quorum(voters: usize, healthy_others: usize) -> bool {
     voters > 1 && healthy_others >= quorum(voters - 1)
 }
 
-/// Whether a healthy voter can be stopped temporarily: the others must form a quorum of the full cluster.
+/// Whether a healthy voter can be stopped temporarily: the others must form a quorum of the full
+/// cluster.
 pub(crate) fn stop_keeps_quorum(voters: usize, healthy_others: usize) -> bool {
     healthy_others >= quorum(voters)
 }

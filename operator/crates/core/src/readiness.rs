@@ -1,4 +1,5 @@
-//! The Ready, Reconciling and Stalled conditions, which Helm and Flux read through kstatus. Every CRD has all three.
+//! The Ready, Reconciling and Stalled conditions, which Helm and Flux read through kstatus. Every
+//! CRD has all three.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -22,22 +23,35 @@ enum State {
 
 impl Readiness {
     pub(crate) fn ready(reason: &str, message: impl Into<String>) -> Self {
-        Self { state: State::Ready, reason: reason.to_owned(), message: message.into() }
+        Self {
+            state: State::Ready,
+            reason: reason.to_owned(),
+            message: message.into(),
+        }
     }
 
     /// The object can become ready without a spec change.
     pub(crate) fn reconciling(reason: &str, message: impl Into<String>) -> Self {
-        Self { state: State::Reconciling, ..Self::ready(reason, message) }
+        Self {
+            state: State::Reconciling,
+            ..Self::ready(reason, message)
+        }
     }
 
     /// The object could not be checked, and the operator is retrying.
     pub(crate) fn unknown(reason: &str, message: impl Into<String>) -> Self {
-        Self { state: State::Unknown, ..Self::ready(reason, message) }
+        Self {
+            state: State::Unknown,
+            ..Self::ready(reason, message)
+        }
     }
 
     /// Manual intervention is needed. Tools stop waiting and report a failure.
     pub(crate) fn stalled(reason: &str, message: impl Into<String>) -> Self {
-        Self { state: State::Stalled, ..Self::ready(reason, message) }
+        Self {
+            state: State::Stalled,
+            ..Self::ready(reason, message)
+        }
     }
 
     /// Derives readiness from the phase of a task or backup.
@@ -47,7 +61,11 @@ impl Readiness {
             JobPhase::Succeeded => State::Ready,
             JobPhase::Failed | JobPhase::Rejected => State::Stalled,
         };
-        Self { state, reason: format!("{phase:?}"), message }
+        Self {
+            state,
+            reason: format!("{phase:?}"),
+            message,
+        }
     }
 
     /// Replaces the three conditions, moving them to the end of the list.
@@ -58,16 +76,32 @@ impl Readiness {
         previous: &[Condition],
         now: Timestamp,
     ) {
-        let Self { state, reason, message } = self;
+        let Self {
+            state,
+            reason,
+            message,
+        } = self;
         for (kind, status) in [
-            (READY, (state != State::Unknown).then_some(state == State::Ready)),
-            (RECONCILING, Some(matches!(state, State::Reconciling | State::Unknown))),
+            (
+                READY,
+                (state != State::Unknown).then_some(state == State::Ready),
+            ),
+            (
+                RECONCILING,
+                Some(matches!(state, State::Reconciling | State::Unknown)),
+            ),
             (STALLED, Some(state == State::Stalled)),
         ] {
             let has_message = kind == READY || status == Some(true);
-            let message = if has_message { message.clone() } else { String::new() };
+            let message = if has_message {
+                message.clone()
+            } else {
+                String::new()
+            };
             conditions.retain(|old| old.type_ != kind);
-            conditions.push(condition(kind, status, &reason, message, generation, previous, now));
+            conditions.push(condition(
+                kind, status, &reason, message, generation, previous, now,
+            ));
         }
     }
 }
@@ -104,7 +138,8 @@ pub(crate) fn condition(
     }
 }
 
-/// Truncates to whole seconds, as Kubernetes does, so that a written timestamp equals the one read back.
+/// Truncates to whole seconds, as Kubernetes does, so that a written timestamp equals the one read
+/// back.
 pub(crate) fn truncate_to_seconds(time: Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second()).unwrap_or(time)
 }

@@ -4,12 +4,14 @@ use jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::RestoreSource;
 use serde::{Deserialize, Serialize};
 
-/// A Pod template that was rolled back. The rollout is retried when the spec or the template changes. If an operator
-/// upgrade introduced the template, the rollout is also retried periodically.
+/// A Pod template that was rolled back. The rollout is retried when the spec or the template
+/// changes. If an operator upgrade introduced the template, the rollout is also retried
+/// periodically.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BadTemplate {
-    /// Generation of the spec. It restarts at 1 if the MetaStoreCluster is recreated, so the hash is compared too.
+    /// Generation of the spec. It restarts at 1 if the MetaStoreCluster is recreated, so the hash
+    /// is compared too.
     pub generation: i64,
     /// Hash of the template.
     pub template_hash: String,
@@ -22,11 +24,13 @@ pub struct BadTemplate {
 }
 
 impl BadTemplate {
-    /// Minimum delay before a template from an operator upgrade is retried, in this or any other cluster.
+    /// Minimum delay before a template from an operator upgrade is retried, in this or any other
+    /// cluster.
     const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
 
-    /// Whether the operator should retry a template that came with an operator upgrade, in case the cause was
-    /// transient, such as a registry outage. Retries back off, because each one takes a member down for minutes.
+    /// Whether the operator should retry a template that came with an operator upgrade, in case the
+    /// cause was transient, such as a registry outage. Retries back off, because each one takes
+    /// a member down for minutes.
     pub fn is_retry_due(&self, now: Timestamp) -> bool {
         let delay = self.last_failure.duration_since(self.first_failure);
         now.duration_since(self.last_failure) >= delay.max(Self::RETRY_INTERVAL)

@@ -15,7 +15,8 @@ pub(crate) fn spec_rejection(
 ) -> Option<(String, String)> {
     let reject = |reason: &str, message: String| Some((reason.to_owned(), message));
 
-    // After a failed rollout was rolled back, `spec` is the last known good spec and needs no further checks.
+    // After a failed rollout was rolled back, `spec` is the last known good spec and needs no
+    // further checks.
     if observed.rollback.is_some() {
         return None;
     }
@@ -57,7 +58,8 @@ pub(crate) fn spec_rejection(
     None
 }
 
-/// Returns an error if the cluster cannot bootstrap from the spec's backup, or was already bootstrapped without it.
+/// Returns an error if the cluster cannot bootstrap from the spec's backup, or was already
+/// bootstrapped without it.
 fn bootstrap_backup_error(
     spec: &ClusterSpec,
     observed: &Observation,
@@ -73,11 +75,14 @@ fn bootstrap_backup_error(
         }
     };
 
-    // `latestOrEmpty` accepts any data. And once this object has served its data, `bootstrap` no longer
-    // matters: the name of its backup may have been reused.
+    // `latestOrEmpty` accepts any data. And once this object has served its data, `bootstrap` no
+    // longer matters: the name of its backup may have been reused.
     let persisted = persisted?;
-    let accepts_any_data =
-        spec.bootstrap.restore.as_ref().is_some_and(|restore| restore.latest_or_empty.is_some());
+    let accepts_any_data = spec
+        .bootstrap
+        .restore
+        .as_ref()
+        .is_some_and(|restore| restore.latest_or_empty.is_some());
     let has_served = persisted.good_spec.is_some() && persisted.good_spec_uid == observed.uid;
     if accepts_any_data || has_served || persisted.restored_from.as_ref()? == desired {
         return None;
@@ -104,8 +109,9 @@ fn bootstrap_backup_error(
 /// Returns an error if the spec lowers the quota so far that the store would be full.
 fn quota_error(observed: &Observation) -> Option<String> {
     let current = capacity(observed)?;
-    let desired =
-        i64::try_from(observed.quota_bytes).ok().filter(|it| *it < current.quota_bytes)?;
+    let desired = i64::try_from(observed.quota_bytes)
+        .ok()
+        .filter(|it| *it < current.quota_bytes)?;
 
     let used = current.quota_used_bytes;
     (used.saturating_mul(100) >= desired.saturating_mul(FULL_PERCENT.cast_signed())).then(|| {
@@ -116,11 +122,15 @@ fn quota_error(observed: &Observation) -> Option<String> {
     })
 }
 
-/// Returns an error if `bootstrap.restore` was removed before the restore finished, since the seed (the first member)
-/// would restart empty. The restore continues, and the spec is accepted once the seed responds.
+/// Returns an error if `bootstrap.restore` was removed before the restore finished, since the seed
+/// (the first member) would restart empty. The restore continues, and the spec is accepted once the
+/// seed responds.
 fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
     let persisted = observed.persisted.as_ref()?;
-    let backup = persisted.restored_from.as_ref().filter(|backup| !backup.is_empty())?;
+    let backup = persisted
+        .restored_from
+        .as_ref()
+        .filter(|backup| !backup.is_empty())?;
     let seed = observed.member(&persisted.seed);
     let has_data = persisted.cluster_id.is_some()
         || seed.is_some_and(|member| {

@@ -23,14 +23,15 @@ pub struct RetentionCandidate {
     pub has_failed_verification: bool,
     /// The backup passed a test restore.
     pub is_verified: bool,
-    /// Id of the cluster it was taken from, or of the one that was restored from it. Empty if unknown.
+    /// Id of the cluster it was taken from, or of the one that was restored from it. Empty if
+    /// unknown.
     pub cluster_id: String,
 }
 
 /// Returns the names of the backups that no rule keeps.
 ///
-/// The rules apply per cluster id: after a total loss, backups of a new, empty cluster with the same name must not
-/// displace the old cluster's backups.
+/// The rules apply per cluster id: after a total loss, backups of a new, empty cluster with the
+/// same name must not displace the old cluster's backups.
 pub fn expired_backups(
     backups: &[RetentionCandidate],
     rules: &RetentionSpec,
@@ -62,7 +63,8 @@ pub struct PruneRequest {
     pub referenced: Vec<String>,
 }
 
-/// Returns the artifacts of predecessors that no rule keeps. `stored` lists the cluster's directory.
+/// Returns the artifacts of predecessors that no rule keeps. `stored` lists the cluster's
+/// directory.
 ///
 /// Another Kubernetes cluster may use the same directory, and a restore may be a drill beside the
 /// running original. So nothing expires while another cluster's schedule is running, and never the
@@ -73,7 +75,9 @@ pub fn plan_prune(
     now: Timestamp,
 ) -> (Vec<String>, PruneReport) {
     let was_replaced = |predecessor: &&Predecessor| {
-        let backups = stored.iter().filter(|backup| backup.cluster_id() == predecessor.id);
+        let backups = stored
+            .iter()
+            .filter(|backup| backup.cluster_id() == predecessor.id);
         let last = backups.map(|backup| backup.taken_at).max();
         predecessor.id != request.cluster_id
             && last.is_some_and(|last| last <= predecessor.restored_at)
@@ -83,17 +87,24 @@ pub fn plan_prune(
 
     let is_own = |backup: &StoredBackup| backup.cluster_id() == request.cluster_id;
     let is_earlier = |backup: &StoredBackup| covered_ids.iter().any(|id| id == backup.cluster_id());
-    let scheduled =
-        stored.iter().filter(|it| it.manifest.origin.schedule.as_ref() == Some(&request.schedule));
-    let earlier: Vec<_> = scheduled.clone().filter(|backup| is_earlier(backup)).collect();
+    let scheduled = stored
+        .iter()
+        .filter(|it| it.manifest.origin.schedule.as_ref() == Some(&request.schedule));
+    let earlier: Vec<_> = scheduled
+        .clone()
+        .filter(|backup| is_earlier(backup))
+        .collect();
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
 
     let others = stored.iter().filter(|backup| !is_own(backup));
     let running = others.filter_map(|it| Some((it.manifest.origin.abandoned_at?, it.cluster_id())));
     if let Some((until, id)) = running.max().filter(|(until, _)| *until > now) {
         let message = format!("deleted nothing: the cluster {id} counts as running until {until}");
-        let report =
-            PruneReport { covered_ids: Vec::new(), remaining: count(earlier.len()), message };
+        let report = PruneReport {
+            covered_ids: Vec::new(),
+            remaining: count(earlier.len()),
+            message,
+        };
         return (Vec::new(), report);
     }
 
@@ -105,9 +116,20 @@ pub fn plan_prune(
         earlier.iter().any(|it| it.artifact == *artifact) && !request.referenced.contains(artifact)
     });
 
-    let message = format!("deleted {} of {} earlier backups", expired.len(), earlier.len());
+    let message = format!(
+        "deleted {} of {} earlier backups",
+        expired.len(),
+        earlier.len()
+    );
     let remaining = count(earlier.len() - expired.len());
-    (expired, PruneReport { covered_ids, remaining, message })
+    (
+        expired,
+        PruneReport {
+            covered_ids,
+            remaining,
+            message,
+        },
+    )
 }
 
 fn stored_candidate(backup: &StoredBackup) -> RetentionCandidate {
@@ -123,9 +145,10 @@ fn stored_candidate(backup: &StoredBackup) -> RetentionCandidate {
     }
 }
 
-/// The newest complete backup and the newest verified one are always kept. Backups that failed verification are counted
-/// separately: they may be the only copy from their period, but must not displace a good backup. A backup whose upload
-/// failed expires once a newer complete backup exists.
+/// The newest complete backup and the newest verified one are always kept. Backups that failed
+/// verification are counted separately: they may be the only copy from their period, but must not
+/// displace a good backup. A backup whose upload failed expires once a newer complete backup
+/// exists.
 fn expired_in_cluster(
     backups: &[&RetentionCandidate],
     rules: &RetentionSpec,
@@ -200,7 +223,9 @@ mod tests {
     }
 
     fn daily_backups(days: u32) -> Vec<RetentionCandidate> {
-        (1..=days).map(|day| backup(&format!("2026-01-{day:02}T00:00:00Z"))).collect()
+        (1..=days)
+            .map(|day| backup(&format!("2026-01-{day:02}T00:00:00Z")))
+            .collect()
     }
 
     fn expired(backups: &[RetentionCandidate], rules: &RetentionSpec) -> Vec<String> {
@@ -208,7 +233,13 @@ mod tests {
     }
 
     fn rules(keep_last: u32, hourly: u32, daily: u32, weekly: u32, monthly: u32) -> RetentionSpec {
-        RetentionSpec { keep_last, hourly, daily, weekly, monthly }
+        RetentionSpec {
+            keep_last,
+            hourly,
+            daily,
+            weekly,
+            monthly,
+        }
     }
 
     #[test]
@@ -221,8 +252,14 @@ mod tests {
         ];
         let pruned = |rules| expired(&all, &rules);
         assert_eq!(pruned(rules(4, 0, 0, 0, 0)), Vec::<String>::new());
-        assert_eq!(pruned(rules(0, 0, 2, 0, 0)), ["2026-01-31T23:00:00Z", "2026-02-01T01:00:00Z"]);
-        assert_eq!(pruned(rules(0, 0, 0, 0, 2)), ["2026-02-01T01:00:00Z", "2026-02-01T02:00:00Z"]);
+        assert_eq!(
+            pruned(rules(0, 0, 2, 0, 0)),
+            ["2026-01-31T23:00:00Z", "2026-02-01T01:00:00Z"]
+        );
+        assert_eq!(
+            pruned(rules(0, 0, 0, 0, 2)),
+            ["2026-02-01T01:00:00Z", "2026-02-01T02:00:00Z"]
+        );
         assert_eq!(pruned(rules(0, 0, 0, 0, 0)).len(), 3);
     }
 
@@ -231,8 +268,12 @@ mod tests {
         let mut all = daily_backups(3);
         all[0].is_complete = false;
         all[2].is_complete = false;
-        // A failed backup expires if it is older than the newest complete backup. Otherwise it is kept for inspection.
-        assert_eq!(expired(&all, &rules(0, 0, 0, 0, 0)), ["2026-01-01T00:00:00Z"]);
+        // A failed backup expires if it is older than the newest complete backup. Otherwise it is
+        // kept for inspection.
+        assert_eq!(
+            expired(&all, &rules(0, 0, 0, 0, 0)),
+            ["2026-01-01T00:00:00Z"]
+        );
     }
 
     /// Verification may fail for weeks, for example if its Pods keep being evicted.
@@ -243,7 +284,10 @@ mod tests {
             backup.is_complete = false;
             backup.has_failed_verification = true;
         }
-        assert_eq!(expired(&all, &rules(2, 0, 0, 0, 0)), ["2026-01-02T00:00:00Z"]);
+        assert_eq!(
+            expired(&all, &rules(2, 0, 0, 0, 0)),
+            ["2026-01-02T00:00:00Z"]
+        );
         assert_eq!(expired(&all, &rules(0, 0, 3, 0, 0)).len(), 0);
     }
 
@@ -262,6 +306,9 @@ mod tests {
     fn newest_verified_backup_is_kept() {
         let mut all = daily_backups(3);
         all[1].is_verified = true;
-        assert_eq!(expired(&all, &rules(1, 0, 0, 0, 0)), ["2026-01-01T00:00:00Z"]);
+        assert_eq!(
+            expired(&all, &rules(1, 0, 0, 0, 0)),
+            ["2026-01-01T00:00:00Z"]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Limits how many clusters an operator upgrade rolls at once, so that a bad template does not break all of them.
+//! Limits how many clusters an operator upgrade rolls at once, so that a bad template does not
+//! break all of them.
 
 use std::collections::BTreeSet;
 
@@ -26,11 +27,15 @@ pub struct RolloutLimiter {
 impl RolloutLimiter {
     /// Allows at most `max_clusters` concurrent rollouts; 0 means unlimited.
     pub fn new(max_clusters: usize) -> Self {
-        Self { max_clusters, first_reconcile_at: None, clusters: BTreeSet::new() }
+        Self {
+            max_clusters,
+            first_reconcile_at: None,
+            clusters: BTreeSet::new(),
+        }
     }
 
-    /// Whether this cluster's members may restart. Also takes a slot for a rollout in progress, and releases it once
-    /// the rollout has finished or cannot proceed.
+    /// Whether this cluster's members may restart. Also takes a slot for a rollout in progress, and
+    /// releases it once the rollout has finished or cannot proceed.
     pub fn may_roll(
         &mut self,
         name: &ClusterName,
@@ -47,8 +52,8 @@ impl RolloutLimiter {
             |member: &MemberObservation| member.template_hash == observed.desired_template_hash;
         let rollback = observed.rollback.as_ref();
         if rollback.is_some_and(|(reason, _)| reason == reasons::OPERATOR_ROLLED_BACK) {
-            // Hold the slot for a while after a rollback: the new operator's Pod template may break the other clusters
-            // too.
+            // Hold the slot for a while after a rollback: the new operator's Pod template may break
+            // the other clusters too.
             let persisted = observed.persisted.as_ref();
             let bad_template = persisted.and_then(|persisted| persisted.bad_template.as_ref());
             if bad_template.is_some_and(|bad_template| bad_template.blocks_other_rollouts(now)) {
@@ -77,9 +82,11 @@ impl RolloutLimiter {
             || self.clusters.len() < self.max_clusters
     }
 
-    /// Takes a slot if the action needs one. Returns false if another cluster has just taken the last slot.
+    /// Takes a slot if the action needs one. Returns false if another cluster has just taken the
+    /// last slot.
     ///
-    /// A member that is down needs no slot: restarting it disrupts no client and says nothing about the template.
+    /// A member that is down needs no slot: restarting it disrupts no client and says nothing about
+    /// the template.
     pub fn admit(&mut self, name: &ClusterName, observed: &Observation, action: &Action) -> bool {
         let is_serving = |member: &String| {
             let member = observed.member(member);

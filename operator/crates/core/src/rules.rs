@@ -1,7 +1,7 @@
 //! The rules, grouped by topic. `decide.rs` defines their order.
 //!
-//! A rule is a function that returns one step, or `None` if it has nothing to do. Its comment explains why the step is
-//! safe.
+//! A rule is a function that returns one step, or `None` if it has nothing to do. Its comment
+//! explains why the step is safe.
 
 pub(crate) mod history;
 pub(crate) mod lifecycle;

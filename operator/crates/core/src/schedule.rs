@@ -31,7 +31,8 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// A [`ScheduleError`] for an invalid argument, or a date such as February 30. The user must fix it.
+    /// A [`ScheduleError`] for an invalid argument, or a date such as February 30. The user must
+    /// fix it.
     pub fn parse(expression: &str, time_zone: &str) -> Result<Self, ScheduleError> {
         let cron = Cron::from_str(expression)
             .map_err(|error| ScheduleError::Expression(expression.to_owned(), error))?;
@@ -59,14 +60,16 @@ impl Schedule {
     }
 }
 
-/// Whether maintenance may run now. Always true without a window. Always false for an invalid window.
+/// Whether maintenance may run now. Always true without a window. Always false for an invalid
+/// window.
 pub fn is_window_open(window: &Option<MaintenanceWindow>, now: Timestamp) -> bool {
     let Some(window) = window else {
         return true;
     };
-    let (Ok(schedule), Some(duration)) =
-        (Schedule::parse(&window.schedule, &window.time_zone), window.duration.parse())
-    else {
+    let (Ok(schedule), Some(duration)) = (
+        Schedule::parse(&window.schedule, &window.time_zone),
+        window.duration.parse(),
+    ) else {
         return false;
     };
     schedule

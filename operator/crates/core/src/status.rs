@@ -1,4 +1,5 @@
-//! Derives a cluster's status from an observation. The status is written even if the reconcile step fails.
+//! Derives a cluster's status from an observation. The status is written even if the reconcile step
+//! fails.
 
 use std::time::Duration;
 
@@ -46,7 +47,9 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
     let voters = voters(observed).len();
     let learners = observed.member_list.as_ref().map_or(0, Vec::len) - voters;
     let cluster_id = context.persisted.cluster_id;
-    let mut storage_versions = observed.responses().map(|response| &response.storage_version);
+    let mut storage_versions = observed
+        .responses()
+        .map(|response| &response.storage_version);
     let mut status = ClusterStatus {
         observed_generation: Some(observed.generation),
         phase: Phase::Pending,
@@ -54,7 +57,9 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         cluster_id: cluster_id.map(|id| format!("{id:x}")),
         leader: observed.leader_name(),
         version: oldest_version(observed),
-        storage_version: storage_versions.find(|version| !version.is_empty()).cloned(),
+        storage_version: storage_versions
+            .find(|version| !version.is_empty())
+            .cloned(),
         replicas: to_i32(observed.members.len()),
         ready_replicas: to_i32(ready),
         voters: to_i32(voters),
@@ -69,14 +74,20 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         ),
         members,
         operation: operation(context, why),
-        mirror: observed.mirror.clone().or(observed.previous_status.mirror.clone()),
+        mirror: observed
+            .mirror
+            .clone()
+            .or(observed.previous_status.mirror.clone()),
         capacity: capacity(observed),
         alarms: alarms(observed),
         backup: observed.backups.last_verified.clone(),
         history: history::status(context),
-        certificates: observed.certificates.is_enabled.then(|| CertificatesStatus {
-            next_expiry: observed.certificates.next_expiry.map(Time),
-        }),
+        certificates: observed
+            .certificates
+            .is_enabled
+            .then(|| CertificatesStatus {
+                next_expiry: observed.certificates.next_expiry.map(Time),
+            }),
         endpoint: Some(endpoint(context)),
         conditions: Vec::new(),
     };
@@ -95,8 +106,8 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
     let listed = list_entry_of(observed, member);
     let (state, message) = member_state(context, member);
     let previous = observed.previous_member_status(&member.name);
-    // Keep `since` while a member moves between failing states. Reset it after a successful repair, so that the member
-    // has time to become ready before it is replaced.
+    // Keep `since` while a member moves between failing states. Reset it after a successful repair,
+    // so that the member has time to become ready before it is replaced.
     let is_still_failing = damage_reason(state).is_some()
         || (state == MemberState::Unhealthy && lacks_storage_report(member));
     let since = previous
@@ -143,7 +154,10 @@ fn member_state(
 ) -> (MemberState, Option<String>) {
     let observed = context.observed;
     if member.is_fenced {
-        return (MemberState::Fenced, Some("stopped until it is replaced".into()));
+        return (
+            MemberState::Fenced,
+            Some("stopped until it is replaced".into()),
+        );
     }
     if member.desired_replicas == 0 {
         return (MemberState::Stopped, None);
@@ -167,21 +181,35 @@ fn version(member: &MemberObservation) -> Option<&String> {
 }
 
 fn oldest_version(observed: &Observation) -> Option<String> {
-    observed.members.iter().filter_map(version).min_by_key(|tag| Version::parse(tag)).cloned()
+    observed
+        .members
+        .iter()
+        .filter_map(version)
+        .min_by_key(|tag| Version::parse(tag))
+        .cloned()
 }
 
 fn alarms(observed: &Observation) -> Vec<String> {
-    observed.alarms.iter().map(|alarm| format!("{} on {:x}", alarm.kind, alarm.member_id)).collect()
+    observed
+        .alarms
+        .iter()
+        .map(|alarm| format!("{} on {:x}", alarm.kind, alarm.member_id))
+        .collect()
 }
 
 fn endpoint(context: &Context<'_>) -> String {
-    let Observation { cluster, namespace, .. } = context.observed;
+    let Observation {
+        cluster, namespace, ..
+    } = context.observed;
     let scheme = context.spec.tls.client.mode.schemes()[0];
     let domain = match context.spec.cluster_domain.as_str() {
         "" => String::new(),
         domain => format!(".{domain}"),
     };
-    format!("{scheme}://{cluster}.{namespace}.svc{domain}:{}", names::CLIENT_PORT)
+    format!(
+        "{scheme}://{cluster}.{namespace}.svc{domain}:{}",
+        names::CLIENT_PORT
+    )
 }
 
 fn operation(context: &Context<'_>, why: &Explanation) -> Option<OperationStatus> {
@@ -207,15 +235,27 @@ struct ConditionDraft {
 }
 
 fn true_condition(reason: &str, message: impl Into<String>) -> ConditionDraft {
-    ConditionDraft { is_true: Some(true), reason: reason.to_owned(), message: message.into() }
+    ConditionDraft {
+        is_true: Some(true),
+        reason: reason.to_owned(),
+        message: message.into(),
+    }
 }
 
 fn false_condition(reason: &str, message: impl Into<String>) -> ConditionDraft {
-    ConditionDraft { is_true: Some(false), reason: reason.to_owned(), message: message.into() }
+    ConditionDraft {
+        is_true: Some(false),
+        reason: reason.to_owned(),
+        message: message.into(),
+    }
 }
 
 fn unknown_condition(reason: &str, message: impl Into<String>) -> ConditionDraft {
-    ConditionDraft { is_true: None, reason: reason.to_owned(), message: message.into() }
+    ConditionDraft {
+        is_true: None,
+        reason: reason.to_owned(),
+        message: message.into(),
+    }
 }
 
 fn as_expected(message: impl Into<String>) -> ConditionDraft {
@@ -227,29 +267,60 @@ fn all_conditions(
     why: &Explanation,
     status: &ClusterStatus,
 ) -> Vec<Condition> {
-    let (generation, previous) =
-        (context.observed.generation, &context.observed.previous_status.conditions);
+    let (generation, previous) = (
+        context.observed.generation,
+        &context.observed.previous_status.conditions,
+    );
     let drafts = [
         (conditions::ACCEPTED, accepted(context)),
         (conditions::AVAILABLE, available(context, why, status)),
-        (conditions::ALL_MEMBERS_READY, all_members_ready(context, why, status)),
-        (conditions::ALL_MEMBERS_UPDATED, all_members_updated(context)),
-        (conditions::CLUSTER_ID_CONSISTENT, cluster_id_consistent(context)),
-        (conditions::STORAGE_HEALTHY, storage_healthy(context, status)),
+        (
+            conditions::ALL_MEMBERS_READY,
+            all_members_ready(context, why, status),
+        ),
+        (
+            conditions::ALL_MEMBERS_UPDATED,
+            all_members_updated(context),
+        ),
+        (
+            conditions::CLUSTER_ID_CONSISTENT,
+            cluster_id_consistent(context),
+        ),
+        (
+            conditions::STORAGE_HEALTHY,
+            storage_healthy(context, status),
+        ),
         (conditions::BACKUP_HEALTHY, backup_healthy(context, status)),
         (conditions::CERTIFICATES_READY, certificates_ready(context)),
         (conditions::MEMBERS_SPREAD, members_spread(context)),
         (conditions::PAUSED, paused(context)),
     ];
-    let mut all = Vec::from(drafts.map(|(kind, ConditionDraft { is_true, reason, message })| {
-        condition(kind, is_true, &reason, message, generation, previous, context.now)
-    }));
+    let mut all = Vec::from(drafts.map(
+        |(
+            kind,
+            ConditionDraft {
+                is_true,
+                reason,
+                message,
+            },
+        )| {
+            condition(
+                kind,
+                is_true,
+                &reason,
+                message,
+                generation,
+                previous,
+                context.now,
+            )
+        },
+    ));
     readiness(context, status, &all).write(&mut all, generation, previous, context.now);
     all
 }
 
-/// Summarizes the other conditions. Backups and member spread are excluded: a problem with either must not make Helm or
-/// a GitOps tool report a failed rollout.
+/// Summarizes the other conditions. Backups and member spread are excluded: a problem with either
+/// must not make Helm or a GitOps tool report a failed rollout.
 fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -> Readiness {
     let (spec, observed) = (context.spec, context.observed);
     let find_unmet = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
@@ -257,7 +328,8 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     let reconciling = |cause: &Condition| Readiness::reconciling(&cause.reason, &cause.message);
     if let Some(cause) = find_unmet(conditions::ACCEPTED) {
         match cause.reason.as_str() {
-            // Not a failure: the cluster still matches its spec, and the user cannot fix the operator's template.
+            // Not a failure: the cluster still matches its spec, and the user cannot fix the
+            // operator's template.
             reasons::OPERATOR_ROLLED_BACK | reasons::DUPLICATE_OPERATOR => {}
             // The same Helm release may still create the object or install cert-manager.
             reasons::SECRET_NOT_FOUND
@@ -289,12 +361,18 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
         return Readiness::reconciling(&operation.operation, &operation.step);
     }
     let cause = find_unmet(conditions::AVAILABLE)
-        .or_else(|| [reasons::NOSPACE, reasons::CORRUPT].into_iter().find_map(find_by_reason))
+        .or_else(|| {
+            [reasons::NOSPACE, reasons::CORRUPT]
+                .into_iter()
+                .find_map(find_by_reason)
+        })
         .or_else(|| {
             find_unmet(conditions::ALL_MEMBERS_READY).filter(|c| c.reason != reasons::MEMBER_SLOW)
         })
         .or_else(|| {
-            [reasons::RESIZE_PENDING, reasons::CLAIM_DELETED].into_iter().find_map(find_by_reason)
+            [reasons::RESIZE_PENDING, reasons::CLAIM_DELETED]
+                .into_iter()
+                .find_map(find_by_reason)
         });
     if let Some(cause) = cause {
         return reconciling(cause);
@@ -304,7 +382,11 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
         return Readiness::reconciling(reasons::UPDATING, message);
     }
     // Between two replacements, the cluster briefly has no operation.
-    if observed.members.iter().any(|member| has_other_storage_class(context, member)) {
+    if observed
+        .members
+        .iter()
+        .any(|member| has_other_storage_class(context, member))
+    {
         let message = "members are replaced to get the new storage class";
         if !is_window_open(&spec.maintenance.window, context.now) {
             return Readiness::ready(
@@ -327,7 +409,10 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
             || Readiness::reconciling(reasons::UPDATING, "enabling TLS between members");
         return outdated.map_or_else(enabling_tls, reconciling);
     }
-    Readiness::ready(reasons::AS_EXPECTED, "the cluster is serving and matches its spec")
+    Readiness::ready(
+        reasons::AS_EXPECTED,
+        "the cluster is serving and matches its spec",
+    )
 }
 
 fn members_spread(context: &Context<'_>) -> ConditionDraft {
@@ -335,12 +420,18 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
         return true_condition(reasons::DISABLED, "spreading is disabled");
     }
     match domains_with_quorum(context).first() {
-        Some(FailureDomain { key: HOSTNAME, value, .. }) => {
-            false_condition(reasons::QUORUM_ON_ONE_NODE, format!("a quorum runs on {value}"))
-        }
-        Some(FailureDomain { key, value, .. }) => {
-            false_condition(reasons::QUORUM_IN_ONE_ZONE, format!("a quorum runs in {key}={value}"))
-        }
+        Some(FailureDomain {
+            key: HOSTNAME,
+            value,
+            ..
+        }) => false_condition(
+            reasons::QUORUM_ON_ONE_NODE,
+            format!("a quorum runs on {value}"),
+        ),
+        Some(FailureDomain { key, value, .. }) => false_condition(
+            reasons::QUORUM_IN_ONE_ZONE,
+            format!("a quorum runs in {key}={value}"),
+        ),
         None if !is_placement_known(context) => unknown_condition(
             reasons::UNKNOWN,
             "not all members have a node yet, or the voters are unknown",
@@ -381,7 +472,11 @@ fn unapplied_setting(observed: &Observation) -> Option<(&'static str, String)> {
         );
         (reasons::DUPLICATE_OPERATOR, message)
     });
-    observed.unapplied_setting.clone().or(missing_store).or(duplicate_operator)
+    observed
+        .unapplied_setting
+        .clone()
+        .or(missing_store)
+        .or(duplicate_operator)
 }
 
 fn is_placement_known(context: &Context<'_>) -> bool {
@@ -409,7 +504,10 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
                 let message = "the Service for clients does not exist yet";
                 false_condition(reasons::BOOTSTRAPPING, message)
             } else if status.ready_replicas == 0 {
-                false_condition(reasons::MEMBERS_NOT_READY, "the Service has no ready member")
+                false_condition(
+                    reasons::MEMBERS_NOT_READY,
+                    "the Service has no ready member",
+                )
             } else {
                 as_expected("the cluster has a quorum")
             }
@@ -441,7 +539,10 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
             };
             false_condition(
                 reason,
-                format!("{responses} of {} members are responding", observed.members.len()),
+                format!(
+                    "{responses} of {} members are responding",
+                    observed.members.len()
+                ),
             )
         }
     }
@@ -455,7 +556,12 @@ fn overdue_operation(context: &Context<'_>, status: &ClusterStatus) -> Option<St
 
     let is_overdue =
         context.now > started && context.now.duration_since(started).unsigned_abs() > limit;
-    is_overdue.then(|| format!("{} since {started}: {}", operation.operation, operation.step))
+    is_overdue.then(|| {
+        format!(
+            "{} since {started}: {}",
+            operation.operation, operation.step
+        )
+    })
 }
 
 /// Returns the AllMembersReady condition if a member has a problem, as opposed to a planned change.
@@ -468,7 +574,10 @@ fn member_problem(
         return Some(false_condition(reason, why.text.clone()));
     }
     if context.spec.hibernated {
-        return Some(false_condition(reasons::HIBERNATED, "the cluster is hibernated"));
+        return Some(false_condition(
+            reasons::HIBERNATED,
+            "the cluster is hibernated",
+        ));
     }
 
     // A member that is restarting for a rolling update will be back shortly.
@@ -496,16 +605,30 @@ fn member_problem(
         ));
     }
     let is_rolling = status.members.iter().any(|m| is_restarting(&m.name));
-    if !is_rolling && matches!(context.health, ClusterHealth::Degraded | ClusterHealth::QuorumLost)
+    if !is_rolling
+        && matches!(
+            context.health,
+            ClusterHealth::Degraded | ClusterHealth::QuorumLost
+        )
     {
-        return Some(false_condition(reasons::MEMBER_DOWN, "a member has no StatefulSet"));
+        return Some(false_condition(
+            reasons::MEMBER_DOWN,
+            "a member has no StatefulSet",
+        ));
     }
     let is_slow = |m: &&MemberStatus| {
         let since = m.since.as_ref().filter(|_| m.state == MemberState::Slow);
         since.is_some_and(|since| context.has_elapsed(since.0, context.unhealthy_after()))
     };
-    let slow = status.members.iter().find(is_slow).filter(|_| has_all_members(context, status))?;
-    Some(false_condition(reasons::MEMBER_SLOW, format_name_and_message(slow)))
+    let slow = status
+        .members
+        .iter()
+        .find(is_slow)
+        .filter(|_| has_all_members(context, status))?;
+    Some(false_condition(
+        reasons::MEMBER_SLOW,
+        format_name_and_message(slow),
+    ))
 }
 
 fn format_name_and_message(member: &MemberStatus) -> String {
@@ -518,7 +641,11 @@ fn format_name_and_message(member: &MemberStatus) -> String {
 /// Returns the condition reason if any member is corrupt or repairing. Corrupt takes precedence.
 fn worst_damage(status: &ClusterStatus) -> Option<&'static str> {
     let is_present = |state: &MemberState| status.members.iter().any(|m| m.state == *state);
-    damage_reason([MemberState::Corrupt, MemberState::Repairing].into_iter().find(is_present)?)
+    damage_reason(
+        [MemberState::Corrupt, MemberState::Repairing]
+            .into_iter()
+            .find(is_present)?,
+    )
 }
 
 fn has_all_members(context: &Context<'_>, status: &ClusterStatus) -> bool {
@@ -535,7 +662,10 @@ fn all_members_ready(
     } else if has_all_members(context, status) {
         as_expected("every member is serving")
     } else {
-        false_condition(reasons::MEMBERS_NOT_READY, format!("{} members are ready", status.ready))
+        false_condition(
+            reasons::MEMBERS_NOT_READY,
+            format!("{} members are ready", status.ready),
+        )
     }
 }
 
@@ -543,7 +673,9 @@ fn all_members_updated(context: &Context<'_>) -> ConditionDraft {
     let observed = context.observed;
     let outdated = observed.members.iter().filter(|m| {
         m.template_hash != observed.desired_template_hash
-            || m.pod.as_ref().is_some_and(|pod| pod.template_hash != m.template_hash)
+            || m.pod
+                .as_ref()
+                .is_some_and(|pod| pod.template_hash != m.template_hash)
     });
     let outdated: Vec<_> = outdated.map(|m| m.name.as_str()).collect();
     if observed.members.is_empty() {
@@ -578,16 +710,25 @@ fn cluster_id_consistent(context: &Context<'_>) -> ConditionDraft {
 fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
     let observed = context.observed;
     if observed.alarm(AlarmKind::Nospace).is_some() {
-        return false_condition(reasons::NOSPACE, "the store is full and is rejecting writes");
+        return false_condition(
+            reasons::NOSPACE,
+            "the store is full and is rejecting writes",
+        );
     }
     if observed.alarm(AlarmKind::Corrupt).is_some() {
         return false_condition(reasons::CORRUPT, "a member's data differs from the others'");
     }
     if let Some(reason) = worst_damage(status) {
-        let damaged = status.members.iter().filter(|m| damage_reason(m.state).is_some());
+        let damaged = status
+            .members
+            .iter()
+            .filter(|m| damage_reason(m.state).is_some());
         return false_condition(
             reason,
-            damaged.map(format_name_and_message).collect::<Vec<_>>().join("; "),
+            damaged
+                .map(format_name_and_message)
+                .collect::<Vec<_>>()
+                .join("; "),
         );
     }
     let is_running = |m: &&MemberObservation| m.desired_replicas != 0;
@@ -595,8 +736,10 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
     let affected = affected.filter(|m| is_claim_terminating(m) || has_lost_volume(m));
     let affected: Vec<_> = affected.map(|m| m.name.as_str()).collect();
     if !affected.is_empty() {
-        let message =
-            format!("the volume is gone or will be deleted with its Pod: {}", affected.join(", "));
+        let message = format!(
+            "the volume is gone or will be deleted with its Pod: {}",
+            affected.join(", ")
+        );
         return false_condition(reasons::CLAIM_DELETED, message);
     }
     let members = observed.members.iter();
@@ -616,7 +759,11 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
             format!("volume expansion is pending: {}", expanding.join(", ")),
         );
     }
-    match status.capacity.as_ref().filter(|_| observed.responses().next().is_some()) {
+    match status
+        .capacity
+        .as_ref()
+        .filter(|_| observed.responses().next().is_some())
+    {
         Some(capacity) if capacity.quota_used_percent >= NEAR_QUOTA_PERCENT => false_condition(
             reasons::NEAR_QUOTA,
             format!("{}% of the quota is in use", capacity.quota_used_percent),
@@ -635,7 +782,10 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
     }
     let backups = &context.observed.backups;
     if let Some(name) = &backups.verification_failed {
-        return false_condition(reasons::VERIFICATION_FAILED, format!("see the backup {name}"));
+        return false_condition(
+            reasons::VERIFICATION_FAILED,
+            format!("see the backup {name}"),
+        );
     }
     if let Some(name) = &backups.last_failed {
         return false_condition(reasons::BACKUP_FAILED, format!("see the backup {name}"));
@@ -646,7 +796,9 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
 
     let is_late = |due: Timestamp| context.has_elapsed(due, BACKUP_GRACE);
     // A history archive can replace a schedule that was deleted.
-    let next_due = backups.next_due.filter(|_| backups.has_schedule || history.is_none());
+    let next_due = backups
+        .next_due
+        .filter(|_| backups.has_schedule || history.is_none());
     if next_due.is_some_and(is_late) {
         let message = if backups.has_schedule {
             "a scheduled backup is missing or unverified"
@@ -658,18 +810,20 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
 
     let is_recent = backups.last_verified_until.is_some_and(|due| !is_late(due));
     match (&backups.last_verified, history) {
-        (Some(backup), _) if is_recent => {
-            as_expected(format!("the last verified backup is {}", backup.last_verified))
-        }
+        (Some(backup), _) if is_recent => as_expected(format!(
+            "the last verified backup is {}",
+            backup.last_verified
+        )),
         _ if backups.has_schedule => {
             unknown_condition(reasons::NOT_VERIFIED, "there is no recent verified backup")
         }
         (_, Some(history)) if history.last_verified.is_some() => {
             as_expected("the history is being archived, and has been verified")
         }
-        (_, Some(_)) => {
-            unknown_condition(reasons::NOT_VERIFIED, "the history has not been verified yet")
-        }
+        (_, Some(_)) => unknown_condition(
+            reasons::NOT_VERIFIED,
+            "the history has not been verified yet",
+        ),
         (_, None) => unknown_condition(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule"),
     }
 }
@@ -683,15 +837,25 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
         return false_condition(reason, message.clone());
     }
     if !certificates.is_ready {
-        return false_condition(reasons::ISSUING, "the certificates have not been issued yet");
+        return false_condition(
+            reasons::ISSUING,
+            "the certificates have not been issued yet",
+        );
     }
-    // A short-lived certificate is always close to expiry, so warn only when its renewal is overdue. If `renewBefore`
-    // exceeds the lifetime, cert-manager renews with a third of the lifetime left.
+    // A short-lived certificate is always close to expiry, so warn only when its renewal is
+    // overdue. If `renewBefore` exceeds the lifetime, cert-manager renews with a third of the
+    // lifetime left.
     let tls = &context.spec.tls;
-    let renew_before = tls.renew_before.or(Duration::MAX).min(tls.duration.or(Duration::MAX) / 3);
+    let renew_before = tls
+        .renew_before
+        .or(Duration::MAX)
+        .min(tls.duration.or(Duration::MAX) / 3);
     match certificates.next_expiry {
         Some(expiry) if expiry < context.now + MAX_EXPIRY_WARNING.min(renew_before / 2) => {
-            false_condition(reasons::RENEWAL_FAILED, format!("a certificate expires at {expiry}"))
+            false_condition(
+                reasons::RENEWAL_FAILED,
+                format!("a certificate expires at {expiry}"),
+            )
         }
         Some(expiry) => as_expected(format!("the next certificate expires at {expiry}")),
         None => as_expected("the certificates are valid"),
@@ -702,7 +866,10 @@ fn paused(context: &Context<'_>) -> ConditionDraft {
     if context.spec.paused {
         true_condition(reasons::SPEC, "spec.paused is set")
     } else if context.observed.is_paused_by_annotation {
-        true_condition(reasons::ANNOTATION, "the cluster is paused by an annotation")
+        true_condition(
+            reasons::ANNOTATION,
+            "the cluster is paused by an annotation",
+        )
     } else {
         false_condition(reasons::AS_EXPECTED, "the operator manages the cluster")
     }

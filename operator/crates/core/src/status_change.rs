@@ -7,8 +7,8 @@ use metastore_operator_api::ClusterStatus;
 pub enum StatusChange {
     /// No difference.
     Unchanged,
-    /// Only sizes and revisions, which change with every client write. Writing each change would load the API server
-    /// and retrigger this controller.
+    /// Only sizes and revisions, which change with every client write. Writing each change would
+    /// load the API server and retrigger this controller.
     CountersOnly,
     /// A change that users or tools may be waiting for.
     Significant,

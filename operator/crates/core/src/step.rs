@@ -42,8 +42,8 @@ pub struct Decision {
 pub(crate) struct Context<'a> {
     pub(crate) spec: &'a ClusterSpec,
     pub(crate) observed: &'a Observation,
-    /// Empty until the cluster has an identity ConfigMap (the operator's persistent state). Rules after
-    /// `bootstrap_cluster` run only if that ConfigMap exists.
+    /// Empty until the cluster has an identity ConfigMap (the operator's persistent state). Rules
+    /// after `bootstrap_cluster` run only if that ConfigMap exists.
     pub(crate) persisted: &'a PersistedState,
     pub(crate) now: Timestamp,
     pub(crate) health: ClusterHealth,
@@ -64,7 +64,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether `limit` has elapsed since `since`. False if the clock has jumped back before `since`.
+    /// Whether `limit` has elapsed since `since`. False if the clock has jumped back before
+    /// `since`.
     pub(crate) fn has_elapsed(&self, since: Timestamp, limit: Duration) -> bool {
         self.now > since && self.now.duration_since(since).unsigned_abs() >= limit
     }
@@ -91,8 +92,9 @@ pub(crate) enum Scope {
     Objects,
     /// Membership, restarts, and maintenance of member data.
     ///
-    /// Restarts belong here because a new member that fails to start may have a bad template, which must not spread to
-    /// the others. Restarting the leader would also abort a snapshot that it is sending to a learner.
+    /// Restarts belong here because a new member that fails to start may have a bad template, which
+    /// must not spread to the others. Restarting the leader would also abort a snapshot that it
+    /// is sending to a learner.
     Members,
     /// Volume sizes.
     Volumes,
@@ -124,7 +126,8 @@ pub(crate) enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Explanation {
     pub(crate) text: String,
-    /// Reason of the Reconciling condition, and the affected member. `None` if the step is not part of an operation.
+    /// Reason of the Reconciling condition, and the affected member. `None` if the step is not
+    /// part of an operation.
     pub(crate) operation: Option<(&'static str, Option<String>)>,
     /// Why AllMembersReady is false. If `None`, that is derived from the members.
     pub(crate) degraded: Option<&'static str>,
@@ -132,7 +135,11 @@ pub(crate) struct Explanation {
 
 impl Explanation {
     fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into(), operation: None, degraded: None }
+        Self {
+            text: text.into(),
+            operation: None,
+            degraded: None,
+        }
     }
 }
 
@@ -153,12 +160,22 @@ impl Step {
 
     /// Waits for something that is in progress.
     pub(crate) fn hold(scope: Scope, why: impl Into<String>) -> Self {
-        Self::Hold { scope, why: Explanation::new(why), interval: BUSY_INTERVAL, in_backoff: false }
+        Self::Hold {
+            scope,
+            why: Explanation::new(why),
+            interval: BUSY_INTERVAL,
+            in_backoff: false,
+        }
     }
 
     /// Waits for a user action or a timeout, with a longer requeue interval than `hold`.
     pub(crate) fn idle(scope: Scope, why: impl Into<String>) -> Self {
-        Self::Hold { scope, why: Explanation::new(why), interval: IDLE_INTERVAL, in_backoff: false }
+        Self::Hold {
+            scope,
+            why: Explanation::new(why),
+            interval: IDLE_INTERVAL,
+            in_backoff: false,
+        }
     }
 
     /// Marks the step as part of an operation on one member.
@@ -181,8 +198,8 @@ impl Step {
 
     /// Whether this step blocks rules that change `rule_scope`.
     ///
-    /// Cluster-wide rules are only blocked by a cluster-wide hold, because the rule that protects a cluster without a
-    /// quorum must always run.
+    /// Cluster-wide rules are only blocked by a cluster-wide hold, because the rule that protects a
+    /// cluster without a quorum must always run.
     pub(crate) fn blocks(&self, rule_scope: Scope) -> bool {
         matches!(self, Self::Hold { scope, .. } if *scope == Scope::Cluster || *scope == rule_scope)
     }
@@ -192,7 +209,8 @@ impl Step {
         match self {
             Self::Act { action, why } if backed_off.iter().any(|old| action.is_retry_of(old)) => {
                 Self::Hold {
-                    // A failed PVC expansion must not block compaction, which may still clear a NOSPACE alarm.
+                    // A failed PVC expansion must not block compaction, which may still clear a
+                    // NOSPACE alarm.
                     scope: match action {
                         Action::ExpandVolume { .. } => Scope::Volumes,
                         // Keep managing the members until the restore can start.
@@ -212,7 +230,13 @@ impl Step {
     }
 
     pub(crate) fn in_backoff(&self) -> bool {
-        matches!(self, Self::Hold { in_backoff: true, .. })
+        matches!(
+            self,
+            Self::Hold {
+                in_backoff: true,
+                ..
+            }
+        )
     }
 
     fn why_mut(&mut self) -> &mut Explanation {

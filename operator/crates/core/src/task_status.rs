@@ -12,26 +12,36 @@ use crate::rules::tasks::task_wait_reason;
 
 /// Whether this object duplicates a task that has already started, and so must not run.
 ///
-/// A task restored from a namespace backup is recognized by its annotation, which holds the original task's UID. A task
-/// reapplied from Git is recognized by its name, which is recorded in the identity ConfigMap.
+/// A task restored from a namespace backup is recognized by its annotation, which holds the
+/// original task's UID. A task reapplied from Git is recognized by its name, which is recorded in
+/// the identity ConfigMap.
 pub fn is_duplicate_task(task: &MetaStoreTask, persisted: Option<&PersistedState>) -> bool {
     let metadata = &task.metadata;
-    let annotated_uid =
-        metadata.annotations.as_ref().and_then(|all| all.get(names::ORIGINAL_UID_ANNOTATION));
+    let annotated_uid = metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(names::ORIGINAL_UID_ANNOTATION));
     let persisted_uid = persisted.and_then(|persisted| recorded_uid(task, persisted));
     let uid = metadata.uid.as_deref().unwrap_or_default();
-    annotated_uid.into_iter().chain(persisted_uid).any(|original_uid| original_uid != uid)
+    annotated_uid
+        .into_iter()
+        .chain(persisted_uid)
+        .any(|original_uid| original_uid != uid)
 }
 
 fn recorded_uid<'a>(task: &MetaStoreTask, persisted: &'a PersistedState) -> Option<&'a String> {
     let mut started = persisted.started_tasks.iter();
-    started.find(|(name, _)| Some(name) == task.metadata.name.as_ref()).map(|(_, uid)| uid)
+    started
+        .find(|(name, _)| Some(name) == task.metadata.name.as_ref())
+        .map(|(_, uid)| uid)
 }
 
-/// Returns the start record to write before a task has side effects. `None` if the start is already recorded, or if the
-/// task is routine maintenance with a `generateName`: frequent runs would evict the records of other tasks.
+/// Returns the start record to write before a task has side effects. `None` if the start is already
+/// recorded, or if the task is routine maintenance with a `generateName`: frequent runs would evict
+/// the records of other tasks.
 ///
-/// A dry run, or a task that ends without having started, is not recorded, so its name can be reused.
+/// A dry run, or a task that ends without having started, is not recorded, so its name can be
+/// reused.
 pub fn task_start_record(
     task: &MetaStoreTask,
     step: &TaskStep,
@@ -53,8 +63,8 @@ pub fn task_start_record(
     is_needed.then_some(StateUpdate::TaskStarted { name, uid })
 }
 
-/// Returns the success record for a started task, to be written before the task's status. `None` if no new record is
-/// needed.
+/// Returns the success record for a started task, to be written before the task's status. `None` if
+/// no new record is needed.
 pub fn task_success_record(
     task: &MetaStoreTask,
     step: &TaskStep,
@@ -64,14 +74,22 @@ pub fn task_success_record(
     let has_started = recorded_uid(task, persisted).is_some()
         || task_start_record(task, step, persisted).is_some();
     let is_needed = has_started && phase == JobPhase::Succeeded && !has_succeeded(task, persisted);
-    task.metadata.name.clone().filter(|_| is_needed).map(StateUpdate::TaskSucceeded)
+    task.metadata
+        .name
+        .clone()
+        .filter(|_| is_needed)
+        .map(StateUpdate::TaskSucceeded)
 }
 
 fn has_succeeded(task: &MetaStoreTask, persisted: &PersistedState) -> bool {
-    task.metadata.name.as_ref().is_some_and(|name| persisted.succeeded_tasks.contains(name))
+    task.metadata
+        .name
+        .as_ref()
+        .is_some_and(|name| persisted.succeeded_tasks.contains(name))
 }
 
-/// Returns the status of a task that has not started. `cluster` is `None` if the cluster does not exist.
+/// Returns the status of a task that has not started. `cluster` is `None` if the cluster does not
+/// exist.
 pub fn pending_task_status(
     task: &MetaStoreTask,
     cluster: Option<&ClusterStatus>,
@@ -98,15 +116,24 @@ pub fn pending_task_status(
     }
     let why = match cluster {
         _ if status.phase != JobPhase::Pending => return None,
-        None => format!("there is no MetaStoreCluster {}", task.spec.cluster_ref.name),
+        None => format!(
+            "there is no MetaStoreCluster {}",
+            task.spec.cluster_ref.name
+        ),
         Some(cluster) => task_wait_reason(&task.spec, cluster)?,
     };
     let result = format!("waiting: {why}");
     status.result = Some(result.clone());
-    Some(with_conditions(task, status, Readiness::from_phase(JobPhase::Pending, result), now))
+    Some(with_conditions(
+        task,
+        status,
+        Readiness::from_phase(JobPhase::Pending, result),
+        now,
+    ))
 }
 
-/// Returns the status of a task after a step. `outcome` is set if executing the step finished the task.
+/// Returns the status of a task after a step. `outcome` is set if executing the step finished the
+/// task.
 pub fn task_status_after(
     task: &MetaStoreTask,
     step: &TaskStep,
@@ -125,20 +152,31 @@ pub fn task_status_after(
         _ => (JobPhase::Running, None),
     };
     match step {
-        // Record the initial leader, so that an operator crash cannot cause a second leadership transfer.
+        // Record the initial leader, so that an operator crash cannot cause a second leadership
+        // transfer.
         TaskStep::Begin if task.spec.move_leader.is_some() => {
             status.completed_members = observed.leader_name().into_iter().collect();
         }
         TaskStep::Defragment(member) => status.completed_members.push(member.clone()),
         TaskStep::FinishUndo { report, .. } => status.undo = Some(report.clone()),
-        // Record the test restore's result now, because the test restore Job may be deleted to make room in the
-        // ResourceQuota for the backup Job.
+        // Record the test restore's result now, because the test restore Job may be deleted to make
+        // room in the ResourceQuota for the backup Job.
         TaskStep::SafetyBackup => {
-            let (kind, message) = (conditions::VERIFIED, "the test restore has succeeded".into());
+            let (kind, message) = (
+                conditions::VERIFIED,
+                "the test restore has succeeded".into(),
+            );
             let generation = task.metadata.generation.unwrap_or(0);
             let (reason, old) = (reasons::AS_EXPECTED, &status.conditions);
-            status.conditions =
-                vec![condition(kind, Some(true), reason, message, generation, old, now)];
+            status.conditions = vec![condition(
+                kind,
+                Some(true),
+                reason,
+                message,
+                generation,
+                old,
+                now,
+            )];
         }
         _ => {}
     }
@@ -156,12 +194,24 @@ fn with_conditions(
     let old = task.status.as_ref().map_or(&[][..], |old| &old.conditions);
     status.observed_generation = Some(generation);
     if !matches!(status.phase, JobPhase::Pending | JobPhase::Running) {
-        let (is_true, reason) =
-            (status.phase == JobPhase::Succeeded, format!("{:?}", status.phase));
-        let (kind, message) = (conditions::COMPLETE, status.result.clone().unwrap_or_default());
+        let (is_true, reason) = (
+            status.phase == JobPhase::Succeeded,
+            format!("{:?}", status.phase),
+        );
+        let (kind, message) = (
+            conditions::COMPLETE,
+            status.result.clone().unwrap_or_default(),
+        );
         status.finished_at = Some(Time(now));
-        status.conditions =
-            vec![condition(kind, Some(is_true), &reason, message, generation, old, now)];
+        status.conditions = vec![condition(
+            kind,
+            Some(is_true),
+            &reason,
+            message,
+            generation,
+            old,
+            now,
+        )];
     }
     readiness.write(&mut status.conditions, generation, old, now);
     status

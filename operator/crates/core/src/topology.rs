@@ -18,12 +18,16 @@ pub(crate) struct FailureDomain<'a> {
     pub(crate) members: Vec<&'a MemberObservation>,
 }
 
-/// Returns a node's value for a topology key. The hostname is known even if the operator lacks permission to read nodes.
+/// Returns a node's value for a topology key. The hostname is known even if the operator lacks
+/// permission to read nodes.
 fn domain_of<'a>(observed: &'a Observation, node: &'a str, key: &str) -> Option<&'a str> {
     if key == HOSTNAME {
         return Some(node);
     }
-    let node = observed.nodes.iter().find(|candidate| candidate.name == node)?;
+    let node = observed
+        .nodes
+        .iter()
+        .find(|candidate| candidate.name == node)?;
     node.labels.get(key).map(String::as_str)
 }
 
@@ -47,8 +51,17 @@ pub(crate) fn voters_in_same_domains(
         domain.map_or(0, |value| voters_in(observed, key, value).len())
     };
 
-    let zones = context.spec.pods.topology_keys.iter().filter(|key| *key != HOSTNAME);
-    zones.map(String::as_str).chain([HOSTNAME]).map(count).collect()
+    let zones = context
+        .spec
+        .pods
+        .topology_keys
+        .iter()
+        .filter(|key| *key != HOSTNAME);
+    zones
+        .map(String::as_str)
+        .chain([HOSTNAME])
+        .map(count)
+        .collect()
 }
 
 /// Returns the domains that host a quorum, nodes first. A zone is ignored if it is the only one.
@@ -59,28 +72,45 @@ pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<FailureDomai
         return Vec::new();
     }
     let quorum_domain = |key: &'a String| {
-        let nodes =
-            observed.members.iter().filter_map(|member| member.pod.as_ref()?.node.as_deref());
+        let nodes = observed
+            .members
+            .iter()
+            .filter_map(|member| member.pod.as_ref()?.node.as_deref());
         let domain = nodes
             .filter_map(|node| domain_of(observed, node, key))
-            .map(|value| FailureDomain { key, value, members: voters_in(observed, key, value) })
+            .map(|value| FailureDomain {
+                key,
+                value,
+                members: voters_in(observed, key, value),
+            })
             .find(|domain| domain.members.len() >= quorum(voters))?;
-        let mut values = observed.nodes.iter().filter_map(|node| node.labels.get(key));
+        let mut values = observed
+            .nodes
+            .iter()
+            .filter_map(|node| node.labels.get(key));
         (key == HOSTNAME || values.any(|value| value != domain.value)).then_some(domain)
     };
-    let mut domains: Vec<_> = pods.topology_keys.iter().filter_map(quorum_domain).collect();
+    let mut domains: Vec<_> = pods
+        .topology_keys
+        .iter()
+        .filter_map(quorum_domain)
+        .collect();
     domains.sort_by_key(|domain| domain.key != HOSTNAME);
     domains
 }
 
-/// Returns the nodes on which a new member could run. Affinity and free resources are left to the scheduler.
+/// Returns the nodes on which a new member could run. Affinity and free resources are left to the
+/// scheduler.
 fn eligible_nodes<'a>(context: &Context<'a>) -> impl Iterator<Item = &'a NodeObservation> {
     let pods = &context.spec.pods;
     context.observed.nodes.iter().filter(move |node| {
         let has_label = |(key, value)| node.labels.get::<String>(key) == Some(value);
         let is_tolerated = |taint: &Taint| {
             taint.effect == "PreferNoSchedule"
-                || pods.tolerations.iter().any(|toleration| tolerates(toleration, taint))
+                || pods
+                    .tolerations
+                    .iter()
+                    .any(|toleration| tolerates(toleration, taint))
         };
         !node.is_cordoned
             && pods.node_selector.iter().all(has_label)
@@ -90,7 +120,9 @@ fn eligible_nodes<'a>(context: &Context<'a>) -> impl Iterator<Item = &'a NodeObs
 
 fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let is_empty_or = |field: &Option<String>, expected: &str| {
-        field.as_deref().is_none_or(|text| text.is_empty() || text == expected)
+        field
+            .as_deref()
+            .is_none_or(|text| text.is_empty() || text == expected)
     };
     let value_matches = toleration.operator.as_deref() == Some("Exists")
         || toleration.value.as_deref().unwrap_or("") == taint.value.as_deref().unwrap_or("");
@@ -118,21 +150,29 @@ pub(crate) fn has_spare_node(context: &Context<'_>) -> bool {
     })
 }
 
-/// Whether every node that can mount the member's volume is cordoned or deleted, as when a local PV's node is drained.
+/// Whether every node that can mount the member's volume is cordoned or deleted, as when a local
+/// PV's node is drained.
 pub(crate) fn is_volume_stranded(observed: &Observation, member: &MemberObservation) -> bool {
     !observed.nodes.is_empty()
         && volume_nodes(observed, member).is_some_and(|nodes| nodes.iter().all(|n| n.is_cordoned))
 }
 
 impl Observation {
-    /// Returns the `minAvailable` of the PodDisruptionBudget, or `None` if the cluster should have no budget.
+    /// Returns the `minAvailable` of the PodDisruptionBudget, or `None` if the cluster should have
+    /// no budget.
     ///
-    /// In a single-member cluster, a budget blocks all evictions. That is only useful for a local volume, which would
-    /// be lost with its node: the drain then waits until the member has been replaced.
+    /// In a single-member cluster, a budget blocks all evictions. That is only useful for a local
+    /// volume, which would be lost with its node: the drain then waits until the member has
+    /// been replaced.
     pub fn min_available(&self, spec: &ClusterSpec) -> Option<i32> {
-        let voters = self.member_list.as_ref().map_or(self.previous_status.voters, |list| {
-            list.iter().map(|member| i32::from(!member.is_learner)).sum()
-        });
+        let voters = self
+            .member_list
+            .as_ref()
+            .map_or(self.previous_status.voters, |list| {
+                list.iter()
+                    .map(|member| i32::from(!member.is_learner))
+                    .sum()
+            });
         let voters = voters.max(spec.replicas);
         let is_local = |member| is_volume_local(self, member);
         (spec.pdb.enabled && (voters > 1 || self.members.iter().any(is_local)))
@@ -145,19 +185,33 @@ fn is_volume_local(observed: &Observation, member: &MemberObservation) -> bool {
     observed.nodes.len() > 1 && volume_nodes(observed, member).is_some_and(|nodes| nodes.len() == 1)
 }
 
-/// Returns the nodes that can mount the member's volume, or `None` if the volume has no node affinity.
+/// Returns the nodes that can mount the member's volume, or `None` if the volume has no node
+/// affinity.
 fn volume_nodes<'a>(
     observed: &'a Observation,
     member: &MemberObservation,
 ) -> Option<Vec<&'a NodeObservation>> {
-    let terms = &member.claim.as_ref()?.node_affinity.as_ref()?.node_selector_terms;
+    let terms = &member
+        .claim
+        .as_ref()?
+        .node_affinity
+        .as_ref()?
+        .node_selector_terms;
     let nodes = observed.nodes.iter();
-    Some(nodes.filter(|node| terms.iter().any(|term| term_matches_node(term, node))).collect())
+    Some(
+        nodes
+            .filter(|node| terms.iter().any(|term| term_matches_node(term, node)))
+            .collect(),
+    )
 }
 
 fn term_matches_node(term: &NodeSelectorTerm, node: &NodeObservation) -> bool {
     let is_satisfied = |requirement: &NodeSelectorRequirement, value: Option<&String>| {
-        let is_listed = requirement.values.iter().flatten().any(|listed| Some(listed) == value);
+        let is_listed = requirement
+            .values
+            .iter()
+            .flatten()
+            .any(|listed| Some(listed) == value);
         match requirement.operator.as_str() {
             "In" => is_listed,
             "NotIn" => !is_listed,
@@ -167,7 +221,10 @@ fn term_matches_node(term: &NodeSelectorTerm, node: &NodeObservation) -> bool {
         }
     };
     // Kubernetes only supports the field `metadata.name` here.
-    term.match_fields.iter().flatten().all(|field| is_satisfied(field, Some(&node.name)))
+    term.match_fields
+        .iter()
+        .flatten()
+        .all(|field| is_satisfied(field, Some(&node.name)))
         && term
             .match_expressions
             .iter()

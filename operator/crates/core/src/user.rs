@@ -12,8 +12,9 @@ use crate::classify::classify;
 use crate::observation::{LoginState, Observation};
 use crate::readiness::Readiness;
 
-/// Name prefix of the role that the operator creates for each of its users. The role is created before the user and
-/// deleted after it, so a user without such a role must have been created by an administrator, and is left alone.
+/// Name prefix of the role that the operator creates for each of its users. The role is created
+/// before the user and deleted after it, so a user without such a role must have been created by an
+/// administrator, and is left alone.
 pub const USER_ROLE_PREFIX: &str = "metastore-operator/";
 
 /// Key and range end, as in the etcd API.
@@ -24,7 +25,8 @@ pub type KeyRange = (Vec<u8>, Vec<u8>);
 pub struct UserObservation {
     /// The user's roles, or `None` if the user does not exist.
     pub roles: Option<Vec<String>>,
-    /// The permissions of the user's operator-managed role, as the cluster lists them, or `None` if that role does not exist.
+    /// The permissions of the user's operator-managed role, as the cluster lists them, or `None`
+    /// if that role does not exist.
     pub permissions: Option<Vec<(KeyRange, Access)>>,
 }
 
@@ -54,8 +56,8 @@ pub enum UserChange {
     RevokeRole(String),
 }
 
-/// Whether the operator may manage this cluster's users right now. Always false during a live migration, because the
-/// source cluster then controls the users.
+/// Whether the operator may manage this cluster's users right now. Always false during a live
+/// migration, because the source cluster then controls the users.
 pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
     let is_paused = spec.paused || observed.is_paused_by_annotation;
     spec.auth.enabled
@@ -66,8 +68,8 @@ pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
         && !is_paused
 }
 
-/// Returns a reason and message if a user cannot be reconciled yet. `None` if it is up to date, or will be after
-/// the cluster's next reconcile.
+/// Returns a reason and message if a user cannot be reconciled yet. `None` if it is up to date, or
+/// will be after the cluster's next reconcile.
 pub fn user_wait_reason(
     user: &MetaStoreUser,
     cluster: Option<&MetaStoreCluster>,
@@ -113,10 +115,15 @@ pub fn user_status(
     let generation = user.metadata.generation.unwrap_or(0);
     let mut conditions = Vec::new();
     readiness.write(&mut conditions, generation, &old.conditions, now);
-    UserStatus { observed_generation: Some(generation), password, conditions }
+    UserStatus {
+        observed_generation: Some(generation),
+        password,
+        conditions,
+    }
 }
 
-/// Returns the remaining changes in order. After a crash, the next pass recomputes whatever is left.
+/// Returns the remaining changes in order. After a crash, the next pass recomputes whatever is
+/// left.
 pub fn user_changes(
     name: &str,
     permissions: &[(KeyRange, Access)],
@@ -157,12 +164,15 @@ fn change_permissions(
         *merged = merged.union(*access);
     }
     for (range, access) in &ranges {
-        let same_range: Vec<_> = current.iter().filter(|(granted, _)| granted == *range).collect();
+        let same_range: Vec<_> = current
+            .iter()
+            .filter(|(granted, _)| granted == *range)
+            .collect();
         if matches!(same_range.as_slice(), [(_, granted)] if granted == access) {
             continue;
         }
-        // A grant only overwrites the first permission with the same key. To change a later permission with that key,
-        // revoke it and then grant it again.
+        // A grant only overwrites the first permission with the same key. To change a later
+        // permission with that key, revoke it and then grant it again.
         let first = current.iter().find(|((key, _), _)| *key == range.0);
         let grant_overwrites =
             same_range.len() == 1 && first.is_some_and(|(granted, _)| granted == *range);
@@ -172,6 +182,8 @@ fn change_permissions(
         changes.push(UserChange::Grant((*range).clone(), *access));
     }
     let surplus = current.iter().map(|(range, _)| range);
-    let surplus: BTreeSet<_> = surplus.filter(|range| !ranges.contains_key(range)).collect();
+    let surplus: BTreeSet<_> = surplus
+        .filter(|range| !ranges.contains_key(range))
+        .collect();
     changes.extend(surplus.into_iter().cloned().map(UserChange::Revoke));
 }

@@ -21,14 +21,17 @@ impl Version {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let core = text.trim_start_matches('v').split(['-', '+']).next()?;
         let mut numbers = core.split('.').map(|part| part.parse::<u64>().ok());
-        let version =
-            Self { major: numbers.next()??, minor: numbers.next()??, patch: numbers.next()?? };
+        let version = Self {
+            major: numbers.next()??,
+            minor: numbers.next()??,
+            patch: numbers.next()??,
+        };
         numbers.next().is_none().then_some(version)
     }
 }
 
-/// Whether members may move from `running` to `desired`: within the minor version or to the next one. An older patch
-/// release requires `allow_downgrade`.
+/// Whether members may move from `running` to `desired`: within the minor version or to the next
+/// one. An older patch release requires `allow_downgrade`.
 pub(crate) fn is_version_change_allowed(
     running: Version,
     desired: Version,

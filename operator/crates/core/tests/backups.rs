@@ -112,8 +112,8 @@ fn random_job_outcome(purpose: &str, random: &mut StdRng) -> JobState {
     })
 }
 
-/// A backup always finishes, so it cannot block its schedule. Once it expires, its artifact is deleted, and then the
-/// `MetaStoreBackup`.
+/// A backup always finishes, so it cannot block its schedule. Once it expires, its artifact is
+/// deleted, and then the `MetaStoreBackup`.
 #[test]
 fn every_backup_finishes_and_is_deleted_on_expiry() {
     for seed in metastore_mutations::seeds(RUNS).with_regressions(&[14299682808861080638]) {
@@ -127,12 +127,19 @@ fn every_backup_finishes_and_is_deleted_on_expiry() {
             now: now(),
         };
         let is_finished = |world: &World| {
-            matches!(world.observed.status.phase, JobPhase::Succeeded | JobPhase::Failed)
+            matches!(
+                world.observed.status.phase,
+                JobPhase::Succeeded | JobPhase::Failed
+            )
         };
         for _ in 0..MAX_STEPS {
             world.step(&mut random);
         }
-        assert!(is_finished(&world), "seed {seed}: {:?}", world.observed.status);
+        assert!(
+            is_finished(&world),
+            "seed {seed}: {:?}",
+            world.observed.status
+        );
         world.observed.is_expired = true;
         for _ in 0..MAX_STEPS {
             if !world.is_deleted {
@@ -146,7 +153,10 @@ fn every_backup_finishes_and_is_deleted_on_expiry() {
             }
         }
         assert!(world.is_deleted, "seed {seed}: the backup was not deleted");
-        assert!(!world.has_artifact, "seed {seed}: the artifact was not deleted");
+        assert!(
+            !world.has_artifact,
+            "seed {seed}: the artifact was not deleted"
+        );
     }
 }
 
@@ -167,16 +177,23 @@ fn backup_is_verified_only_if_its_data_was_compared() {
     for (is_compared, expected) in [(true, "True"), (false, "Unknown")] {
         let mut observed = observed();
         observed.status.phase = JobPhase::Verifying;
-        let report = VerifyReport { is_compared, ..VerifyReport::default() };
+        let report = VerifyReport {
+            is_compared,
+            ..VerifyReport::default()
+        };
         observed.job = JobState::Succeeded(JobReport::Verify(report));
         let status = decide_backup(&spec(), &observed, now()).status;
         assert_eq!(status.phase, JobPhase::Succeeded);
-        let verified = status.conditions.iter().find(|c| c.type_ == conditions::VERIFIED);
+        let verified = status
+            .conditions
+            .iter()
+            .find(|c| c.type_ == conditions::VERIFIED);
         assert_eq!(verified.unwrap().status, expected);
     }
 }
 
-/// Users must not have to inspect Pods to find a misspelled Secret, a missing image or a lack of capacity.
+/// Users must not have to inspect Pods to find a misspelled Secret, a missing image or a lack of
+/// capacity.
 #[test]
 fn backup_reports_why_its_job_is_pending() {
     let mut observed = observed();
@@ -190,19 +207,29 @@ fn backup_reports_why_its_job_is_pending() {
     reconcile(JobState::Missing);
     let why = "CreateContainerConfigError: secret \"bucket\" not found";
     let (phase, reason, message) = reconcile(JobState::Waiting(why.into()));
-    assert_eq!((phase, reason.as_str(), message.as_str()), (JobPhase::Running, "JobPending", why));
+    assert_eq!(
+        (phase, reason.as_str(), message.as_str()),
+        (JobPhase::Running, "JobPending", why)
+    );
     let (_, reason, _) = reconcile(JobState::Running);
     assert_eq!(reason, "Unknown", "the Job is no longer pending");
     reconcile(JobState::Waiting(why.into()));
     let (phase, _, message) = reconcile(JobState::Failed("it took too long".into()));
     assert_eq!(phase, JobPhase::Failed);
-    assert!(message.contains("too long") && message.contains(why), "{message}");
+    assert!(
+        message.contains("too long") && message.contains(why),
+        "{message}"
+    );
 }
 
 /// Returns the artifact path for a new backup object.
 fn new_artifact(spec: &BackupSpec, observed: &BackupObservation) -> String {
     match decide_backup(spec, observed, now()).action {
-        BackupAction::StartJob { purpose: JobPurpose::Backup, artifact, .. } => artifact,
+        BackupAction::StartJob {
+            purpose: JobPurpose::Backup,
+            artifact,
+            ..
+        } => artifact,
         other => panic!("{other:?}"),
     }
 }
@@ -215,22 +242,29 @@ fn artifact_suffix_reflects_compression_and_encryption() {
         (json!({"encryptionKeyRef": {"name": "k"}}), ".db.zst.age"),
     ] {
         let store: BackupStore = serde_json::from_value(store).unwrap();
-        let observed = BackupObservation { artifact_suffix: store.artifact_suffix(), ..observed() };
+        let observed = BackupObservation {
+            artifact_suffix: store.artifact_suffix(),
+            ..observed()
+        };
         let artifact = new_artifact(&spec(), &observed);
         assert_eq!(artifact, format!("n/c/77/first-0123abcd{suffix}"));
     }
 }
 
-/// A `MetaStoreBackup` is deleted and reapplied. The original's artifact may be the only good backup.
+/// A `MetaStoreBackup` is deleted and reapplied. The original's artifact may be the only good
+/// backup.
 #[test]
 fn recreated_backup_does_not_overwrite_the_stored_artifact() {
-    let recreated =
-        BackupObservation { uid: "4567cdef-0000-4000-8000-000000000000".into(), ..observed() };
+    let recreated = BackupObservation {
+        uid: "4567cdef-0000-4000-8000-000000000000".into(),
+        ..observed()
+    };
     let artifacts = [observed(), recreated].map(|observed| new_artifact(&spec(), &observed));
     assert_ne!(artifacts[0], artifacts[1]);
 }
 
-/// With write-only credentials, a common defense against ransomware, no expired backup can be deleted.
+/// With write-only credentials, a common defense against ransomware, no expired backup can be
+/// deleted.
 #[test]
 fn failed_deletion_backs_off_and_is_reported() {
     let mut observed = observed();
@@ -302,14 +336,19 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
     // A status that changed on every reconcile would trigger reconciles forever.
     observed.status = waiting.status;
     let later = now() + SignedDuration::from_secs(5);
-    assert_eq!(decide_schedule(&schedule(), &observed, later).status, observed.status);
+    assert_eq!(
+        decide_schedule(&schedule(), &observed, later).status,
+        observed.status
+    );
 
     observed.backups[0].phase = JobPhase::Succeeded;
     let triggered = decide_schedule(&schedule(), &observed, later);
     let (name, trigger) = triggered.new_backup.unwrap();
     assert_eq!(trigger.as_deref(), Some("run-1"));
     // The backup was created, but the status update was lost.
-    observed.backups.push(scheduled_backup(&name, JobPhase::Pending, Some("run-1")));
+    observed
+        .backups
+        .push(scheduled_backup(&name, JobPhase::Pending, Some("run-1")));
     let after_crash = decide_schedule(&schedule(), &observed, later);
     assert_eq!(after_crash.new_backup, None);
     assert_eq!(after_crash.status.last_run_now.as_deref(), Some("run-1"));
@@ -317,8 +356,10 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
 
 #[test]
 fn schedule_resumes_after_the_clock_moves_back() {
-    let mut observed =
-        ScheduleObservation { name: "nightly".into(), ..ScheduleObservation::default() };
+    let mut observed = ScheduleObservation {
+        name: "nightly".into(),
+        ..ScheduleObservation::default()
+    };
     let future_time: Timestamp = "2027-06-01T03:00:00Z".parse().unwrap();
     observed.status.last_schedule_time = Some(Time(future_time));
     let mut run_at = |time: &str| {
@@ -352,25 +393,48 @@ fn scheduled_backup_is_created_once_even_after_a_crash() {
 
 #[test]
 fn schedule_is_ready_unless_it_is_invalid() {
-    let observed = ScheduleObservation { generation: 2, ..ScheduleObservation::default() };
+    let observed = ScheduleObservation {
+        generation: 2,
+        ..ScheduleObservation::default()
+    };
     for (spec, expected) in [
         (schedule(), "Ready"),
-        (ScheduleSpec { suspend: true, ..schedule() }, "Ready"),
-        (ScheduleSpec { schedule: "nonsense".into(), ..schedule() }, "Stalled"),
+        (
+            ScheduleSpec {
+                suspend: true,
+                ..schedule()
+            },
+            "Ready",
+        ),
+        (
+            ScheduleSpec {
+                schedule: "nonsense".into(),
+                ..schedule()
+            },
+            "Stalled",
+        ),
     ] {
         let status = decide_schedule(&spec, &observed, now()).status;
         assert_eq!(status.observed_generation, Some(2));
         let active = status.conditions.iter().filter(|c| c.status == "True");
-        assert_eq!(active.map(|c| c.type_.as_str()).collect::<Vec<_>>(), [expected]);
+        assert_eq!(
+            active.map(|c| c.type_.as_str()).collect::<Vec<_>>(),
+            [expected]
+        );
     }
 }
 
 #[test]
 fn failed_or_unverified_backup_is_retried_with_backoff() {
-    let yearly = ScheduleSpec { schedule: "0 0 1 6 *".into(), ..schedule() };
+    let yearly = ScheduleSpec {
+        schedule: "0 0 1 6 *".into(),
+        ..schedule()
+    };
     for phase in [JobPhase::Failed, JobPhase::Succeeded] {
-        let mut observed =
-            ScheduleObservation { created_at: Some(now()), ..ScheduleObservation::default() };
+        let mut observed = ScheduleObservation {
+            created_at: Some(now()),
+            ..ScheduleObservation::default()
+        };
         let (mut time, mut name) = (now(), "first".to_owned());
         for minutes in [1, 2, 4, 8, 16, 32, 64, 128, 256, 360, 360] {
             let mut backup = scheduled_backup(&name, phase, None);
@@ -384,22 +448,40 @@ fn failed_or_unverified_backup_is_retried_with_backoff() {
                 (None, Some(Time(time)))
             );
             assert!(
-                early.status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "False")
+                early
+                    .status
+                    .conditions
+                    .iter()
+                    .any(|c| c.type_ == "Ready" && c.status == "False")
             );
 
             let retry = decide_schedule(&yearly, &observed, time);
             (name, observed.status) = (retry.new_backup.unwrap().0, retry.status);
-            assert!(observed.backups.iter().all(|backup| backup.record.name != name));
+            assert!(
+                observed
+                    .backups
+                    .iter()
+                    .all(|backup| backup.record.name != name)
+            );
         }
 
-        let suspended = ScheduleSpec { suspend: true, ..yearly.clone() };
-        assert_eq!(decide_schedule(&suspended, &observed, time).new_backup, None);
+        let suspended = ScheduleSpec {
+            suspend: true,
+            ..yearly.clone()
+        };
+        assert_eq!(
+            decide_schedule(&suspended, &observed, time).new_backup,
+            None
+        );
         for phase in [JobPhase::Running, JobPhase::Succeeded] {
             let mut backup = scheduled_backup(&name, phase, None);
             backup.record.taken_at = time;
             let mut observed = observed.clone();
             observed.backups.push(backup);
-            assert_eq!(decide_schedule(&yearly, &observed, time + 24 * HOUR).new_backup, None);
+            assert_eq!(
+                decide_schedule(&yearly, &observed, time + 24 * HOUR).new_backup,
+                None
+            );
         }
     }
 }
@@ -420,11 +502,16 @@ fn objects_of_a_predecessor_expire_only_once_a_job_has_found_it_replaced() {
             ..PruneReport::default()
         }))
     };
-    for (job, expected) in
-        [(report(&["a1"]), &["old"][..]), (report(&[]), &[]), (JobState::Failed("403".into()), &[])]
-    {
+    for (job, expected) in [
+        (report(&["a1"]), &["old"][..]),
+        (report(&[]), &[]),
+        (JobState::Failed("403".into()), &[]),
+    ] {
         let mut observed = ScheduleObservation {
-            backups: vec![old.clone(), scheduled_backup("new", JobPhase::Succeeded, None)],
+            backups: vec![
+                old.clone(),
+                scheduled_backup("new", JobPhase::Succeeded, None),
+            ],
             restored_cluster_id: Some("77".into()),
             ..ScheduleObservation::default()
         };

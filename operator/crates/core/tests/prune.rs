@@ -30,17 +30,27 @@ fn backup(cluster_id: &str, taken_on: i64) -> StoredBackup {
     StoredBackup {
         artifact: format!("n/c/{cluster_id}/{taken_on}"),
         taken_at: day(taken_on),
-        manifest: Manifest { origin, is_verified: true, ..Manifest::default() },
+        manifest: Manifest {
+            origin,
+            is_verified: true,
+            ..Manifest::default()
+        },
     }
 }
 
 fn request(keep_last: u32) -> PruneRequest {
     PruneRequest {
         schedule: "nightly".into(),
-        retention: RetentionSpec { keep_last, ..RetentionSpec::default() },
+        retention: RetentionSpec {
+            keep_last,
+            ..RetentionSpec::default()
+        },
         time_zone: "UTC".into(),
         cluster_id: OWN.into(),
-        predecessors: vec![Predecessor { id: PREDECESSOR.into(), restored_at: day(RESTORE_DAY) }],
+        predecessors: vec![Predecessor {
+            id: PREDECESSOR.into(),
+            restored_at: day(RESTORE_DAY),
+        }],
         referenced: Vec::new(),
     }
 }
@@ -55,21 +65,61 @@ fn only_scheduled_backups_of_a_replaced_cluster_expire() {
             |all, _| all.extend([15, 16].map(|day| backup(OWN, day))),
             &[1, 2, 3],
         ),
-        ("an abandoned cluster", |all, _| all.push(backup(STRANGER, 0)), &[1, 2]),
-        ("a running cluster", |all, _| all.push(backup(STRANGER, 19)), &[]),
-        ("a drill", |all, _| all.push(backup(PREDECESSOR, RESTORE_DAY + 1)), &[]),
-        ("a weekly schedule", |all, _| all[2].manifest.origin.abandoned_at = Some(day(21)), &[]),
-        ("manual or pinned", |all, _| all[0].manifest.origin.schedule = None, &[2]),
+        (
+            "an abandoned cluster",
+            |all, _| all.push(backup(STRANGER, 0)),
+            &[1, 2],
+        ),
+        (
+            "a running cluster",
+            |all, _| all.push(backup(STRANGER, 19)),
+            &[],
+        ),
+        (
+            "a drill",
+            |all, _| all.push(backup(PREDECESSOR, RESTORE_DAY + 1)),
+            &[],
+        ),
+        (
+            "a weekly schedule",
+            |all, _| all[2].manifest.origin.abandoned_at = Some(day(21)),
+            &[],
+        ),
+        (
+            "manual or pinned",
+            |all, _| all[0].manifest.origin.schedule = None,
+            &[2],
+        ),
         (
             "another schedule",
             |all, _| all[0].manifest.origin.schedule = Some("hourly".into()),
             &[2],
         ),
-        ("being restored", |all, request| request.referenced = vec![all[1].artifact.clone()], &[1]),
-        ("backed up elsewhere", |all, _| all.retain(|it| it.cluster_id() == OWN), &[]),
-        ("never restored", |_, request| request.predecessors.clear(), &[]),
-        ("an unverified one displaces none", |all, _| all[3].manifest.is_verified = false, &[1]),
-        ("a daily rule", |_, request| request.retention.daily = 3, &[1]),
+        (
+            "being restored",
+            |all, request| request.referenced = vec![all[1].artifact.clone()],
+            &[1],
+        ),
+        (
+            "backed up elsewhere",
+            |all, _| all.retain(|it| it.cluster_id() == OWN),
+            &[],
+        ),
+        (
+            "never restored",
+            |_, request| request.predecessors.clear(),
+            &[],
+        ),
+        (
+            "an unverified one displaces none",
+            |all, _| all[3].manifest.is_verified = false,
+            &[1],
+        ),
+        (
+            "a daily rule",
+            |_, request| request.retention.daily = 3,
+            &[1],
+        ),
     ];
     for (name, change, expected) in cases {
         let mut stored = Vec::from([1, 2, 3].map(|day| backup(PREDECESSOR, day)));
@@ -78,10 +128,16 @@ fn only_scheduled_backups_of_a_replaced_cluster_expire() {
         change(&mut stored, &mut request);
 
         let (expired, report) = plan_prune(&stored, &request, day(20));
-        let expected: Vec<_> =
-            expected.iter().map(|day| backup(PREDECESSOR, *day).artifact).collect();
+        let expected: Vec<_> = expected
+            .iter()
+            .map(|day| backup(PREDECESSOR, *day).artifact)
+            .collect();
         assert_eq!(expired, expected, "{name}: {report:?}");
-        assert_eq!(report.covered_ids.is_empty(), expired.is_empty(), "{name}: {report:?}");
+        assert_eq!(
+            report.covered_ids.is_empty(),
+            expired.is_empty(),
+            "{name}: {report:?}"
+        );
     }
 }
 
@@ -94,7 +150,13 @@ fn random_backups(random: &mut StdRng) -> Vec<StoredBackup> {
             _ => [OWN; 2],
         };
         let mut backup = backup(ids.choose(random).unwrap(), taken_on);
-        let schedules = [None, Some("hourly"), Some("nightly"), Some("nightly"), Some("nightly")];
+        let schedules = [
+            None,
+            Some("hourly"),
+            Some("nightly"),
+            Some("nightly"),
+            Some("nightly"),
+        ];
         backup.manifest.origin.schedule = schedules.choose(random).unwrap().map(Into::into);
         backup.manifest.is_verified = random.random_bool(0.8);
         stored.push(backup);
@@ -113,8 +175,10 @@ fn pruning_is_safe_in_any_directory() {
         let now = day(random.random_range(20..23));
 
         let (expired, report) = plan_prune(&stored, &request, now);
-        let (deleted, kept): (Vec<_>, Vec<_>) =
-            stored.iter().cloned().partition(|it| expired.contains(&it.artifact));
+        let (deleted, kept): (Vec<_>, Vec<_>) = stored
+            .iter()
+            .cloned()
+            .partition(|it| expired.contains(&it.artifact));
         deletions += deleted.len();
 
         let is_scheduled =
@@ -129,18 +193,30 @@ fn pruning_is_safe_in_any_directory() {
             let may_delete = backup.cluster_id() == PREDECESSOR
                 && is_scheduled(backup)
                 && !request.referenced.contains(&backup.artifact);
-            assert!(may_delete && !must_keep_all, "SEED={seed}: {}", backup.artifact);
+            assert!(
+                may_delete && !must_keep_all,
+                "SEED={seed}: {}",
+                backup.artifact
+            );
         }
 
         let good = stored.iter().rev().filter(|it| {
             it.cluster_id() != STRANGER && is_scheduled(it) && it.manifest.is_verified
         });
         for backup in good.take(request.retention.keep_last.max(1) as usize) {
-            assert!(kept.contains(backup), "SEED={seed}: a rule keeps {}", backup.artifact);
+            assert!(
+                kept.contains(backup),
+                "SEED={seed}: a rule keeps {}",
+                backup.artifact
+            );
         }
 
         let (again, second_report) = plan_prune(&kept, &request, now);
-        assert_eq!((again.len(), second_report.remaining), (0, report.remaining), "SEED={seed}");
+        assert_eq!(
+            (again.len(), second_report.remaining),
+            (0, report.remaining),
+            "SEED={seed}"
+        );
     }
     assert!(deletions > 0);
 }
@@ -148,12 +224,19 @@ fn pruning_is_safe_in_any_directory() {
 #[test]
 fn a_restore_extends_the_chain_of_predecessors_up_to_a_limit() {
     let mut manifest = Manifest::default();
-    assert_eq!(manifest.predecessors_after_restore(day(0)), [], "restored from a history archive");
+    assert_eq!(
+        manifest.predecessors_after_restore(day(0)),
+        [],
+        "restored from a history archive"
+    );
 
     for id in 1..=20 {
         manifest.report.artifact = format!("n/c/{id}/b.db");
         manifest.origin.predecessors = manifest.predecessors_after_restore(day(id));
     }
-    let expected = (5..=20).map(|id| Predecessor { id: id.to_string(), restored_at: day(id) });
+    let expected = (5..=20).map(|id| Predecessor {
+        id: id.to_string(),
+        restored_at: day(id),
+    });
     assert_eq!(manifest.origin.predecessors, expected.collect::<Vec<_>>());
 }

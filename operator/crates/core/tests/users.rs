@@ -1,4 +1,5 @@
-//! Tests when the operator may sync users, and why a user is pending. The sync itself is tested with a real member.
+//! Tests when the operator may sync users, and why a user is pending. The sync itself is tested
+//! with a real member.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
@@ -15,7 +16,10 @@ use metastore_operator_core::{
 
 fn spec() -> ClusterSpec {
     ClusterSpec {
-        auth: AuthSpec { enabled: true, ..AuthSpec::default() },
+        auth: AuthSpec {
+            enabled: true,
+            ..AuthSpec::default()
+        },
         ..ClusterSpec::default()
     }
 }
@@ -31,7 +35,10 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
         ..MemberObservation::default()
     };
     let observed = Observation {
-        persisted: Some(PersistedState { cluster_id: Some(7), ..PersistedState::default() }),
+        persisted: Some(PersistedState {
+            cluster_id: Some(7),
+            ..PersistedState::default()
+        }),
         member_list: Some(Vec::new()),
         login: LoginState::Operator,
         members: vec![member(false)],
@@ -39,7 +46,10 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
     };
     assert!(may_change_users(&spec(), &observed));
     assert!(!may_change_users(&ClusterSpec::default(), &observed));
-    let paused = ClusterSpec { paused: true, ..spec() };
+    let paused = ClusterSpec {
+        paused: true,
+        ..spec()
+    };
     assert!(!may_change_users(&paused, &observed));
     let changes: [fn(&mut Observation); 5] = [
         |observed| observed.is_paused_by_annotation = true,
@@ -53,7 +63,10 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
         change(&mut observed);
         assert!(!may_change_users(&spec(), &observed), "case {number}");
     }
-    let mirroring = Observation { members: vec![member(true)], ..observed };
+    let mirroring = Observation {
+        members: vec![member(true)],
+        ..observed
+    };
     assert!(!may_change_users(&spec(), &mirroring));
 }
 
@@ -61,13 +74,20 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
 fn user_reports_why_it_is_pending() {
     let mut user = MetaStoreUser::new(
         "orders",
-        UserSpec { cluster_ref: LocalReference { name: "c".into() }, ..UserSpec::default() },
+        UserSpec {
+            cluster_ref: LocalReference { name: "c".into() },
+            ..UserSpec::default()
+        },
     );
     user.metadata.generation = Some(1);
     let reason = |user: &MetaStoreUser, cluster: Option<&MetaStoreCluster>| {
         user_wait_reason(user, cluster).map(|(_, message)| message)
     };
-    assert!(reason(&user, None).unwrap().contains("no MetaStoreCluster c"));
+    assert!(
+        reason(&user, None)
+            .unwrap()
+            .contains("no MetaStoreCluster c")
+    );
     let mut cluster = MetaStoreCluster::new("c", ClusterSpec::default());
     let message = reason(&user, Some(&cluster)).unwrap();
     assert!(message.contains("auth.enabled"), "{message}");
@@ -88,8 +108,15 @@ fn user_reports_why_it_is_pending() {
     cluster.status = Some(available("False"));
     let message = reason(&user, Some(&cluster)).unwrap();
     assert!(message.contains("no quorum"), "{message}");
-    user.status = Some(UserStatus { observed_generation: Some(1), ..UserStatus::default() });
-    assert_eq!(reason(&user, Some(&cluster)), None, "the user is already synced");
+    user.status = Some(UserStatus {
+        observed_generation: Some(1),
+        ..UserStatus::default()
+    });
+    assert_eq!(
+        reason(&user, Some(&cluster)),
+        None,
+        "the user is already synced"
+    );
     user.status = None;
     cluster.status = Some(available("True"));
     assert_eq!(reason(&user, Some(&cluster)), None);
@@ -98,11 +125,19 @@ fn user_reports_why_it_is_pending() {
 #[test]
 fn name_conflict_sets_the_stalled_condition_but_a_failed_sync_does_not() {
     let user = MetaStoreUser::new("orders", UserSpec::default());
-    for (reason, expected) in
-        [(reasons::NAME_CONFLICT, "Stalled"), (reasons::RECONCILE_FAILED, "Reconciling")]
-    {
-        let status = user_status(&user, Err((reason, String::new())), jiff::Timestamp::UNIX_EPOCH);
+    for (reason, expected) in [
+        (reasons::NAME_CONFLICT, "Stalled"),
+        (reasons::RECONCILE_FAILED, "Reconciling"),
+    ] {
+        let status = user_status(
+            &user,
+            Err((reason, String::new())),
+            jiff::Timestamp::UNIX_EPOCH,
+        );
         let active = status.conditions.iter().filter(|c| c.status == "True");
-        assert_eq!(active.map(|c| c.type_.as_str()).collect::<Vec<_>>(), [expected]);
+        assert_eq!(
+            active.map(|c| c.type_.as_str()).collect::<Vec<_>>(),
+            [expected]
+        );
     }
 }

@@ -23,7 +23,8 @@ pub const PEER_TLS_DIR: &str = "/etc/metastore/tls/peer";
 pub const MIRROR_TLS_DIR: &str = "/etc/metastore/tls/mirror";
 /// Mount path of the root password for the source cluster of a live migration.
 pub const MIRROR_PASSWORD_DIR: &str = "/etc/metastore/mirror-root";
-/// Mount path of the root password, for a member that starts with [`MemberStart::ResetRootPassword`].
+/// Mount path of the root password, for a member that starts with
+/// [`MemberStart::ResetRootPassword`].
 pub const ROOT_PASSWORD_DIR: &str = "/etc/metastore/root-password";
 /// Mount path of the operator's client certificate in Jobs.
 pub const CLIENT_TLS_DIR: &str = "/etc/metastore/tls/client";
@@ -54,7 +55,8 @@ pub enum MemberStart {
     ResetRootPassword,
 }
 
-/// Returns a member's config without the bootstrap settings. A change to this config restarts the member.
+/// Returns a member's config without the bootstrap settings. A change to this config restarts the
+/// member.
 pub(crate) fn member_config(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Value> {
     let last_good_config = cluster.good_template_part("config", member);
     let mut config = last_good_config.unwrap_or_else(|| config_from_spec(cluster, member));
@@ -69,13 +71,15 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     // On 0.0.0.0, the server listens on both IPv4 and IPv6.
     let listen = |scheme: &str, port: u16| format!("{scheme}://0.0.0.0:{port}");
     let client_schemes = spec.tls.client.mode.schemes().iter();
-    let client_listen: Vec<_> =
-        client_schemes.map(|scheme| listen(scheme, names::CLIENT_PORT)).collect();
+    let client_listen: Vec<_> = client_schemes
+        .map(|scheme| listen(scheme, names::CLIENT_PORT))
+        .collect();
     let peer_schemes = spec.tls.peer.mode.schemes().iter();
-    let mut peer_listen: Vec<_> =
-        peer_schemes.map(|scheme| listen(scheme, names::PEER_PORT)).collect();
-    // The peer TLS modes Allowed and Preferred list the same schemes in a different order. Sorting gives both modes the
-    // same config, so that switching between them restarts no member.
+    let mut peer_listen: Vec<_> = peer_schemes
+        .map(|scheme| listen(scheme, names::PEER_PORT))
+        .collect();
+    // The peer TLS modes Allowed and Preferred list the same schemes in a different order. Sorting
+    // gives both modes the same config, so that switching between them restarts no member.
     peer_listen.sort();
     let milliseconds = |duration: &DurationText, default_ms: u64| {
         let duration = duration.or(std::time::Duration::from_millis(default_ms));
@@ -84,12 +88,30 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     let mut file = BTreeMap::from([
         ("name".to_owned(), Value::from(member)),
         ("data-dir".to_owned(), Value::from(DATA_DIR)),
-        ("listen-client-urls".to_owned(), Value::from(client_listen.join(","))),
-        ("listen-peer-urls".to_owned(), Value::from(peer_listen.join(","))),
-        ("listen-metrics-urls".to_owned(), Value::from(listen("http", names::METRICS_PORT))),
-        ("advertise-client-urls".to_owned(), Value::from(cluster.client_urls(member).join(","))),
-        ("heartbeat-interval".to_owned(), milliseconds(&config.heartbeat_interval, 100)),
-        ("election-timeout".to_owned(), milliseconds(&config.election_timeout, 1000)),
+        (
+            "listen-client-urls".to_owned(),
+            Value::from(client_listen.join(",")),
+        ),
+        (
+            "listen-peer-urls".to_owned(),
+            Value::from(peer_listen.join(",")),
+        ),
+        (
+            "listen-metrics-urls".to_owned(),
+            Value::from(listen("http", names::METRICS_PORT)),
+        ),
+        (
+            "advertise-client-urls".to_owned(),
+            Value::from(cluster.client_urls(member).join(",")),
+        ),
+        (
+            "heartbeat-interval".to_owned(),
+            milliseconds(&config.heartbeat_interval, 100),
+        ),
+        (
+            "election-timeout".to_owned(),
+            milliseconds(&config.election_timeout, 1000),
+        ),
         ("log-level".to_owned(), json!(config.log_level)),
         ("audit-level".to_owned(), json!(config.audit_level)),
     ]);
@@ -131,7 +153,10 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         );
     }
     if let Some(mirror) = &spec.bootstrap.mirror {
-        file.insert("mirror-endpoints".to_owned(), Value::from(mirror.endpoints.clone()));
+        file.insert(
+            "mirror-endpoints".to_owned(),
+            Value::from(mirror.endpoints.clone()),
+        );
         let mut set =
             |key: &str, value: String| file.insert(format!("mirror-{key}"), Value::from(value));
         if mirror.tls_secret_ref.is_some() {
@@ -147,7 +172,10 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         let is_enabling_peer_tls =
             matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
         if mirror.allow_anonymous_clients || is_enabling_peer_tls {
-            file.insert("mirror-allow-anonymous-clients".to_owned(), Value::from(true));
+            file.insert(
+                "mirror-allow-anonymous-clients".to_owned(),
+                Value::from(true),
+            );
         }
     }
     for (key, text) in &config.extra_config {
@@ -155,9 +183,11 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
         file.entry(key.clone()).or_insert(value);
     }
-    // The server can read its memory limit from its cgroup, but not under a sandboxed container runtime.
+    // The server can read its memory limit from its cgroup, but not under a sandboxed container
+    // runtime.
     if let Some(bytes) = cluster.server_memory_limit() {
-        file.entry("memory-budget-bytes".to_owned()).or_insert(bytes.into());
+        file.entry("memory-budget-bytes".to_owned())
+            .or_insert(bytes.into());
     }
     file
 }
@@ -169,17 +199,27 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
     let (state, token, members) = match start {
         MemberStart::Bootstrap { token } => ("new", token.clone(), vec![this_member]),
         MemberStart::Join { token, members } => ("existing", token.clone(), members.clone()),
-        // With an empty volume, a server told to join a cluster that lists only itself has no peer to contact, and
-        // exits. So a wiped member can neither bootstrap a new cluster nor vote twice in the same term.
-        MemberStart::Run | MemberStart::ForceNewCluster | MemberStart::ResetRootPassword => {
-            ("existing", "this-member-must-have-its-data".to_owned(), vec![this_member])
-        }
+        // With an empty volume, a server told to join a cluster that lists only itself has no peer
+        // to contact, and exits. So a wiped member can neither bootstrap a new cluster nor
+        // vote twice in the same term.
+        MemberStart::Run | MemberStart::ForceNewCluster | MemberStart::ResetRootPassword => (
+            "existing",
+            "this-member-must-have-its-data".to_owned(),
+            vec![this_member],
+        ),
     };
-    // A new member must advertise the URL that it was added with, even if the peer scheme has changed since.
+    // A new member must advertise the URL that it was added with, even if the peer scheme has
+    // changed since.
     let own_url = members.iter().find(|(name, _)| name == member);
     let own_url = own_url.map(|(_, url)| url.as_str());
-    file.insert("initial-advertise-peer-urls".to_owned(), Value::from(own_url));
-    let members: Vec<_> = members.iter().map(|(name, url)| format!("{name}={url}")).collect();
+    file.insert(
+        "initial-advertise-peer-urls".to_owned(),
+        Value::from(own_url),
+    );
+    let members: Vec<_> = members
+        .iter()
+        .map(|(name, url)| format!("{name}={url}"))
+        .collect();
     file.insert("initial-cluster-state".to_owned(), Value::from(state));
     file.insert("initial-cluster-token".to_owned(), Value::from(token));
     file.insert("initial-cluster".to_owned(), Value::from(members.join(",")));

@@ -26,9 +26,11 @@ pub struct Cluster<'a> {
     pub spec: &'a ClusterSpec,
     /// Size of the smallest member volume. `None` if there are no volumes yet.
     pub smallest_volume_bytes: Option<u64>,
-    /// The last known good [`member_template`](crate::member_template). If set, it overrides the spec (a rollback).
+    /// The last known good [`member_template`](crate::member_template). If set, it overrides the
+    /// spec (a rollback).
     pub good_template: Option<&'a str>,
-    /// The backup store of `spec.history`. `None` without a history, or if the store does not exist.
+    /// The backup store of `spec.history`. `None` without a history, or if the store does not
+    /// exist.
     pub history_store: Option<&'a BackupStore>,
     /// Settings of the operator.
     pub platform: &'a PlatformSettings,
@@ -45,7 +47,8 @@ pub struct PlatformSettings {
     pub operator_image: String,
     /// The operator's namespace. Empty if it runs outside Kubernetes.
     pub operator_namespace: String,
-    /// Whether the platform assigns user IDs per namespace, as OpenShift does. If not, Pods get a fixed ID.
+    /// Whether the platform assigns user IDs per namespace, as OpenShift does. If not, Pods get a
+    /// fixed ID.
     pub assigns_user_ids: bool,
     /// Labels by which Prometheus selects PodMonitors.
     pub pod_monitor_labels: StringMap,
@@ -79,7 +82,10 @@ impl Cluster<'_> {
 
     /// The desired server version.
     pub fn server_version(&self) -> &str {
-        self.spec.version.as_deref().unwrap_or(&self.platform.server_version)
+        self.spec
+            .version
+            .as_deref()
+            .unwrap_or(&self.platform.server_version)
     }
 
     /// The scheme that the operator and its Jobs use to reach members: `http` or `https`.
@@ -116,11 +122,12 @@ impl Cluster<'_> {
         schemes.map(|scheme| client_url(scheme, &host)).collect()
     }
 
-    /// The storage quota: the value in the spec, or a fifth of the smallest volume. During a write burst, disk usage
-    /// can grow to five times the quota.
+    /// The storage quota: the value in the spec, or a fifth of the smallest volume. During a write
+    /// burst, disk usage can grow to five times the quota.
     ///
-    /// This uses a volume's actual size, since its storage class may not allow expansion. With too high a quota, all
-    /// members' disks would fill up at the same time, before the NOSPACE alarm is raised.
+    /// This uses a volume's actual size, since its storage class may not allow expansion. With too
+    /// high a quota, all members' disks would fill up at the same time, before the NOSPACE
+    /// alarm is raised.
     pub fn quota_bytes(&self) -> u64 {
         let desired = self.spec.storage.size.units().unwrap_or(0);
         let volume = self.smallest_volume_bytes.unwrap_or(desired).min(desired);
@@ -143,7 +150,8 @@ impl Cluster<'_> {
         from_overlay().or_else(|| memory_limit(&self.spec.pods.resources))
     }
 
-    /// Returns the `pod` or `config` part of `good_template`, if set, with this member's name filled in.
+    /// Returns the `pod` or `config` part of `good_template`, if set, with this member's name
+    /// filled in.
     pub(crate) fn good_template_part<T: DeserializeOwned>(
         &self,
         part: &str,
@@ -244,16 +252,20 @@ impl Cluster<'_> {
         }
     }
 
-    /// Metadata for objects that outlive the cluster object: PVCs, passwords, CAs and the identity ConfigMap.
+    /// Metadata for objects that outlive the cluster object: PVCs, passwords, CAs and the identity
+    /// ConfigMap.
     ///
-    /// GitOps tools prune ownerless objects that carry the `app.kubernetes.io/instance` label, so this omits that label
-    /// and also tells Argo CD not to prune.
+    /// GitOps tools prune ownerless objects that carry the `app.kubernetes.io/instance` label, so
+    /// this omits that label and also tells Argo CD not to prune.
     pub fn retained_metadata(&self, name: &str) -> ObjectMeta {
         let mut labels = self.labels();
         labels.remove("app.kubernetes.io/instance");
         ObjectMeta {
             labels: Some(labels),
-            annotations: Some(string_map([("argocd.argoproj.io/sync-options", "Prune=false")])),
+            annotations: Some(string_map([(
+                "argocd.argoproj.io/sync-options",
+                "Prune=false",
+            )])),
             owner_references: None,
             ..self.metadata(name)
         }
@@ -266,9 +278,20 @@ pub(crate) fn memory_limit(resources: &ResourceRequirements) -> Option<u64> {
 }
 
 fn password_variable(name: &str, secret: &str) -> EnvVar {
-    let key = SecretKeySelector { name: secret.to_owned(), key: "password".into(), optional: None };
-    let source = EnvVarSource { secret_key_ref: Some(key), ..Default::default() };
-    EnvVar { name: name.to_owned(), value: None, value_from: Some(source) }
+    let key = SecretKeySelector {
+        name: secret.to_owned(),
+        key: "password".into(),
+        optional: None,
+    };
+    let source = EnvVarSource {
+        secret_key_ref: Some(key),
+        ..Default::default()
+    };
+    EnvVar {
+        name: name.to_owned(),
+        value: None,
+        value_from: Some(source),
+    }
 }
 
 fn client_url(scheme: &str, host: &str) -> String {

@@ -1,4 +1,5 @@
-//! Objects for point-in-time recovery: the archiver Deployment, and the Jobs for test restores and undos.
+//! Objects for point-in-time recovery: the archiver Deployment, and the Jobs for test restores and
+//! undos.
 
 use k8s_openapi::api::apps::v1::{
     Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment,
@@ -22,22 +23,31 @@ use crate::parts::{
 use crate::pod::{PodAccess, SCRATCH_DIR};
 use crate::shared::{ingress_policy, metrics_rule};
 
-/// How long an archiver Pod tolerates a lost node. With the default of five minutes, a kube-apiserver that uses the
-/// cluster would compact revisions before a replacement Pod could archive them.
+/// How long an archiver Pod tolerates a lost node. With the default of five minutes, a
+/// kube-apiserver that uses the cluster would compact revisions before a replacement Pod could
+/// archive them.
 const LOST_NODE_TOLERATION_SECONDS: i64 = 30;
 /// Deadline of an undo Job, so that its Pod cannot start long after the undo was requested.
 const UNDO_DEADLINE_SECONDS: i64 = 3600;
-/// Below this memory limit, the archiver's cache gets an eighth of the limit instead of its default size.
+/// Below this memory limit, the archiver's cache gets an eighth of the limit instead of its default
+/// size.
 const LOW_MEMORY_BYTES: u64 = 1 << 30;
-/// Annotation with a hash of the archiver's Secrets, which it only reads at startup. A change restarts its Pods.
+/// Annotation with a hash of the archiver's Secrets, which it only reads at startup. A change
+/// restarts its Pods.
 const SECRETS_ANNOTATION: &str = "metastore.io/secrets-hash";
 
-/// Returns the archiver's Deployment and NetworkPolicy. `secrets_hash` covers the [`history_secrets`].
+/// Returns the archiver's Deployment and NetworkPolicy. `secrets_hash` covers the
+/// [`history_secrets`].
 pub fn history_objects(cluster: &Cluster<'_>, uses_tls: bool, secrets_hash: &str) -> Vec<Value> {
     let (Some(history), Some(_)) = (&cluster.spec.history, cluster.history_store) else {
         return Vec::new();
     };
-    let mut objects = vec![to_json(deployment(cluster, history, uses_tls, secrets_hash))];
+    let mut objects = vec![to_json(deployment(
+        cluster,
+        history,
+        uses_tls,
+        secrets_hash,
+    ))];
     if cluster.spec.network_policy.enabled {
         objects.push(to_json(network_policy(cluster)));
     }
@@ -48,74 +58,134 @@ pub fn history_objects(cluster: &Cluster<'_>, uses_tls: bool, secrets_hash: &str
 pub fn history_secrets(cluster: &Cluster<'_>, store: &BackupStore) -> Vec<String> {
     let spec = cluster.spec;
     let secrets = [
-        spec.tls.client.mode.is_encrypted().then(|| cluster.tls_secrets().client),
-        spec.auth.enabled.then(|| names::operator_secret(cluster.name)),
+        spec.tls
+            .client
+            .mode
+            .is_encrypted()
+            .then(|| cluster.tls_secrets().client),
+        spec.auth
+            .enabled
+            .then(|| names::operator_secret(cluster.name)),
         store.credentials_secret().map(ToOwned::to_owned),
         store.ca_secret().map(ToOwned::to_owned),
-        store.encryption_key_ref.as_ref().map(|key| key.name.clone()),
+        store
+            .encryption_key_ref
+            .as_ref()
+            .map(|key| key.name.clone()),
     ];
     secrets.into_iter().flatten().collect()
 }
 
-/// Returns the Job that restores the latest archived revision in scratch space and compares it with the cluster.
+/// Returns the Job that restores the latest archived revision in scratch space and compares it with
+/// the cluster.
 pub fn history_test_restore(cluster: &Cluster<'_>, uses_tls: bool) -> Job {
-    let Cluster { name, namespace, uid, platform, .. } = *cluster;
-    let owner = JobOwner { kind: "MetaStoreCluster", name, uid, namespace };
-    let builder = JobBuilder { owner, pods: &cluster.job_pod_settings(), platform };
+    let Cluster {
+        name,
+        namespace,
+        uid,
+        platform,
+        ..
+    } = *cluster;
+    let owner = JobOwner {
+        kind: "MetaStoreCluster",
+        name,
+        uid,
+        namespace,
+    };
+    let builder = JobBuilder {
+        owner,
+        pods: &cluster.job_pod_settings(),
+        platform,
+    };
     let access = history_access(cluster, "--from", uses_tls);
-    builder.build(&names::history_test_restore(name), "verify-history", Some(name), access)
+    builder.build(
+        &names::history_test_restore(name),
+        "verify-history",
+        Some(name),
+        access,
+    )
 }
 
 impl JobBuilder<'_> {
     /// Builds an undo Job, which is never retried.
     pub fn undo(&self, name: &str, cluster: &Cluster<'_>, undo: &UndoTask, uses_tls: bool) -> Job {
         let mut access = history_access(cluster, "--from", uses_tls);
-        let Cluster { name: cluster_name, namespace, .. } = cluster;
+        let Cluster {
+            name: cluster_name,
+            namespace,
+            ..
+        } = cluster;
         let command = format!("kubectl metastore undo -n {namespace} {cluster_name}");
         access.history_flags.extend(undo.arguments());
-        access.history_flags.push(format!("--command-name={command}"));
+        access
+            .history_flags
+            .push(format!("--command-name={command}"));
         let mut job = self.build(name, "undo", Some(cluster.name), access);
         let spec = job.spec.get_or_insert_default();
         spec.backoff_limit = Some(0);
         spec.active_deadline_seconds = Some(UNDO_DEADLINE_SECONDS);
         // If Velero restored the Job or its Pod, Kubernetes would run the undo again.
-        for metadata in [&mut job.metadata, spec.template.metadata.get_or_insert_default()] {
+        for metadata in [
+            &mut job.metadata,
+            spec.template.metadata.get_or_insert_default(),
+        ] {
             label(metadata, "velero.io/exclude-from-backup", "true");
         }
         job
     }
 }
 
-/// Gives `metastore-history` access to the cluster and its archive, if any. `flag` is `--from` or `--to`.
+/// Gives `metastore-history` access to the cluster and its archive, if any. `flag` is `--from` or
+/// `--to`.
 fn history_access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAccess {
     let store = cluster.history_store;
     let mut access = PodAccess::new(&cluster.job_pod_settings(), cluster.platform, store);
     if let Some(store) = store {
-        access.add_history(flag, store, &format!("{}/{}", cluster.namespace, cluster.name));
+        access.add_history(
+            flag,
+            store,
+            &format!("{}/{}", cluster.namespace, cluster.name),
+        );
     }
     // Connect through the Service, because member names change.
     let endpoint = cluster.service_url(uses_tls);
     access.add_cluster(cluster, &endpoint);
     access.set_env("ETCDCTL_ENDPOINTS", &endpoint);
     if uses_tls {
-        for (name, file) in [("CACERT", "ca.crt"), ("CERT", "tls.crt"), ("KEY", "tls.key")] {
-            access.set_env(&format!("ETCDCTL_{name}"), &format!("{CLIENT_TLS_DIR}/{file}"));
+        for (name, file) in [
+            ("CACERT", "ca.crt"),
+            ("CERT", "tls.crt"),
+            ("KEY", "tls.key"),
+        ] {
+            access.set_env(
+                &format!("ETCDCTL_{name}"),
+                &format!("{CLIENT_TLS_DIR}/{file}"),
+            );
         }
     }
     if cluster.spec.auth.enabled {
         access.set_env("ETCDCTL_USER", names::OPERATOR_USER);
-        access.env_vars.push(cluster.operator_password_variable("ETCDCTL_PASSWORD"));
+        access
+            .env_vars
+            .push(cluster.operator_password_variable("ETCDCTL_PASSWORD"));
     }
     access
 }
 
 fn labels(cluster: &Cluster<'_>) -> StringMap {
-    cluster.labels().into_iter().chain(cluster.archiver_selector()).collect()
+    cluster
+        .labels()
+        .into_iter()
+        .chain(cluster.archiver_selector())
+        .collect()
 }
 
 fn metadata(cluster: &Cluster<'_>) -> ObjectMeta {
     let labels = Some(labels(cluster));
-    ObjectMeta { labels, ..cluster.metadata(&names::history(cluster.name)) }
+    ObjectMeta {
+        labels,
+        ..cluster.metadata(&names::history(cluster.name))
+    }
 }
 
 fn deployment(
@@ -135,13 +205,20 @@ fn deployment(
         "--log-format=json".to_owned(),
     ];
     let (pods, labels) = (cluster.job_pod_settings(), labels(cluster));
-    let small_limit =
-        pods.resources.as_ref().and_then(memory_limit).filter(|bytes| *bytes < LOW_MEMORY_BYTES);
+    let small_limit = pods
+        .resources
+        .as_ref()
+        .and_then(memory_limit)
+        .filter(|bytes| *bytes < LOW_MEMORY_BYTES);
     let cache_bytes = history.cache_size.as_ref().and_then(|size| size.units());
     if let Some(bytes) = cache_bytes.or(small_limit.map(|bytes| bytes / 8)) {
         arguments.push(format!("--cache-bytes={bytes}"));
     }
-    arguments.extend(history.shorten_retention.then(|| "--shorten-retention".to_owned()));
+    arguments.extend(
+        history
+            .shorten_retention
+            .then(|| "--shorten-retention".to_owned()),
+    );
     arguments.extend(access.history_flags.iter().cloned());
     let container = Container {
         name: names::HISTORY.into(),
@@ -165,7 +242,10 @@ fn deployment(
         toleration_seconds: Some(LOST_NODE_TOLERATION_SECONDS),
         value: None,
     };
-    let lost_node_taints = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+    let lost_node_taints = [
+        "node.kubernetes.io/not-ready",
+        "node.kubernetes.io/unreachable",
+    ];
     let same_node = PodAffinityTerm {
         label_selector: Some(selector.clone()),
         topology_key: "kubernetes.io/hostname".into(),
@@ -177,13 +257,21 @@ fn deployment(
     });
     let pod = PodSpec {
         tolerations: Some(lost_node_taints.map(tolerate).into()),
-        affinity: Some(Affinity { pod_anti_affinity, ..Default::default() }),
+        affinity: Some(Affinity {
+            pod_anti_affinity,
+            ..Default::default()
+        }),
         ..Default::default()
     };
     let mut template = access.into_template(&pods, cluster.platform, labels, container, pod);
-    annotate(template.metadata.get_or_insert_default(), SECRETS_ANNOTATION, secrets_hash);
-    // A ResourceQuota may forbid a surge Pod, and `Recreate` would wait for a Pod on a lost node. `maxUnavailable` is
-    // 100% so that an unschedulable standby cannot block the update of the active Pod.
+    annotate(
+        template.metadata.get_or_insert_default(),
+        SECRETS_ANNOTATION,
+        secrets_hash,
+    );
+    // A ResourceQuota may forbid a surge Pod, and `Recreate` would wait for a Pod on a lost node.
+    // `maxUnavailable` is 100% so that an unschedulable standby cannot block the update of the
+    // active Pod.
     let strategy = DeploymentStrategy {
         type_: Some("RollingUpdate".into()),
         rolling_update: Some(RollingUpdateDeployment {
@@ -192,17 +280,29 @@ fn deployment(
         }),
     };
     let spec = DeploymentSpec {
-        replicas: Some(if cluster.spec.hibernated { 0 } else { history.replicas }),
+        replicas: Some(if cluster.spec.hibernated {
+            0
+        } else {
+            history.replicas
+        }),
         strategy: Some(strategy),
         revision_history_limit: Some(2),
         selector,
         template,
         ..Default::default()
     };
-    Deployment { metadata: metadata(cluster), spec: Some(spec), status: None }
+    Deployment {
+        metadata: metadata(cluster),
+        spec: Some(spec),
+        status: None,
+    }
 }
 
 /// Opens the status and metrics port, with the same rule as for members.
 fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
-    ingress_policy(metadata(cluster), cluster.archiver_selector(), vec![metrics_rule(cluster)])
+    ingress_policy(
+        metadata(cluster),
+        cluster.archiver_selector(),
+        vec![metrics_rule(cluster)],
+    )
 }

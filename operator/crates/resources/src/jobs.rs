@@ -16,8 +16,9 @@ const JOB_BACKOFF_LIMIT: i32 = 1;
 /// Kubernetes waits 10, 20 and 40 seconds between the attempts. A schedule retries for longer.
 const BACKUP_BACKOFF_LIMIT: i32 = 3;
 
-/// TTL of a finished Job and its scratch volume. The operator has recorded the Job's result by then. If a Job fails to
-/// delete a backup, the operator creates a new Job once the failed Job's TTL has expired.
+/// TTL of a finished Job and its scratch volume. The operator has recorded the Job's result by
+/// then. If a Job fails to delete a backup, the operator creates a new Job once the failed Job's
+/// TTL has expired.
 const JOB_TTL_SECONDS: i32 = 3600;
 
 /// The owner of a Job. Deleting the owner garbage-collects the Job.
@@ -45,8 +46,8 @@ pub struct JobBuilder<'a> {
 }
 
 impl JobBuilder<'_> {
-    /// Builds the Job that backs up `member`, which should be a follower if possible. `origin` goes into
-    /// the manifest.
+    /// Builds the Job that backs up `member`, which should be a follower if possible. `origin` goes
+    /// into the manifest.
     pub fn backup(
         &self,
         name: &str,
@@ -64,19 +65,27 @@ impl JobBuilder<'_> {
         job
     }
 
-    /// Builds a Job that needs only the backup store. `purpose` is a command of the agent, such as `verify`.
+    /// Builds a Job that needs only the backup store. `purpose` is a command of the agent, such as
+    /// `verify`.
     pub fn for_artifact(&self, name: &str, purpose: &str, source: &RestoreSource) -> Job {
-        self.build(name, purpose, None, PodAccess::for_source(self.pods, self.platform, source))
+        self.build(
+            name,
+            purpose,
+            None,
+            PodAccess::for_source(self.pods, self.platform, source),
+        )
     }
 
-    /// Builds the Job that applies a schedule's retention to the earlier backups in a cluster's directory.
+    /// Builds the Job that applies a schedule's retention to the earlier backups in a cluster's
+    /// directory.
     pub fn prune(&self, name: &str, directory: &RestoreSource, request: Value) -> Job {
         let mut access = PodAccess::for_source(self.pods, self.platform, directory);
         access.settings["prune"] = request;
         self.build(name, "prune", None, access)
     }
 
-    /// Builds a Job that runs `agent <purpose>`. `cluster` is the cluster that the Job connects to, if any.
+    /// Builds a Job that runs `agent <purpose>`. `cluster` is the cluster that the Job connects to,
+    /// if any.
     pub(crate) fn build(
         &self,
         name: &str,
@@ -87,7 +96,8 @@ impl JobBuilder<'_> {
         let owner = &self.owner;
         let mut labels = string_map([
             ("app.kubernetes.io/name", "metastore"),
-            // These Pods are not members, so Services and PodDisruptionBudgets must not select them.
+            // These Pods are not members, so Services and PodDisruptionBudgets must not select
+            // them.
             ("app.kubernetes.io/component", "backup"),
             ("app.kubernetes.io/part-of", "metastore"),
             (names::MANAGED_BY_LABEL, names::MANAGED_BY),
@@ -103,7 +113,10 @@ impl JobBuilder<'_> {
             termination_message_policy: Some("File".into()),
             ..Default::default()
         };
-        let pod = PodSpec { restart_policy: Some("Never".into()), ..Default::default() };
+        let pod = PodSpec {
+            restart_policy: Some("Never".into()),
+            ..Default::default()
+        };
         access.add_settings_variable();
         let template =
             access.into_template(self.pods, self.platform, labels.clone(), container, pod);

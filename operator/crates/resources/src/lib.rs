@@ -1,7 +1,8 @@
 //! The objects that the operator creates in Kubernetes, as pure functions of a cluster's spec.
 //!
-//! Defines every StatefulSet, PVC, Service, PodDisruptionBudget, Certificate and Job, and the server's configuration
-//! file. Does no I/O. Functions that return several kinds of object return JSON instead of k8s-openapi types.
+//! Defines every StatefulSet, PVC, Service, PodDisruptionBudget, Certificate and Job, and the
+//! server's configuration file. Does no I/O. Functions that return several kinds of object return
+//! JSON instead of k8s-openapi types.
 //!
 //! ```no_run
 //! # use metastore_operator_resources::{Cluster, stateful_set};

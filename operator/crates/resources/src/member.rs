@@ -36,12 +36,13 @@ const MAX_AFFINITY_WEIGHT: i32 = 100;
 pub struct SeedRestore {
     /// Location of the backup.
     pub source: RestoreSource,
-    /// The amount to add to the restored revision, as with `etcdutl snapshot restore --bump-revision`.
+    /// The amount to add to the restored revision, as with `etcdutl snapshot restore
+    /// --bump-revision`.
     pub bump_revision: i64,
     /// Lower bound for the revision after the restore.
     pub min_revision: i64,
-    /// If set, the source names a cluster's backup directory. The member restores the newest backup in that directory,
-    /// or starts empty if there is no backup.
+    /// If set, the source names a cluster's backup directory. The member restores the newest
+    /// backup in that directory, or starts empty if there is no backup.
     pub is_latest_or_empty: bool,
 }
 
@@ -62,25 +63,37 @@ pub fn stateful_set(
 ) -> StatefulSet {
     let mut hash = template_hash(cluster);
     if restore.is_some() {
-        // A different hash makes the member restart after the restore, so that its Pod no longer has the backup store's
-        // PVC and credentials.
+        // A different hash makes the member restart after the restore, so that its Pod no longer
+        // has the backup store's PVC and credentials.
         hash.insert_str(0, names::RESTORING_HASH_PREFIX);
     }
     let mut template = member_pod(cluster, member);
     if let Some(restore) = restore {
-        add_restore(cluster, member, restore, template.spec.get_or_insert_default());
+        add_restore(
+            cluster,
+            member,
+            restore,
+            template.spec.get_or_insert_default(),
+        );
     }
     let mut metadata = member_metadata(cluster, member);
     annotate(&mut metadata, names::PHASE_ANNOTATION, phase);
     if let Some(restore) = restore {
-        annotate(&mut metadata, names::STORE_HASH_ANNOTATION, &restore.store_hash());
+        annotate(
+            &mut metadata,
+            names::STORE_HASH_ANNOTATION,
+            &restore.store_hash(),
+        );
     }
-    let selector =
-        string_map([(names::CLUSTER_LABEL, cluster.name), (names::MEMBER_LABEL, member)]);
+    let selector = string_map([
+        (names::CLUSTER_LABEL, cluster.name),
+        (names::MEMBER_LABEL, member),
+    ]);
     let spec = StatefulSetSpec {
         replicas: Some(replicas),
         service_name: Some(names::peer_service(cluster.name)),
-        // With OrderedReady, a Pod that never becomes ready would block the rollout of a corrected template.
+        // With OrderedReady, a Pod that never becomes ready would block the rollout of a corrected
+        // template.
         pod_management_policy: Some("Parallel".into()),
         update_strategy: Some(StatefulSetUpdateStrategy {
             type_: Some("RollingUpdate".into()),
@@ -91,26 +104,39 @@ pub fn stateful_set(
         template,
         ..Default::default()
     };
-    let mut set = StatefulSet { metadata, spec: Some(spec), status: None };
+    let mut set = StatefulSet {
+        metadata,
+        spec: Some(spec),
+        status: None,
+    };
     set_template_hash(&mut set, &hash);
     set
 }
 
 /// Sets the template hash of a StatefulSet and of its Pod.
 pub fn set_template_hash(set: &mut StatefulSet, hash: &str) {
-    let pod = set.spec.get_or_insert_default().template.metadata.get_or_insert_default();
+    let pod = set
+        .spec
+        .get_or_insert_default()
+        .template
+        .metadata
+        .get_or_insert_default();
     annotate(pod, names::TEMPLATE_HASH_ANNOTATION, hash);
     annotate(&mut set.metadata, names::TEMPLATE_HASH_ANNOTATION, hash);
 }
 
 fn member_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
-    ObjectMeta { labels: Some(cluster.member_labels(member)), ..cluster.metadata(member) }
+    ObjectMeta {
+        labels: Some(cluster.member_labels(member)),
+        ..cluster.metadata(member)
+    }
 }
 
-/// Serializes the member template: the Pod template and the config, without the quota and bootstrap settings.
+/// Serializes the member template: the Pod template and the config, without the quota and bootstrap
+/// settings.
 ///
-/// The template is the same for all members except for the name. The operator records it while all members are
-/// healthy, and rolls back to it if a new spec or operator version turns out to be bad.
+/// The template is the same for all members except for the name. The operator records it while all
+/// members are healthy, and rolls back to it if a new spec or operator version turns out to be bad.
 pub fn member_template(cluster: &Cluster<'_>) -> String {
     let mut config = member_config(cluster, MEMBER_PLACEHOLDER);
     config.remove(QUOTA_KEY);
@@ -138,35 +164,64 @@ fn pod_template_from_spec(cluster: &Cluster<'_>, member: &str) -> PodTemplateSpe
     let pods = &cluster.spec.pods;
     let own_labels = cluster.member_labels(member);
     let mut template = PodTemplateSpec {
-        metadata: Some(pod_metadata(&pods.labels, own_labels.clone(), &pods.annotations)),
+        metadata: Some(pod_metadata(
+            &pods.labels,
+            own_labels.clone(),
+            &pods.annotations,
+        )),
         spec: Some(pod_spec(cluster, member)),
     };
     if let Some(overlay) = &pods.overlay {
         template.merge_from(overlay.clone());
         // An overlay cannot change the labels by which the operator finds Pods.
-        template.metadata.get_or_insert_default().labels.get_or_insert_default().extend(own_labels);
+        template
+            .metadata
+            .get_or_insert_default()
+            .labels
+            .get_or_insert_default()
+            .extend(own_labels);
     }
     template
 }
 
 /// The mounts that the server and the restore container share.
 fn base_mounts() -> Vec<VolumeMount> {
-    vec![mount("data", VOLUME_DIR), read_only_mount("config", CONFIG_DIR), mount("tmp", "/tmp")]
+    vec![
+        mount("data", VOLUME_DIR),
+        read_only_mount("config", CONFIG_DIR),
+        mount("tmp", "/tmp"),
+    ]
 }
 
 fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
     let spec = cluster.spec;
-    let config = ConfigMapVolumeSource { name: member.to_owned(), ..Default::default() };
+    let config = ConfigMapVolumeSource {
+        name: member.to_owned(),
+        ..Default::default()
+    };
     let mut volumes = vec![
         claim_volume("data", names::claim(member)),
-        Volume { config_map: Some(config), ..volume("config") },
+        Volume {
+            config_map: Some(config),
+            ..volume("config")
+        },
         empty_dir_volume("tmp"),
     ];
     let mut mounts = base_mounts();
     let secrets = cluster.tls_secrets();
     for (is_encrypted, name, secret, dir) in [
-        (spec.tls.client.mode.is_encrypted(), "server-tls", secrets.server, SERVER_TLS_DIR),
-        (spec.tls.peer.mode.is_encrypted(), "peer-tls", secrets.peer, PEER_TLS_DIR),
+        (
+            spec.tls.client.mode.is_encrypted(),
+            "server-tls",
+            secrets.server,
+            SERVER_TLS_DIR,
+        ),
+        (
+            spec.tls.peer.mode.is_encrypted(),
+            "peer-tls",
+            secrets.peer,
+            PEER_TLS_DIR,
+        ),
     ] {
         if is_encrypted {
             volumes.push(secret_volume(name, &secret, false));
@@ -174,13 +229,18 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
         }
     }
     if let Some(mirror) = &spec.bootstrap.mirror {
-        let tls = mirror.tls_secret_ref.as_ref().map(|secret| secret.name.clone());
+        let tls = mirror
+            .tls_secret_ref
+            .as_ref()
+            .map(|secret| secret.name.clone());
         let root = spec.auth.enabled.then(|| cluster.root_secret());
-        for (name, secret, dir) in
-            [("mirror-tls", tls, MIRROR_TLS_DIR), ("mirror-root", root, MIRROR_PASSWORD_DIR)]
-        {
+        for (name, secret, dir) in [
+            ("mirror-tls", tls, MIRROR_TLS_DIR),
+            ("mirror-root", root, MIRROR_PASSWORD_DIR),
+        ] {
             let Some(secret) = secret else { continue };
-            // The Secret is optional: it is unused after the cutover and may be deleted along with the old cluster.
+            // The Secret is optional: it is unused after the cutover and may be deleted along with
+            // the old cluster.
             volumes.push(secret_volume(name, &secret, true));
             mounts.push(read_only_mount(name, dir));
         }
@@ -224,7 +284,11 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
         image_pull_policy: Some(pull_policy(spec.image.pull_policy).into()),
         command: strings(["metastore"]),
         args: Some(vec![format!("--config-file={CONFIG_DIR}/{CONFIG_FILE}")]),
-        env: Some(environment.map(|(name, value)| env_var(name, value)).collect()),
+        env: Some(
+            environment
+                .map(|(name, value)| env_var(name, value))
+                .collect(),
+        ),
         ports: Some(vec![
             container_port("client", names::CLIENT_PORT),
             container_port("peer", names::PEER_PORT),
@@ -236,7 +300,8 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
         // Ready means that the member can serve linearizable reads.
         readiness_probe: Some(probe("/readyz", 5, 2)),
         security_context: Some(container_security()),
-        // Puts the reason for a crash into the Pod status, which the operator copies to the cluster status.
+        // Puts the reason for a crash into the Pod status, which the operator copies to the cluster
+        // status.
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         volume_mounts: Some(mounts),
         resources: non_empty(&spec.pods.resources),
@@ -248,8 +313,9 @@ fn add_spread_rules(cluster: &Cluster<'_>, pod: &mut PodSpec) {
     let pods = &cluster.spec.pods;
     match pods.spread {
         Spread::Off => {}
-        // Avoid soft topology spread constraints: the scheduler ignores all of them if a node lacks one of the labels
-        // (kubernetes #102136), and nodes outside clouds rarely have a zone.
+        // Avoid soft topology spread constraints: the scheduler ignores all of them if a node lacks
+        // one of the labels (kubernetes #102136), and nodes outside clouds rarely have a
+        // zone.
         Spread::Preferred => add_anti_affinity(cluster, pod.affinity.get_or_insert_default()),
         Spread::Required => {
             let constraint = |key: &String| TopologySpreadConstraint {
@@ -265,8 +331,9 @@ fn add_spread_rules(cluster: &Cluster<'_>, pod: &mut PodSpec) {
     }
 }
 
-/// Adds one preferred anti-affinity term per topology key. The penalties add up, so another zone beats another node in
-/// the same zone, which beats the same node. Preferences from the spec are kept.
+/// Adds one preferred anti-affinity term per topology key. The penalties add up, so another zone
+/// beats another node in the same zone, which beats the same node. Preferences from the spec are
+/// kept.
 fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
     let selector = label_selector(cluster.selector());
     let term = |key: &String| WeightedPodAffinityTerm {
@@ -286,10 +353,10 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
         .extend(terms);
 }
 
-/// Adds an init container that restores a backup into the first member's volume. It does nothing if the volume has
-/// data, so restarts are safe. The container gets the same resources and scratch volume as the Job that verifies
-/// backups. It needs the scratch volume because the member's volume may be too small for both the downloaded snapshot
-/// and the restored data.
+/// Adds an init container that restores a backup into the first member's volume. It does nothing if
+/// the volume has data, so restarts are safe. The container gets the same resources and scratch
+/// volume as the Job that verifies backups. It needs the scratch volume because the member's volume
+/// may be too small for both the downloaded snapshot and the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
     let job_settings = cluster.job_pod_settings();
     let mut access = PodAccess::for_source(&job_settings, cluster.platform, &restore.source);
@@ -308,7 +375,13 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         access.settings["ownBackups"] = json!(format!("{}/{}", cluster.namespace, cluster.name));
     }
     access.add_settings_variable();
-    let PodAccess { mut env_vars, env_from, mut mounts, volumes, .. } = access;
+    let PodAccess {
+        mut env_vars,
+        env_from,
+        mut mounts,
+        volumes,
+        ..
+    } = access;
     if cluster.spec.auth.enabled {
         env_vars.push(cluster.root_password_variable());
     }
@@ -334,13 +407,25 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
 
 /// Mounts the root password Secret into a StatefulSet's server container.
 pub fn mount_root_password(cluster: &Cluster<'_>, set: &mut StatefulSet) {
-    let pod = set.spec.get_or_insert_default().template.spec.get_or_insert_default();
+    let pod = set
+        .spec
+        .get_or_insert_default()
+        .template
+        .spec
+        .get_or_insert_default();
     let name = "root-password";
-    pod.volumes.get_or_insert_default().push(secret_volume(name, &cluster.root_secret(), false));
-    for server in
-        pod.containers.iter_mut().filter(|container| container.name == names::SERVER_CONTAINER)
+    pod.volumes
+        .get_or_insert_default()
+        .push(secret_volume(name, &cluster.root_secret(), false));
+    for server in pod
+        .containers
+        .iter_mut()
+        .filter(|container| container.name == names::SERVER_CONTAINER)
     {
-        server.volume_mounts.get_or_insert_default().push(read_only_mount(name, ROOT_PASSWORD_DIR));
+        server
+            .volume_mounts
+            .get_or_insert_default()
+            .push(read_only_mount(name, ROOT_PASSWORD_DIR));
     }
 }
 
@@ -356,7 +441,11 @@ pub fn claim(cluster: &Cluster<'_>, member: &str) -> PersistentVolumeClaim {
         annotate(&mut metadata, names::DEFAULT_CLASS_ANNOTATION, "true");
     }
     let spec = claim_spec(&storage.size, storage.storage_class_name.clone());
-    PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
+    PersistentVolumeClaim {
+        metadata,
+        spec: Some(spec),
+        status: None,
+    }
 }
 
 /// A PVC's metadata with the labels and annotations of `spec.storage`, and a record of them.
@@ -368,7 +457,11 @@ fn custom_claim_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
     let mut custom = ObjectMeta::default();
     add_metadata(&mut custom, &storage.labels, &storage.annotations);
     if custom != ObjectMeta::default() {
-        annotate(&mut metadata, names::CUSTOM_METADATA_ANNOTATION, &json!(custom).to_string());
+        annotate(
+            &mut metadata,
+            names::CUSTOM_METADATA_ANNOTATION,
+            &json!(custom).to_string(),
+        );
     }
     metadata
 }
@@ -381,7 +474,11 @@ pub fn claim_metadata_patch(
     live: &ObjectMeta,
 ) -> Option<Value> {
     let record = |metadata: &ObjectMeta| {
-        metadata.annotations.as_ref()?.get(names::CUSTOM_METADATA_ANNOTATION).cloned()
+        metadata
+            .annotations
+            .as_ref()?
+            .get(names::CUSTOM_METADATA_ANNOTATION)
+            .cloned()
     };
     let desired = custom_claim_metadata(cluster, member);
     if record(live) == record(&desired) {
@@ -392,8 +489,14 @@ pub fn claim_metadata_patch(
     let mut previous = previous.unwrap_or_default();
     annotate(&mut previous, names::CUSTOM_METADATA_ANNOTATION, "");
     let changes = |previous: Option<StringMap>, desired: Option<StringMap>| {
-        let removed = previous.into_iter().flatten().map(|(key, _)| (key, Value::Null));
-        let set = desired.into_iter().flatten().map(|(key, value)| (key, Value::from(value)));
+        let removed = previous
+            .into_iter()
+            .flatten()
+            .map(|(key, _)| (key, Value::Null));
+        let set = desired
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| (key, Value::from(value)));
         removed.chain(set).collect::<Value>()
     };
 
@@ -402,12 +505,15 @@ pub fn claim_metadata_patch(
     Some(json!({"metadata": {"labels": labels, "annotations": annotations}}))
 }
 
-/// Builds the ConfigMap with a member's config file. It is mounted as a directory, so updates reach a running Pod, and
-/// a restarted container sees the current bootstrap settings.
+/// Builds the ConfigMap with a member's config file. It is mounted as a directory, so updates reach
+/// a running Pod, and a restarted container sees the current bootstrap settings.
 pub fn config_map(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> ConfigMap {
     ConfigMap {
         metadata: member_metadata(cluster, member),
-        data: Some(string_map([(CONFIG_FILE, &config_file(cluster, member, start))])),
+        data: Some(string_map([(
+            CONFIG_FILE,
+            &config_file(cluster, member, start),
+        )])),
         ..Default::default()
     }
 }

@@ -14,14 +14,23 @@ pub fn has_pod_monitor(cluster: &Cluster<'_>, capabilities: Capabilities) -> boo
 }
 
 pub(crate) fn pod_monitors(cluster: &Cluster<'_>) -> Vec<Value> {
-    let Cluster { name, namespace, .. } = cluster;
-    // etcd's dashboard and alerts select scrape jobs with "etcd" in their name, and treat each job as one cluster.
+    let Cluster {
+        name, namespace, ..
+    } = cluster;
+    // etcd's dashboard and alerts select scrape jobs with "etcd" in their name, and treat each job
+    // as one cluster.
     let job = format!("metastore-etcd/{namespace}/{name}");
     let mut monitors = vec![pod_monitor(cluster, name, cluster.selector(), &job)];
     if cluster.spec.history.is_some() {
-        // Use a fixed job name: if a cluster were named "etcd", etcd's alerts would mistake archivers for members.
+        // Use a fixed job name: if a cluster were named "etcd", etcd's alerts would mistake
+        // archivers for members.
         let selector = cluster.archiver_selector();
-        monitors.push(pod_monitor(cluster, &names::history(name), selector, "metastore-archiver"));
+        monitors.push(pod_monitor(
+            cluster,
+            &names::history(name),
+            selector,
+            "metastore-archiver",
+        ));
     }
     monitors
 }
@@ -31,8 +40,13 @@ fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str
     labels.extend(cluster.spec.monitoring.labels.clone());
     // Add the operator's own labels last, so that they cannot be overridden.
     labels.extend(cluster.labels());
-    let relabelings = [("job", job), (names::CLUSTER_METRIC_LABEL, cluster.name)]
-        .map(|(target_label, value)| Relabeling { target_label, replacement: value.to_owned() });
+    let relabelings =
+        [("job", job), (names::CLUSTER_METRIC_LABEL, cluster.name)].map(|(target_label, value)| {
+            Relabeling {
+                target_label,
+                replacement: value.to_owned(),
+            }
+        });
     let endpoint = PodMetricsEndpoint {
         port: "metrics",
         path: "/metrics",
@@ -43,5 +57,12 @@ fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str
         selector: label_selector(selector),
         pod_metrics_endpoints: vec![endpoint],
     };
-    object(POD_MONITOR, ObjectMeta { labels: Some(labels), ..cluster.metadata(name) }, Some(spec))
+    object(
+        POD_MONITOR,
+        ObjectMeta {
+            labels: Some(labels),
+            ..cluster.metadata(name)
+        },
+        Some(spec),
+    )
 }

@@ -60,11 +60,20 @@ fn scratch_volume(scratch: Option<&ScratchSpec>) -> Volume {
         return empty_dir_volume("scratch");
     };
     let spec = claim_spec(&scratch.size, scratch.storage_class_name.clone());
-    let volume_claim_template = Some(PersistentVolumeClaimTemplate { metadata: None, spec });
-    Volume { ephemeral: Some(EphemeralVolumeSource { volume_claim_template }), ..volume("scratch") }
+    let volume_claim_template = Some(PersistentVolumeClaimTemplate {
+        metadata: None,
+        spec,
+    });
+    Volume {
+        ephemeral: Some(EphemeralVolumeSource {
+            volume_claim_template,
+        }),
+        ..volume("scratch")
+    }
 }
 
-/// Builds Pod metadata. The operator's `own_labels` override the spec's `labels`, because selectors depend on them.
+/// Builds Pod metadata. The operator's `own_labels` override the spec's `labels`, because selectors
+/// depend on them.
 pub(crate) fn pod_metadata(
     labels: &StringMap,
     own_labels: StringMap,
@@ -81,12 +90,16 @@ pub(crate) fn container_security() -> SecurityContext {
     SecurityContext {
         allow_privilege_escalation: Some(false),
         read_only_root_filesystem: Some(true),
-        capabilities: Some(Capabilities { drop: strings(["ALL"]), add: None }),
+        capabilities: Some(Capabilities {
+            drop: strings(["ALL"]),
+            add: None,
+        }),
         ..Default::default()
     }
 }
 
-/// The settings, variables and mounts that give a container access to scratch space, a backup store and a cluster.
+/// The settings, variables and mounts that give a container access to scratch space, a backup store
+/// and a cluster.
 pub(crate) struct PodAccess {
     /// Settings of `metastore-operator agent`, the command that Jobs and restore containers run.
     pub(crate) settings: Value,
@@ -121,11 +134,14 @@ impl PodAccess {
             }
         }
         access.mounts.push(mount("scratch", SCRATCH_DIR));
-        access.volumes.push(scratch_volume(pod_settings.scratch.as_ref()));
+        access
+            .volumes
+            .push(scratch_volume(pod_settings.scratch.as_ref()));
         access
     }
 
-    /// Grants access to a backup's snapshot file (the artifact), or to a point in time in a history archive.
+    /// Grants access to a backup's snapshot file (the artifact), or to a point in time in a history
+    /// archive.
     pub(crate) fn for_source(
         pod_settings: &JobPodSettings,
         platform: &PlatformSettings,
@@ -135,7 +151,9 @@ impl PodAccess {
         access.settings["artifact"] = source.display_name().into();
         if let Some(history) = &source.history {
             access.add_history("--from", &source.store, history);
-            access.history_flags.extend(source.at.iter().map(|at| format!("--at={at}")));
+            access
+                .history_flags
+                .extend(source.at.iter().map(|at| format!("--at={at}")));
         }
         access
     }
@@ -144,7 +162,8 @@ impl PodAccess {
         self.settings["store"] = to_json(store);
         if let Some(pvc) = &store.pvc {
             self.mounts.push(mount("backups", BACKUP_VOLUME_DIR));
-            self.volumes.push(claim_volume("backups", pvc.claim_name.clone()));
+            self.volumes
+                .push(claim_volume("backups", pvc.claim_name.clone()));
         }
         if let Some(key) = &store.encryption_key_ref {
             self.settings["keyFile"] = format!("{BACKUP_KEY_DIR}/age.key").into();
@@ -155,14 +174,23 @@ impl PodAccess {
             self.mount_secret("backup-ca", name, BACKUP_CA_DIR);
         }
         if let Some(name) = store.credentials_secret() {
-            let secret_ref = Some(SecretEnvSource { name: name.to_owned(), optional: None });
-            self.env_from.push(EnvFromSource { secret_ref, ..Default::default() });
+            let secret_ref = Some(SecretEnvSource {
+                name: name.to_owned(),
+                optional: None,
+            });
+            self.env_from.push(EnvFromSource {
+                secret_ref,
+                ..Default::default()
+            });
         }
     }
 
     /// Passes the operator's proxy on. Connections to Services and members bypass it.
     fn add_proxy(&mut self, environment: &StringMap) {
-        let proxies: Vec<_> = environment.iter().filter(|(name, _)| *name != "NO_PROXY").collect();
+        let proxies: Vec<_> = environment
+            .iter()
+            .filter(|(name, _)| *name != "NO_PROXY")
+            .collect();
         if proxies.is_empty() {
             return;
         }
@@ -175,7 +203,8 @@ impl PodAccess {
         self.set_env("NO_PROXY", &exceptions.join(","));
     }
 
-    /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `namespaced_name` is `<namespace>/<cluster>`.
+    /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `namespaced_name` is
+    /// `<namespace>/<cluster>`.
     pub(crate) fn add_history(&mut self, flag: &str, store: &BackupStore, namespaced_name: &str) {
         let (root, prefix) = if let Some(s3) = &store.s3 {
             self.set_env("AWS_ENDPOINT", &s3.endpoint);
@@ -188,13 +217,23 @@ impl PodAccess {
             self.set_env("AZURE_STORAGE_ENDPOINT", &azure.endpoint);
             (format!("az://{}", azure.container), azure.prefix.as_str())
         } else {
-            (BACKUP_VOLUME_DIR.to_owned(), store.pvc.as_ref().map_or("", |pvc| &pvc.prefix))
+            (
+                BACKUP_VOLUME_DIR.to_owned(),
+                store.pvc.as_ref().map_or("", |pvc| &pvc.prefix),
+            )
         };
-        let parts = [root.as_str(), prefix.trim_matches('/'), namespaced_name, "history"];
+        let parts = [
+            root.as_str(),
+            prefix.trim_matches('/'),
+            namespaced_name,
+            "history",
+        ];
         let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-        self.history_flags.push(format!("{flag}={}", parts.join("/")));
+        self.history_flags
+            .push(format!("{flag}={}", parts.join("/")));
         if store.encryption_key_ref.is_some() {
-            self.history_flags.push(format!("--age-key-file={BACKUP_KEY_DIR}/age.key"));
+            self.history_flags
+                .push(format!("--age-key-file={BACKUP_KEY_DIR}/age.key"));
         }
     }
 
@@ -207,7 +246,8 @@ impl PodAccess {
             self.mount_secret("client-tls", &cluster.tls_secrets().client, CLIENT_TLS_DIR);
         }
         if cluster.spec.auth.enabled {
-            self.env_vars.push(cluster.operator_password_variable("METASTORE_OPERATOR_PASSWORD"));
+            self.env_vars
+                .push(cluster.operator_password_variable("METASTORE_OPERATOR_PASSWORD"));
         }
     }
 
@@ -228,13 +268,15 @@ impl PodAccess {
         if !self.history_flags.is_empty() {
             self.settings["historyFlags"] = to_json(&self.history_flags);
         }
-        // Kubernetes would expand `$(NAME)` and `$$`, which an etcd key in the undo flags may contain.
+        // Kubernetes would expand `$(NAME)` and `$$`, which an etcd key in the undo flags may
+        // contain.
         let value = self.settings.to_string().replace('$', "\\u0024");
-        self.env_vars.insert(0, env_var("METASTORE_AGENT_SETTINGS", &value));
+        self.env_vars
+            .insert(0, env_var("METASTORE_AGENT_SETTINGS", &value));
     }
 
-    /// Builds a single-container Pod template with this access. `container` supplies the name and command, and `pod`
-    /// the fields that differ between Jobs and Deployments.
+    /// Builds a single-container Pod template with this access. `container` supplies the name and
+    /// command, and `pod` the fields that differ between Jobs and Deployments.
     pub(crate) fn into_template(
         self,
         pod_settings: &JobPodSettings,
@@ -253,9 +295,15 @@ impl PodAccess {
             resources: pod_settings.resources.clone(),
             ..container
         };
-        // The operator's tolerations come first, because the first toleration that matches a taint applies.
-        let tolerations: Vec<_> =
-            pod.tolerations.iter().flatten().chain(&pod_settings.tolerations).cloned().collect();
+        // The operator's tolerations come first, because the first toleration that matches a taint
+        // applies.
+        let tolerations: Vec<_> = pod
+            .tolerations
+            .iter()
+            .flatten()
+            .chain(&pod_settings.tolerations)
+            .cloned()
+            .collect();
         let spec = PodSpec {
             automount_service_account_token: Some(false),
             enable_service_links: Some(false),
@@ -269,6 +317,9 @@ impl PodAccess {
             ..pod
         };
         let metadata = pod_metadata(&pod_settings.labels, own_labels, &pod_settings.annotations);
-        PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
+        PodTemplateSpec {
+            metadata: Some(metadata),
+            spec: Some(spec),
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Objects that all members share: Services, the PodDisruptionBudget, NetworkPolicy, Certificates and PodMonitors.
+//! Objects that all members share: Services, the PodDisruptionBudget, NetworkPolicy, Certificates
+//! and PodMonitors.
 
 use core::net::IpAddr;
 
@@ -22,8 +23,8 @@ use crate::parts::{
 };
 use crate::third_party::{CERTIFICATE, CertificateSpec, Kind, POD_MONITOR, PrivateKey, object};
 
-/// Builds all shared objects. The PodDisruptionBudget is omitted if `min_available` is `None`, and the client Service
-/// is omitted unless `is_open_to_clients` is set.
+/// Builds all shared objects. The PodDisruptionBudget is omitted if `min_available` is `None`, and
+/// the client Service is omitted unless `is_open_to_clients` is set.
 pub fn shared_objects(
     cluster: &Cluster<'_>,
     min_available: Option<i32>,
@@ -32,8 +33,8 @@ pub fn shared_objects(
 ) -> Vec<Value> {
     let spec = cluster.spec;
     let mut objects = Vec::new();
-    // If the spec later names a custom ServiceAccount, the ServiceAccount created here is not deleted: members keep
-    // using the old one until they restart.
+    // If the spec later names a custom ServiceAccount, the ServiceAccount created here is not
+    // deleted: members keep using the old one until they restart.
     if spec.pods.service_account.name.is_empty() {
         objects.push(to_json(service_account(cluster)));
     }
@@ -74,11 +75,17 @@ pub fn obsolete_objects(
         );
     }
     if capabilities.prometheus {
-        all.extend([(POD_MONITOR, name.to_owned()), (POD_MONITOR, names::history(name))]);
+        all.extend([
+            (POD_MONITOR, name.to_owned()),
+            (POD_MONITOR, names::history(name)),
+        ]);
     }
     if capabilities.cert_manager {
-        let secrets =
-            [names::server_secret(name), names::peer_secret(name), names::client_secret(name)];
+        let secrets = [
+            names::server_secret(name),
+            names::peer_secret(name),
+            names::client_secret(name),
+        ];
         all.extend(secrets.map(|secret| (CERTIFICATE, secret)));
     }
     let is_desired = |kind: &str, name: &str| {
@@ -99,7 +106,11 @@ fn service_account(cluster: &Cluster<'_>) -> ServiceAccount {
     let settings = &cluster.spec.pods.service_account;
     let mut metadata = cluster.metadata(cluster.name);
     add_metadata(&mut metadata, &settings.labels, &settings.annotations);
-    ServiceAccount { metadata, automount_service_account_token: Some(false), ..Default::default() }
+    ServiceAccount {
+        metadata,
+        automount_service_account_token: Some(false),
+        ..Default::default()
+    }
 }
 
 /// A Service that selects all members.
@@ -111,9 +122,16 @@ fn service(cluster: &Cluster<'_>, name: &str, ports: &[(&str, u16)], spec: Servi
         protocol: Some("TCP".into()),
         ..Default::default()
     });
-    let spec =
-        ServiceSpec { selector: Some(cluster.selector()), ports: Some(ports.collect()), ..spec };
-    Service { metadata: cluster.metadata(name), spec: Some(spec), status: None }
+    let spec = ServiceSpec {
+        selector: Some(cluster.selector()),
+        ports: Some(ports.collect()),
+        ..spec
+    };
+    Service {
+        metadata: cluster.metadata(name),
+        spec: Some(spec),
+        status: None,
+    }
 }
 
 fn peer_service(cluster: &Cluster<'_>) -> Service {
@@ -147,27 +165,45 @@ fn client_service(cluster: &Cluster<'_>) -> Service {
         ..Default::default()
     };
 
-    let mut service = service(cluster, cluster.name, &[("client", names::CLIENT_PORT)], spec);
-    add_metadata(&mut service.metadata, &settings.labels, &settings.annotations);
-    for port in service.spec.iter_mut().flat_map(|spec| spec.ports.iter_mut().flatten()) {
+    let mut service = service(
+        cluster,
+        cluster.name,
+        &[("client", names::CLIENT_PORT)],
+        spec,
+    );
+    add_metadata(
+        &mut service.metadata,
+        &settings.labels,
+        &settings.annotations,
+    );
+    for port in service
+        .spec
+        .iter_mut()
+        .flat_map(|spec| spec.ports.iter_mut().flatten())
+    {
         port.node_port = settings.node_port;
     }
     service
 }
 
-/// Protects the quorum. We keep the default `unhealthyPodEvictionPolicy`: an unhealthy Pod may be evicted while the
-/// healthy Pods form a quorum. Without a quorum, no Pod may be evicted.
+/// Protects the quorum. We keep the default `unhealthyPodEvictionPolicy`: an unhealthy Pod may be
+/// evicted while the healthy Pods form a quorum. Without a quorum, no Pod may be evicted.
 fn disruption_budget(cluster: &Cluster<'_>, quorum: i32) -> PodDisruptionBudget {
     let spec = PodDisruptionBudgetSpec {
         min_available: Some(IntOrString::Int(quorum)),
         selector: Some(label_selector(cluster.selector())),
         ..Default::default()
     };
-    PodDisruptionBudget { metadata: cluster.metadata(cluster.name), spec: Some(spec), status: None }
+    PodDisruptionBudget {
+        metadata: cluster.metadata(cluster.name),
+        spec: Some(spec),
+        status: None,
+    }
 }
 
-/// Restricts the peer port to members. If the spec names clients, also restricts the client port to them.
-/// Otherwise all other ports stay open, because sidecars and service meshes use ports of their own.
+/// Restricts the peer port to members. If the spec names clients, also restricts the client port to
+/// them. Otherwise all other ports stay open, because sidecars and service meshes use ports of
+/// their own.
 fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
     let range = |first: u16, last: u16| NetworkPolicyPort {
         end_port: Some(last.into()),
@@ -176,12 +212,22 @@ fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
     let mut ports = vec![tcp_port(names::CLIENT_PORT)];
     let clients = allowed_clients(cluster);
     if clients.is_none() {
-        // The client and metrics ports are also listed individually, because some CNI plugins ignore `endPort`.
-        ports.extend([range(1, names::PEER_PORT - 1), range(names::METRICS_PORT + 1, u16::MAX)]);
+        // The client and metrics ports are also listed individually, because some CNI plugins
+        // ignore `endPort`.
+        ports.extend([
+            range(1, names::PEER_PORT - 1),
+            range(names::METRICS_PORT + 1, u16::MAX),
+        ]);
     }
     let rules = vec![
-        NetworkPolicyIngressRule { from: Some(vec![pods_with(cluster.selector())]), ports: None },
-        NetworkPolicyIngressRule { from: clients, ports: Some(ports) },
+        NetworkPolicyIngressRule {
+            from: Some(vec![pods_with(cluster.selector())]),
+            ports: None,
+        },
+        NetworkPolicyIngressRule {
+            from: clients,
+            ports: Some(ports),
+        },
         metrics_rule(cluster),
     ];
     ingress_policy(cluster.metadata(cluster.name), cluster.selector(), rules)
@@ -197,7 +243,10 @@ pub(crate) fn metrics_rule(cluster: &Cluster<'_>) -> NetworkPolicyIngressRule {
             .chain(operator_pods(cluster))
             .collect()
     });
-    NetworkPolicyIngressRule { from, ports: Some(vec![tcp_port(names::METRICS_PORT)]) }
+    NetworkPolicyIngressRule {
+        from,
+        ports: Some(vec![tcp_port(names::METRICS_PORT)]),
+    }
 }
 
 pub(crate) fn ingress_policy(
@@ -211,7 +260,10 @@ pub(crate) fn ingress_policy(
         ingress: Some(rules),
         egress: None,
     };
-    NetworkPolicy { metadata, spec: Some(spec) }
+    NetworkPolicy {
+        metadata,
+        spec: Some(spec),
+    }
 }
 
 fn tcp_port(number: u16) -> NetworkPolicyPort {
@@ -224,12 +276,18 @@ fn tcp_port(number: u16) -> NetworkPolicyPort {
 
 /// The Pods with these labels in the policy's namespace.
 fn pods_with(labels: StringMap) -> NetworkPolicyPeer {
-    NetworkPolicyPeer { pod_selector: Some(label_selector(labels)), ..Default::default() }
+    NetworkPolicyPeer {
+        pod_selector: Some(label_selector(labels)),
+        ..Default::default()
+    }
 }
 
 fn pods_in_namespace(name: &str) -> NetworkPolicyPeer {
     let selector = label_selector(string_map([("kubernetes.io/metadata.name", name)]));
-    NetworkPolicyPeer { namespace_selector: Some(selector), ..Default::default() }
+    NetworkPolicyPeer {
+        namespace_selector: Some(selector),
+        ..Default::default()
+    }
 }
 
 /// Returns the sources that may reach the client port. `None` means no restriction.
@@ -254,15 +312,26 @@ fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
         pods_with(string_map([(names::MANAGED_BY_LABEL, names::MANAGED_BY)])),
     ];
     from.extend(operator_pods(cluster));
-    from.extend(policy.client_namespaces.iter().map(|name| clients_in(pods_in_namespace(name))));
+    from.extend(
+        policy
+            .client_namespaces
+            .iter()
+            .map(|name| clients_in(pods_in_namespace(name))),
+    );
     Some(from)
 }
 
 /// The operator's Pods. `None` if it runs outside Kubernetes.
 fn operator_pods(cluster: &Cluster<'_>) -> Option<NetworkPolicyPeer> {
     let namespace = non_empty(&cluster.platform.operator_namespace)?;
-    let operator = label_selector(string_map([("app.kubernetes.io/name", "metastore-operator")]));
-    Some(NetworkPolicyPeer { pod_selector: Some(operator), ..pods_in_namespace(&namespace) })
+    let operator = label_selector(string_map([(
+        "app.kubernetes.io/name",
+        "metastore-operator",
+    )]));
+    Some(NetworkPolicyPeer {
+        pod_selector: Some(operator),
+        ..pods_in_namespace(&namespace)
+    })
 }
 
 /// Subject alternative names for the server certificate.
@@ -292,11 +361,16 @@ fn qualified_names(cluster: &Cluster<'_>, name: &str) -> Vec<String> {
     ]
 }
 
-/// Builds the cert-manager Certificates, if the spec asks for them. Peer certificates always come from the built-in
-/// CA, since an issuer could let other namespaces obtain a certificate for a member's host name.
+/// Builds the cert-manager Certificates, if the spec asks for them. Peer certificates always come
+/// from the built-in CA, since an issuer could let other namespaces obtain a certificate for a
+/// member's host name.
 fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     let tls = &cluster.spec.tls;
-    let Some(issuer) = tls.issuer.as_ref().and_then(|issuer| issuer.cert_manager.as_ref()) else {
+    let Some(issuer) = tls
+        .issuer
+        .as_ref()
+        .and_then(|issuer| issuer.cert_manager.as_ref())
+    else {
         return Vec::new();
     };
     let secrets = cluster.tls_secrets();
@@ -308,10 +382,15 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
             secret_name: secret,
             common_name: secret,
             duration: &duration,
-            // cert-manager requires `renewBefore` < `duration`, and defaults to a third of `duration`.
+            // cert-manager requires `renewBefore` < `duration`, and defaults to a third of
+            // `duration`.
             renew_before: (tls.renew_before.parse() < tls.duration.parse())
                 .then_some(&renew_before),
-            private_key: PrivateKey { algorithm: "ECDSA", size: 256, rotation_policy: "Always" },
+            private_key: PrivateKey {
+                algorithm: "ECDSA",
+                size: 256,
+                rotation_policy: "Always",
+            },
             usages,
             issuer_ref: &issuer.issuer_ref,
             dns_names,
@@ -322,6 +401,10 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     let server_usages = ["digital signature", "server auth", "client auth"];
     vec![
         certificate(&secrets.server, server_alt_names(cluster), &server_usages),
-        certificate(&secrets.client, Vec::new(), &["digital signature", "client auth"]),
+        certificate(
+            &secrets.client,
+            Vec::new(),
+            &["digital signature", "client auth"],
+        ),
     ]
 }

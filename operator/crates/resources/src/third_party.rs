@@ -13,7 +13,8 @@ pub(crate) type Kind = (&'static str, &'static str);
 pub(crate) const CERTIFICATE: Kind = ("cert-manager.io/v1", "Certificate");
 pub(crate) const POD_MONITOR: Kind = ("monitoring.coreos.com/v1", "PodMonitor");
 
-/// Builds an object of any kind as JSON. Omit `spec` to refer to an object, for example to delete it.
+/// Builds an object of any kind as JSON. Omit `spec` to refer to an object, for example to delete
+/// it.
 pub(crate) fn object<S: Serialize>(kind: Kind, metadata: ObjectMeta, spec: Option<S>) -> Value {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
@@ -25,7 +26,12 @@ pub(crate) fn object<S: Serialize>(kind: Kind, metadata: ObjectMeta, spec: Optio
         spec: Option<S>,
     }
     let (api_version, kind) = kind;
-    to_json(Object { api_version, kind, metadata, spec })
+    to_json(Object {
+        api_version,
+        kind,
+        metadata,
+        spec,
+    })
 }
 
 #[derive(Serialize)]

@@ -1,4 +1,5 @@
-//! Tests the Kubernetes objects that the operator renders, partly against JSON snapshots in `tests/snapshots`.
+//! Tests the Kubernetes objects that the operator renders, partly against JSON snapshots in
+//! `tests/snapshots`.
 //!
 //! `INSTA_UPDATE=always cargo test -p metastore-operator-resources` updates the snapshots.
 
@@ -108,7 +109,11 @@ fn default_member() {
         ],
     };
     let file = config_file(cluster, "prod-abcde", &start);
-    let text = format!("{}\n{}\n{file}", pretty(&set), pretty(&claim(cluster, "prod-abcde")));
+    let text = format!(
+        "{}\n{}\n{file}",
+        pretty(&set),
+        pretty(&claim(cluster, "prod-abcde"))
+    );
     insta::assert_snapshot!(text);
 }
 
@@ -126,20 +131,39 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
                 .clone();
         let keys = terms.as_array().into_iter().flatten();
         let keys: Vec<_> = keys
-            .map(|term| term["podAffinityTerm"]["topologyKey"].as_str().unwrap().to_owned())
+            .map(|term| {
+                term["podAffinityTerm"]["topologyKey"]
+                    .as_str()
+                    .unwrap()
+                    .to_owned()
+            })
             .collect();
-        (keys, pod["topologySpreadConstraints"].as_array().map_or(0, Vec::len))
+        (
+            keys,
+            pod["topologySpreadConstraints"]
+                .as_array()
+                .map_or(0, Vec::len),
+        )
     };
     let zone_and_node = ["topology.kubernetes.io/zone", "kubernetes.io/hostname"];
-    assert_eq!(anti_affinity(json!({})), (zone_and_node.map(String::from).to_vec(), 0));
+    assert_eq!(
+        anti_affinity(json!({})),
+        (zone_and_node.map(String::from).to_vec(), 0)
+    );
     let custom = json!({"podAntiAffinity": {
         "preferredDuringSchedulingIgnoredDuringExecution": [preferred],
     }});
     assert_eq!(
         anti_affinity(json!({"affinity": custom, "topologyKeys": ["kubernetes.io/hostname"]})),
-        (vec!["rack".to_owned(), "kubernetes.io/hostname".to_owned()], 0)
+        (
+            vec!["rack".to_owned(), "kubernetes.io/hostname".to_owned()],
+            0
+        )
     );
-    assert_eq!(anti_affinity(json!({"spread": "Required"})), (Vec::new(), 2));
+    assert_eq!(
+        anti_affinity(json!({"spread": "Required"})),
+        (Vec::new(), 2)
+    );
     assert_eq!(anti_affinity(json!({"spread": "Off"})), (Vec::new(), 0));
 }
 
@@ -156,8 +180,11 @@ fn member_with_all_options() {
     };
     let cluster = &test_cluster(&spec);
     let set = stateful_set(cluster, "prod-abcde", "bootstrapping", 1, Some(&restore));
-    let text =
-        format!("{}\n{}", pretty(&set), config_file(cluster, "prod-abcde", &MemberStart::Run));
+    let text = format!(
+        "{}\n{}",
+        pretty(&set),
+        config_file(cluster, "prod-abcde", &MemberStart::Run)
+    );
     insta::assert_snapshot!(text);
 }
 
@@ -175,9 +202,15 @@ fn permissive_member_serves_plaintext_and_tls_on_one_port() {
         assert!(file.contains(line), "{line} is not in\n{file}");
     }
     assert!(file.contains("client-transport-security"), "{file}");
-    assert_eq!(cluster.client_url("a"), "https://a-0.prod-peer.data.svc:2379");
+    assert_eq!(
+        cluster.client_url("a"),
+        "https://a-0.prod-peer.data.svc:2379"
+    );
     let set = running_member(cluster);
-    assert!(pretty(&set).contains("prod-server-tls"), "the TLS Secret is not mounted");
+    assert!(
+        pretty(&set).contains("prod-server-tls"),
+        "the TLS Secret is not mounted"
+    );
 }
 
 /// Allowed and Preferred have the same template hash, so switching between them restarts no member.
@@ -204,7 +237,10 @@ fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
 
 #[test]
 fn all_shared_objects() {
-    let all = Capabilities { cert_manager: true, prometheus: true };
+    let all = Capabilities {
+        cert_manager: true,
+        prometheus: true,
+    };
     let spec = secure_spec();
     let objects = shared_objects(&test_cluster(&spec), Some(2), true, all);
     let mut text = String::new();
@@ -219,9 +255,17 @@ fn backup_jobs() {
     let spec = secure_spec();
     let store = json!({"pvc": {"claimName": "backups"}});
     let cluster = &test_cluster(&spec);
-    let owner = JobOwner { kind: "MetaStoreBackup", name: "first", uid: "2222", namespace: "data" };
-    let builder =
-        JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: cluster.platform };
+    let owner = JobOwner {
+        kind: "MetaStoreBackup",
+        name: "first",
+        uid: "2222",
+        namespace: "data",
+    };
+    let builder = JobBuilder {
+        owner,
+        pods: &cluster.job_pod_settings(),
+        platform: cluster.platform,
+    };
     let artifact = source(store, "data/prod/1/first.db.zst");
     let jobs = [
         builder.backup("first-backup", &artifact, cluster, "prod-abcde", json!({})),
@@ -232,8 +276,8 @@ fn backup_jobs() {
     insta::assert_snapshot!(text);
 }
 
-/// Verification only proves that a restore will work if the verify Pod and the restore Pod have the same
-/// ServiceAccount, resources and metadata.
+/// Verification only proves that a restore will work if the verify Pod and the restore Pod have the
+/// same ServiceAccount, resources and metadata.
 #[test]
 fn restore_pod_matches_the_backup_and_verify_jobs() {
     let restore = SeedRestore {
@@ -252,15 +296,31 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         Some(&restore),
     ));
     let containers = &set["spec"]["template"]["spec"]["initContainers"];
-    assert_eq!([&containers[0]["name"], &containers[1]["name"]], ["own", "restore"]);
+    assert_eq!(
+        [&containers[0]["name"], &containers[1]["name"]],
+        ["own", "restore"]
+    );
     let with_resources = json!({"pods": {"resources": {"limits": {"memory": "2Gi"}}}});
     for spec in [spec(json!({})), spec(with_resources), secure_spec()] {
         let cluster = &test_cluster(&spec);
-        let owner =
-            JobOwner { kind: "MetaStoreTask", name: "back", uid: "2222", namespace: "data" };
-        let builder =
-            JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: cluster.platform };
-        let set = to_json(stateful_set(cluster, "a", "bootstrapping", 1, Some(&restore)));
+        let owner = JobOwner {
+            kind: "MetaStoreTask",
+            name: "back",
+            uid: "2222",
+            namespace: "data",
+        };
+        let builder = JobBuilder {
+            owner,
+            pods: &cluster.job_pod_settings(),
+            platform: cluster.platform,
+        };
+        let set = to_json(stateful_set(
+            cluster,
+            "a",
+            "bootstrapping",
+            1,
+            Some(&restore),
+        ));
         let [member, backup, test_restore] = [
             set,
             to_json(builder.backup("b", &restore.source, cluster, "a", json!({}))),
@@ -273,13 +333,19 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         };
         for job in [backup, test_restore] {
             let restore_resources = &member["spec"]["initContainers"][0]["resources"];
-            assert_eq!(*restore_resources, job["spec"]["containers"][0]["resources"]);
+            assert_eq!(
+                *restore_resources,
+                job["spec"]["containers"][0]["resources"]
+            );
             for field in ["serviceAccountName", "imagePullSecrets"] {
                 let or_empty = |pod: &Value| pod["spec"].get(field).cloned().unwrap_or(json!([]));
                 assert_eq!(or_empty(&member), or_empty(&job), "{field}");
             }
             assert_eq!(scratch(&member), scratch(&job));
-            assert_eq!(member["metadata"]["labels"]["team"], job["metadata"]["labels"]["team"]);
+            assert_eq!(
+                member["metadata"]["labels"]["team"],
+                job["metadata"]["labels"]["team"]
+            );
             assert_eq!(
                 member["metadata"]["annotations"]["mesh"],
                 job["metadata"]["annotations"]["mesh"]
@@ -298,7 +364,11 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
 #[test]
 fn jobs_inherit_member_resource_limits_but_not_requests() {
     let resources = |pods: Value| {
-        json!(test_cluster(&spec(json!({"pods": pods}))).job_pod_settings().resources)
+        json!(
+            test_cluster(&spec(json!({"pods": pods})))
+                .job_pod_settings()
+                .resources
+        )
     };
     let member = json!({"requests": {"cpu": "4", "memory": "16Gi"}, "limits": {"memory": "16Gi"}});
     let small = json!({"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "16Gi"}});
@@ -313,8 +383,12 @@ fn jobs_inherit_member_resource_limits_but_not_requests() {
 fn client_service_is_created_only_after_bootstrap() {
     let spec = spec(json!({}));
     let names = |is_bootstrapped| {
-        let objects =
-            shared_objects(&test_cluster(&spec), Some(2), is_bootstrapped, Capabilities::default());
+        let objects = shared_objects(
+            &test_cluster(&spec),
+            Some(2),
+            is_bootstrapped,
+            Capabilities::default(),
+        );
         let name = |object: &Value| {
             [&object["kind"], &object["metadata"]["name"]]
                 .map(|part| part.as_str().unwrap())
@@ -358,8 +432,14 @@ fn member_pod_meets_the_restricted_security_standard() {
 #[test]
 fn pods_omit_user_ids_when_the_platform_assigns_them() {
     let spec = secure_spec();
-    let platform = PlatformSettings { assigns_user_ids: true, ..platform() };
-    let cluster = Cluster { platform: &platform, ..test_cluster(&spec) };
+    let platform = PlatformSettings {
+        assigns_user_ids: true,
+        ..platform()
+    };
+    let cluster = Cluster {
+        platform: &platform,
+        ..test_cluster(&spec)
+    };
     let text = pretty(&running_member(&cluster));
     for field in ["runAsUser", "runAsGroup", "fsGroup\""] {
         assert!(!text.contains(field), "{field} is in {text}");
@@ -381,9 +461,14 @@ fn pod_annotations_can_disable_sidecar_injection() {
 fn certificates_include_alt_names_and_ip_addresses() {
     let mut spec = secure_spec();
     spec.tls.client.alt_names = vec!["store.example.org".into(), "192.0.2.7".into()];
-    let capabilities = Capabilities { cert_manager: true, prometheus: false };
+    let capabilities = Capabilities {
+        cert_manager: true,
+        prometheus: false,
+    };
     let objects = shared_objects(&test_cluster(&spec), Some(2), true, capabilities);
-    let server = objects.iter().find(|object| object["metadata"]["name"] == "prod-server-tls");
+    let server = objects
+        .iter()
+        .find(|object| object["metadata"]["name"] == "prod-server-tls");
     let spec = &server.unwrap()["spec"];
     assert_eq!(spec["ipAddresses"], json!(["192.0.2.7"]));
     assert!(spec["dnsNames"].to_string().contains("store.example.org"));
@@ -394,9 +479,14 @@ fn certificates_omit_a_renewal_period_that_cert_manager_rejects() {
     for (duration, expected) in [("721h", json!("720h")), ("720h", json!(null))] {
         let mut spec = secure_spec();
         spec.tls.duration = duration.into();
-        let capabilities = Capabilities { cert_manager: true, prometheus: false };
+        let capabilities = Capabilities {
+            cert_manager: true,
+            prometheus: false,
+        };
         let objects = shared_objects(&test_cluster(&spec), Some(2), true, capabilities);
-        let certificate = objects.iter().find(|object| object["kind"] == "Certificate");
+        let certificate = objects
+            .iter()
+            .find(|object| object["kind"] == "Certificate");
         assert_eq!(certificate.unwrap()["spec"]["renewBefore"], expected);
     }
 }
@@ -428,8 +518,14 @@ fn memory_budget_defaults_to_the_container_limit() {
     for (desired, budget) in [
         (json!({}), None),
         (json!({"pods": {"resources": resources}}), Some("1024")),
-        (json!({"pods": {"resources": resources, "overlay": overlay("sidecar")}}), Some("1024")),
-        (json!({"pods": {"resources": resources, "overlay": overlay("metastore")}}), Some("2048")),
+        (
+            json!({"pods": {"resources": resources, "overlay": overlay("sidecar")}}),
+            Some("1024"),
+        ),
+        (
+            json!({"pods": {"resources": resources, "overlay": overlay("metastore")}}),
+            Some("2048"),
+        ),
         (
             json!({"pods": {"resources": resources}, "config": {"extraConfig": {"memory-budget-bytes": "7"}}}),
             Some("7"),
@@ -437,7 +533,8 @@ fn memory_budget_defaults_to_the_container_limit() {
     ] {
         let file = config_file(&test_cluster(&spec(desired)), "a", &MemberStart::Run);
         assert_eq!(
-            file.lines().find_map(|line| line.strip_prefix("memory-budget-bytes: ")),
+            file.lines()
+                .find_map(|line| line.strip_prefix("memory-budget-bytes: ")),
             budget
         );
     }
@@ -449,7 +546,10 @@ fn default_quota_is_a_fifth_of_the_smallest_volume() {
     let quota = |quota: Option<&str>, smallest: Option<u64>| {
         let spec = spec(json!({"storage": {"size": "50Gi"}, "config": {"quota": quota}}));
         let smallest_volume_bytes = smallest.map(|size| size * GIBIBYTE);
-        let cluster = Cluster { smallest_volume_bytes, ..test_cluster(&spec) };
+        let cluster = Cluster {
+            smallest_volume_bytes,
+            ..test_cluster(&spec)
+        };
         cluster.quota_bytes() / GIBIBYTE
     };
     for (desired, smallest, expected) in [
@@ -461,7 +561,11 @@ fn default_quota_is_a_fifth_of_the_smallest_volume() {
         (None, Some(10), 2),
         (Some("8Gi"), Some(10), 8),
     ] {
-        assert_eq!(quota(desired, smallest), expected, "{desired:?} {smallest:?}");
+        assert_eq!(
+            quota(desired, smallest),
+            expected,
+            "{desired:?} {smallest:?}"
+        );
     }
 }
 
@@ -481,7 +585,10 @@ fn members_can_be_rendered_from_a_recorded_template() {
         assigns_user_ids: true,
         ..platform()
     };
-    let mut cluster = Cluster { platform: &upgraded_platform, ..test_cluster(&spec) };
+    let mut cluster = Cluster {
+        platform: &upgraded_platform,
+        ..test_cluster(&spec)
+    };
     assert_ne!(render(&cluster), before);
     cluster.good_template = Some(&recorded_template);
     assert_eq!(render(&cluster), before);
@@ -500,7 +607,11 @@ fn a_mirror_admits_anonymous_clients_only_on_request_or_while_peer_tls_is_turned
         let spec =
             spec(json!({"bootstrap": {"mirror": mirror}, "tls": {"peer": {"mode": peer_mode}}}));
         let file = config_file(&test_cluster(&spec), "prod-abcde", &MemberStart::Run);
-        assert_eq!(file.contains("mirror-allow-anonymous-clients: true"), expected, "{file}");
+        assert_eq!(
+            file.contains("mirror-allow-anonymous-clients: true"),
+            expected,
+            "{file}"
+        );
     }
 }
 
@@ -511,7 +622,10 @@ fn initial_cluster_round_trips_through_the_config_file() {
         ("b".to_owned(), "http://b:2380".to_owned()),
     ];
     let spec = spec(json!({}));
-    let start = MemberStart::Join { token: "t".into(), members: members.clone() };
+    let start = MemberStart::Join {
+        token: "t".into(),
+        members: members.clone(),
+    };
     let file = config_file(&test_cluster(&spec), "b", &start);
     assert_eq!(initial_cluster_for_new_member(&file), members);
 }
@@ -529,7 +643,10 @@ fn store(value: Value) -> BackupStore {
 /// A cluster whose history's backup store exists.
 fn archiving_cluster(spec: &ClusterSpec) -> Cluster<'_> {
     static STORE: LazyLock<BackupStore> = LazyLock::new(|| store(json!({"gcs": {"bucket": "b"}})));
-    Cluster { history_store: spec.history.as_ref().map(|_| &*STORE), ..test_cluster(spec) }
+    Cluster {
+        history_store: spec.history.as_ref().map(|_| &*STORE),
+        ..test_cluster(spec)
+    }
 }
 
 #[test]
@@ -537,7 +654,10 @@ fn archiver_manifests() {
     let s3 = json!({"bucket": "b", "prefix": "p/", "endpoint": "http://s3", "credentialsSecretRef": {"name": "keys"}});
     let spec = with_history(secure_spec());
     let store = store(json!({"s3": s3, "encryptionKeyRef": {"name": "age"}}));
-    let cluster = &Cluster { history_store: Some(&store), ..test_cluster(&spec) };
+    let cluster = &Cluster {
+        history_store: Some(&store),
+        ..test_cluster(&spec)
+    };
     let objects = history_objects(cluster, true, "hash");
     let secrets = history_secrets(cluster, &store);
     assert_eq!(secrets, ["prod-client-tls", "prod-operator", "keys", "age"]);
@@ -557,7 +677,11 @@ fn archiver_cache_size_comes_from_the_spec_or_the_memory_limit() {
         let spec =
             spec(json!({"pods": {"resources": {"limits": {"memory": limit}}}, "history": history}));
         let text = history_objects(&archiving_cluster(&spec), false, "")[0].to_string();
-        assert_eq!(text.split('"').find(|word| word.starts_with("--cache-bytes")), flag);
+        assert_eq!(
+            text.split('"')
+                .find(|word| word.starts_with("--cache-bytes")),
+            flag
+        );
     }
 }
 
@@ -565,13 +689,25 @@ fn archiver_cache_size_comes_from_the_spec_or_the_memory_limit() {
 fn each_store_type_maps_to_an_archive_location() {
     for (settings, location) in [
         (json!({"gcs": {"bucket": "b"}}), "gs://b"),
-        (json!({"azure": {"account": "a", "container": "c", "prefix": "/p/q"}}), "az://c/p/q"),
-        (json!({"pvc": {"claimName": "c", "prefix": "p"}}), "/backups/p"),
+        (
+            json!({"azure": {"account": "a", "container": "c", "prefix": "/p/q"}}),
+            "az://c/p/q",
+        ),
+        (
+            json!({"pvc": {"claimName": "c", "prefix": "p"}}),
+            "/backups/p",
+        ),
     ] {
         let (spec, store) = (with_history(spec(json!({}))), store(settings));
-        let cluster = Cluster { history_store: Some(&store), ..test_cluster(&spec) };
+        let cluster = Cluster {
+            history_store: Some(&store),
+            ..test_cluster(&spec)
+        };
         let text = history_objects(&cluster, false, "")[0].to_string();
-        assert!(text.contains(&format!("\"--to={location}/data/prod/history\"")), "{text}");
+        assert!(
+            text.contains(&format!("\"--to={location}/data/prod/history\"")),
+            "{text}"
+        );
     }
 }
 
@@ -592,8 +728,9 @@ fn archiver_lifecycle_follows_the_spec_without_member_restarts() {
             &history_objects(cluster, false, ""),
             Capabilities::default(),
         );
-        let archiver_objects =
-            obsolete.iter().filter(|object| object["metadata"]["name"] == "prod-history");
+        let archiver_objects = obsolete
+            .iter()
+            .filter(|object| object["metadata"]["name"] == "prod-history");
         assert_eq!(archiver_objects.count(), expected);
     }
 }
@@ -605,12 +742,19 @@ fn metrics_port_is_open_unless_the_spec_restricts_it() {
         let mut objects =
             shared_objects(&test_cluster(&spec), Some(2), true, Capabilities::default());
         objects.extend(history_objects(&archiving_cluster(&spec), false, ""));
-        let policies = objects.iter().filter(|object| object["kind"] == "NetworkPolicy");
+        let policies = objects
+            .iter()
+            .filter(|object| object["kind"] == "NetworkPolicy");
         let rules = policies.flat_map(|policy| policy["spec"]["ingress"].as_array().unwrap());
         let rules = rules.filter(|rule| rule["ports"][0]["port"] == port);
-        rules.map(|rule| rule["from"].as_array().cloned()).collect::<Vec<_>>()
+        rules
+            .map(|rule| rule["from"].as_array().cloned())
+            .collect::<Vec<_>>()
     };
-    assert_eq!(sources(json!({"clientPodLabels": {"app": "shop"}}), 2381), [None, None]);
+    assert_eq!(
+        sources(json!({"clientPodLabels": {"app": "shop"}}), 2381),
+        [None, None]
+    );
     let policy = json!({"clientPodLabels": {"app": "shop"}, "metricsNamespaces": ["monitoring"]});
     let [Some(clients)] = &sources(policy.clone(), 2379)[..] else {
         panic!("expected one rule that restricts the client port")
@@ -619,7 +763,10 @@ fn metrics_port_is_open_unless_the_spec_restricts_it() {
     assert!(!clients.contains(&prometheus));
 
     let operator = clients.last().unwrap().clone();
-    assert!(operator.to_string().contains("metastore-system"), "{operator}");
+    assert!(
+        operator.to_string().contains("metastore-system"),
+        "{operator}"
+    );
     let expected = Some(vec![prometheus, operator]);
     for policy in [policy, json!({"metricsNamespaces": ["monitoring"]})] {
         assert_eq!(sources(policy, 2381), [expected.clone(), expected.clone()]);
@@ -631,27 +778,48 @@ fn pod_monitors_have_the_expected_job_names_and_labels() {
     let spec = spec(json!({"monitoring": {"labels": {"team": "shop"}}}));
     let spec = with_history(spec);
     let pod_monitor_labels = string_map([("release", "stack"), ("team", "platform")]);
-    let platform = PlatformSettings { pod_monitor_labels, ..platform() };
-    let cluster = Cluster { name: "etcd", platform: &platform, ..test_cluster(&spec) };
-    let capabilities = Capabilities { prometheus: true, cert_manager: false };
+    let platform = PlatformSettings {
+        pod_monitor_labels,
+        ..platform()
+    };
+    let cluster = Cluster {
+        name: "etcd",
+        platform: &platform,
+        ..test_cluster(&spec)
+    };
+    let capabilities = Capabilities {
+        prometheus: true,
+        cert_manager: false,
+    };
     let objects = shared_objects(&cluster, Some(2), true, capabilities);
-    let jobs = objects.iter().filter(|object| object["kind"] == "PodMonitor").map(|monitor| {
-        let labels = &monitor["metadata"]["labels"];
-        assert_eq!([&labels["release"], &labels["team"]], ["stack", "shop"]);
-        &monitor["spec"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"]
-    });
-    assert_eq!(jobs.collect::<Vec<_>>(), ["metastore-etcd/data/etcd", "metastore-archiver"]);
+    let jobs = objects
+        .iter()
+        .filter(|object| object["kind"] == "PodMonitor")
+        .map(|monitor| {
+            let labels = &monitor["metadata"]["labels"];
+            assert_eq!([&labels["release"], &labels["team"]], ["stack", "shop"]);
+            &monitor["spec"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"]
+        });
+    assert_eq!(
+        jobs.collect::<Vec<_>>(),
+        ["metastore-etcd/data/etcd", "metastore-archiver"]
+    );
 }
 
 fn environment(pod: &Value) -> Value {
     let variables = pod["containers"][0]["env"].as_array().into_iter().flatten();
-    variables.map(|it| (it["name"].as_str().unwrap(), it["value"].clone())).collect()
+    variables
+        .map(|it| (it["name"].as_str().unwrap(), it["value"].clone()))
+        .collect()
 }
 
 #[test]
 fn only_pods_that_use_a_bucket_get_the_proxy_and_the_private_ca() {
     let proxy_environment = string_map([("HTTPS_PROXY", "http://proxy"), ("NO_PROXY", "internal")]);
-    let platform = PlatformSettings { proxy_environment, ..platform() };
+    let platform = PlatformSettings {
+        proxy_environment,
+        ..platform()
+    };
     let spec = with_history(spec(json!({})));
     let bucket = json!({"s3": {"bucket": "b", "caSecretRef": {"name": "company-ca"}}});
 
@@ -662,10 +830,22 @@ fn only_pods_that_use_a_bucket_get_the_proxy_and_the_private_ca() {
             history_store: Some(&source.store),
             ..test_cluster(&spec)
         };
-        let owner = JobOwner { kind: "MetaStoreBackup", name: "b", uid: "2", namespace: "data" };
-        let builder = JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: &platform };
+        let owner = JobOwner {
+            kind: "MetaStoreBackup",
+            name: "b",
+            uid: "2",
+            namespace: "data",
+        };
+        let builder = JobBuilder {
+            owner,
+            pods: &cluster.job_pod_settings(),
+            platform: &platform,
+        };
         let pod = |object: Value| object["spec"]["template"]["spec"].clone();
-        assert_eq!(environment(&pod(running_member(cluster)))["HTTPS_PROXY"], Value::Null);
+        assert_eq!(
+            environment(&pod(running_member(cluster)))["HTTPS_PROXY"],
+            Value::Null
+        );
 
         let restore = SeedRestore {
             source: source.clone(),
@@ -673,9 +853,21 @@ fn only_pods_that_use_a_bucket_get_the_proxy_and_the_private_ca() {
             min_revision: 0,
             is_latest_or_empty: false,
         };
-        let mut seed = pod(to_json(stateful_set(cluster, "a", "bootstrapping", 1, Some(&restore))));
+        let mut seed = pod(to_json(stateful_set(
+            cluster,
+            "a",
+            "bootstrapping",
+            1,
+            Some(&restore),
+        )));
         seed["containers"] = seed["initContainers"].take();
-        let job = pod(to_json(builder.backup("b", &source, cluster, "a", json!({}))));
+        let job = pod(to_json(builder.backup(
+            "b",
+            &source,
+            cluster,
+            "a",
+            json!({}),
+        )));
         let archiver = pod(history_objects(cluster, false, "").remove(0));
 
         for pod in [seed, job, archiver] {
@@ -698,7 +890,10 @@ fn client_namespaces_admit_only_the_labelled_pods() {
     let policy = json!({"clientNamespaces": ["shop"], "clientPodLabels": {"app": "a"}});
     let spec = spec(json!({"networkPolicy": policy}));
     let objects = shared_objects(&test_cluster(&spec), None, true, Capabilities::default());
-    let policy = objects.iter().find(|object| object["kind"] == "NetworkPolicy").unwrap();
+    let policy = objects
+        .iter()
+        .find(|object| object["kind"] == "NetworkPolicy")
+        .unwrap();
 
     let rule = &policy["spec"]["ingress"][1];
     assert_eq!(rule["ports"], json!([{"port": 2379, "protocol": "TCP"}]));
@@ -717,8 +912,13 @@ fn days_are_rendered_as_hours() {
     let cluster = &test_cluster(&spec);
     assert!(config_file(cluster, "a", &MemberStart::Run).contains(r#"retention: "48h""#));
 
-    let capabilities = Capabilities { cert_manager: true, prometheus: false };
+    let capabilities = Capabilities {
+        cert_manager: true,
+        prometheus: false,
+    };
     let objects = shared_objects(cluster, None, true, capabilities);
-    let certificate = objects.iter().find(|object| object["kind"] == "Certificate");
+    let certificate = objects
+        .iter()
+        .find(|object| object["kind"] == "Certificate");
     assert_eq!(certificate.unwrap()["spec"]["duration"], "2160h");
 }

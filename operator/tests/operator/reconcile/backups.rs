@@ -37,13 +37,17 @@ fn add_schedule(harness: &Harness) {
 
 async fn reconcile_schedule(harness: &Harness) -> Value {
     let schedule = serde_json::from_value(harness.get(SCHEDULE)).unwrap();
-    reconcile_schedule_once(&schedule, &harness.context).await.unwrap();
+    reconcile_schedule_once(&schedule, &harness.context)
+        .await
+        .unwrap();
     harness.get(SCHEDULE)
 }
 
 async fn reconcile_backup(harness: &Harness) -> Value {
     let backup = serde_json::from_value(harness.get("metastorebackups/b")).unwrap();
-    reconcile_backup_once(&backup, &harness.context).await.unwrap();
+    reconcile_backup_once(&backup, &harness.context)
+        .await
+        .unwrap();
     harness.get("metastorebackups/b")
 }
 
@@ -56,8 +60,13 @@ fn set_job_report(harness: &Harness, report: &Value) {
 }
 
 fn agent_settings(job: &Value) -> Value {
-    let variables = job["spec"]["template"]["spec"]["containers"][0]["env"].as_array().unwrap();
-    let settings = variables.iter().find(|it| it["name"] == "METASTORE_AGENT_SETTINGS").unwrap();
+    let variables = job["spec"]["template"]["spec"]["containers"][0]["env"]
+        .as_array()
+        .unwrap();
+    let settings = variables
+        .iter()
+        .find(|it| it["name"] == "METASTORE_AGENT_SETTINGS")
+        .unwrap();
     serde_json::from_str(settings["value"].as_str().unwrap()).unwrap()
 }
 
@@ -68,21 +77,59 @@ async fn backups_are_healthy_only_with_a_working_schedule_and_a_verified_backup(
     let none = || json!({});
     for (schedule, backup, expected) in [
         (none(), none(), "True AsExpected"),
-        (json!({"timeZone": "Europe/Munich"}), none(), "False InvalidSchedule"),
-        (json!({"schedule": "0 0 30 2 *"}), none(), "False InvalidSchedule"),
-        (json!({"storeRef": {"name": "typo"}}), none(), "False StoreNotFound"),
+        (
+            json!({"timeZone": "Europe/Munich"}),
+            none(),
+            "False InvalidSchedule",
+        ),
+        (
+            json!({"schedule": "0 0 30 2 *"}),
+            none(),
+            "False InvalidSchedule",
+        ),
+        (
+            json!({"storeRef": {"name": "typo"}}),
+            none(),
+            "False StoreNotFound",
+        ),
         (none(), old.clone(), "False BackupOverdue"),
         (json!({"suspend": true}), old, "False BackupOverdue"),
-        (none(), json!({"status": {"conditions": []}}), "False BackupOverdue"),
-        (none(), json!({"status": {"unconfirmed": true}}), "False BackupOverdue"),
-        (none(), json!({"status": {"clusterID": "1"}}), "Unknown NotVerified"),
-        (json!({"verify": false}), json!({"status": {"conditions": []}}), "Unknown NotVerified"),
+        (
+            none(),
+            json!({"status": {"conditions": []}}),
+            "False BackupOverdue",
+        ),
+        (
+            none(),
+            json!({"status": {"unconfirmed": true}}),
+            "False BackupOverdue",
+        ),
+        (
+            none(),
+            json!({"status": {"clusterID": "1"}}),
+            "Unknown NotVerified",
+        ),
+        (
+            json!({"verify": false}),
+            json!({"status": {"conditions": []}}),
+            "Unknown NotVerified",
+        ),
     ] {
         add_schedule(&harness);
-        merge(&mut harness.world().object_mut(SCHEDULE)["spec"], schedule.clone());
-        merge(harness.world().object_mut("metastorebackups/b"), backup.clone());
+        merge(
+            &mut harness.world().object_mut(SCHEDULE)["spec"],
+            schedule.clone(),
+        );
+        merge(
+            harness.world().object_mut("metastorebackups/b"),
+            backup.clone(),
+        );
         harness.pass().await;
-        assert_eq!(harness.condition("BackupHealthy"), expected, "{schedule} {backup}");
+        assert_eq!(
+            harness.condition("BackupHealthy"),
+            expected,
+            "{schedule} {backup}"
+        );
     }
 }
 
@@ -102,13 +149,24 @@ async fn an_undecodable_store_is_not_reported_as_missing() {
 async fn schedule_creates_no_backup_without_its_cluster_and_store() {
     let harness = Harness::new(Server::default()).await;
     for (change, expected, backups) in [
-        (json!({"clusterRef": {"name": "typo"}}), "False ClusterNotFound", 1),
-        (json!({"storeRef": {"name": "typo"}}), "False StoreNotFound", 1),
+        (
+            json!({"clusterRef": {"name": "typo"}}),
+            "False ClusterNotFound",
+            1,
+        ),
+        (
+            json!({"storeRef": {"name": "typo"}}),
+            "False StoreNotFound",
+            1,
+        ),
         (json!({}), "True AsExpected", 2),
     ] {
         add_schedule(&harness);
         merge(&mut harness.world().object_mut(SCHEDULE)["spec"], change);
-        assert_eq!(condition(&reconcile_schedule(&harness).await, "Ready"), expected);
+        assert_eq!(
+            condition(&reconcile_schedule(&harness).await, "Ready"),
+            expected
+        );
         assert_eq!(harness.paths("metastorebackups").len(), backups);
     }
 }
@@ -119,7 +177,11 @@ async fn restored_cluster_prunes_earlier_backups_once_after_each_backup() {
     add_schedule(&harness);
     harness.world().object_mut(SCHEDULE)["spec"]["suspend"] = json!(true);
     reconcile_schedule(&harness).await;
-    assert_eq!(harness.paths("jobs"), [""; 0], "the cluster was not restored");
+    assert_eq!(
+        harness.paths("jobs"),
+        [""; 0],
+        "the cluster was not restored"
+    );
 
     let predecessors = json!([{"id": "a1", "restoredAt": "2026-01-01T00:00:00Z"}]);
     harness.world().object_mut("configmaps/c-identity")["data"]["predecessors"] =
@@ -133,11 +195,20 @@ async fn restored_cluster_prunes_earlier_backups_once_after_each_backup() {
     reconcile_schedule(&harness).await;
     let settings = agent_settings(&harness.get("jobs/b-prune"));
     let request = json!({"schedule": "nightly", "clusterId": "7777", "predecessors": predecessors, "referenced": ["n/c/a1/old.db"]});
-    assert!(is_superset(&settings, &json!({"artifact": "n/c", "prune": request})), "{settings}");
+    assert!(
+        is_superset(&settings, &json!({"artifact": "n/c", "prune": request})),
+        "{settings}"
+    );
 
-    set_job_report(&harness, &json!({"coveredIds": ["a1"], "remaining": 3, "message": "done"}));
+    set_job_report(
+        &harness,
+        &json!({"coveredIds": ["a1"], "remaining": 3, "message": "done"}),
+    );
     let earlier = reconcile_schedule(&harness).await["status"]["earlierBackups"].take();
-    assert!(is_superset(&earlier, &json!({"checkedAfter": "b", "remaining": 3})), "{earlier}");
+    assert!(
+        is_superset(&earlier, &json!({"checkedAfter": "b", "remaining": 3})),
+        "{earlier}"
+    );
     harness.world().objects.remove("jobs/b-prune");
     reconcile_schedule(&harness).await;
     assert_eq!(harness.paths("jobs"), [""; 0]);
@@ -153,10 +224,16 @@ async fn scheduled_backup_records_its_origin() {
     add_schedule(&harness);
     reconcile_schedule(&harness).await;
     let mut backup = harness.get(&harness.paths("metastorebackups")[1]);
-    merge(&mut backup, json!({"status": null, "metadata": {"name": "b", "uid": "b"}}));
+    merge(
+        &mut backup,
+        json!({"status": null, "metadata": {"name": "b", "uid": "b"}}),
+    );
     harness.insert("metastorebackups/b", backup);
 
-    assert_eq!(reconcile_backup(&harness).await["status"]["schedule"], "nightly");
+    assert_eq!(
+        reconcile_backup(&harness).await["status"]["schedule"],
+        "nightly"
+    );
     let origin = &agent_settings(&harness.get("jobs/b-backup"))["origin"];
     let expected =
         json!({"schedule": "nightly", "needsVerification": true, "settings": {"replicas": 3}});
@@ -176,7 +253,10 @@ async fn removing_the_schedule_label_pins_the_artifact() {
     assert_eq!(harness.paths("jobs"), [""; 0]);
 
     harness.world().object_mut("metastorebackups/b")["metadata"]["labels"] = json!({});
-    assert_eq!(condition(&reconcile_backup(&harness).await, "Ready"), "Unknown Updating");
+    assert_eq!(
+        condition(&reconcile_backup(&harness).await, "Ready"),
+        "Unknown Updating"
+    );
     assert_eq!(harness.paths("jobs"), ["jobs/b-pin"]);
     let backup = reconcile_backup(&harness).await;
     assert!(
@@ -196,7 +276,10 @@ async fn recreated_backup_is_ready_only_once_its_artifact_is_found() {
         add_backup(&harness, "b", 0);
         reconcile_backup(&harness).await;
         super::history::recreate(&harness, "metastorebackups/b");
-        assert_eq!(condition(&reconcile_backup(&harness).await, "Ready"), "Unknown Recreated");
+        assert_eq!(
+            condition(&reconcile_backup(&harness).await, "Ready"),
+            "Unknown Recreated"
+        );
 
         set_job_report(&harness, &report);
         let backup = reconcile_backup(&harness).await;
@@ -231,10 +314,17 @@ async fn only_a_good_backup_of_the_same_cluster_displaces_an_older_one() {
         add_backup(&harness, "old", 24);
         let settings = json!({"suspend": true, "retention": {"keepLast": 1}});
         merge(&mut harness.world().object_mut(SCHEDULE)["spec"], settings);
-        merge(harness.world().object_mut("metastorebackups/b"), change.clone());
+        merge(
+            harness.world().object_mut("metastorebackups/b"),
+            change.clone(),
+        );
 
         reconcile_schedule(&harness).await;
         let annotations = &harness.get("metastorebackups/old")["metadata"]["annotations"];
-        assert_eq!(annotations[names::EXPIRED_ANNOTATION] == "true", expires, "{change}");
+        assert_eq!(
+            annotations[names::EXPIRED_ANNOTATION] == "true",
+            expires,
+            "{change}"
+        );
     }
 }

@@ -3,7 +3,8 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Fault rates per 1,000 requests. A reconcile pass makes a few dozen requests, so about half of all passes hit a fault.
+/// Fault rates per 1,000 requests. A reconcile pass makes a few dozen requests, so about half of
+/// all passes hit a fault.
 const RESTART_RATE: u32 = 2;
 const REJECTION_RATE: u32 = 8;
 const DISCONNECT_RATE: u32 = 4;
@@ -16,7 +17,8 @@ pub(super) enum Fault {
     Reject(u16),
     /// Drops the connection without processing the request.
     Disconnect,
-    /// Processes the request, then responds with this status code, or drops the connection if the code is 0.
+    /// Processes the request, then responds with this status code, or drops the connection if the
+    /// code is 0.
     FailAfterCommit(u16),
     /// Neither processes the request nor responds.
     Hang,
@@ -25,15 +27,20 @@ pub(super) enum Fault {
 #[derive(Default)]
 pub(super) struct FaultInjector {
     random: Option<StdRng>,
-    /// The number of requests that will still fail before the simulated API server restart is over.
+    /// The number of requests that will still fail before the simulated API server restart is
+    /// over.
     downtime_requests: u32,
-    /// `(method, path substring, status code)`: rejects all matching requests. An empty method matches any.
+    /// `(method, path substring, status code)`: rejects all matching requests. An empty method
+    /// matches any.
     pub(super) always_reject: Option<(&'static str, &'static str, u16)>,
 }
 
 impl FaultInjector {
     pub(super) fn seeded(seed: u64) -> Self {
-        Self { random: Some(StdRng::seed_from_u64(seed)), ..Self::default() }
+        Self {
+            random: Some(StdRng::seed_from_u64(seed)),
+            ..Self::default()
+        }
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -68,7 +75,9 @@ impl FaultInjector {
             Some(Fault::Disconnect)
         } else if hits(LOST_RESPONSE_RATE) {
             let codes = [0, 500, 504];
-            Some(Fault::FailAfterCommit(codes[random.random_range(0..codes.len())]))
+            Some(Fault::FailAfterCommit(
+                codes[random.random_range(0..codes.len())],
+            ))
         } else if hits(HANG_RATE) {
             Some(Fault::Hang)
         } else {

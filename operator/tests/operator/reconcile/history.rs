@@ -10,7 +10,10 @@ use super::*;
 async fn cluster_with_history() -> Harness {
     let harness = three_member_cluster().await;
     let s3 = json!({"bucket": "b", "credentialsSecretRef": {"name": "keys"}});
-    harness.insert("metastorebackupstores/s3", store_object("s3", &json!({"s3": s3})));
+    harness.insert(
+        "metastorebackupstores/s3",
+        store_object("s3", &json!({"s3": s3})),
+    );
     harness.spec()["history"] = json!({"storeRef": {"name": "s3"}});
     harness.settle().await;
     harness
@@ -50,7 +53,10 @@ async fn archiver_progress_causes_no_status_write() {
     let mut pod = harness.get("deployments/c-history")["spec"]["template"].clone();
     pod["spec"]["containers"][0]["ports"][0]["containerPort"] =
         json!(listener.local_addr().unwrap().port());
-    merge(&mut pod, json!({"metadata": {"name": "c-history-x"}, "status": {"podIP": "127.0.0.1"}}));
+    merge(
+        &mut pod,
+        json!({"metadata": {"name": "c-history-x"}, "status": {"podIP": "127.0.0.1"}}),
+    );
     let router = axum::Router::new().route("/status", axum::routing::get(respond));
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
     let fields = json!([{"manager": names::FIELD_MANAGER, "subresource": "status", "time": Timestamp::now() + Duration::from_secs(3600)}]);
@@ -58,7 +64,10 @@ async fn archiver_progress_causes_no_status_write() {
     harness.world().object_mut("metastoreclusters/c")["metadata"]["managedFields"] = fields;
     harness.settle().await;
     let history = &harness.status()["history"];
-    assert!(history["until"].is_string() && history["lastVerified"].is_string(), "{history}");
+    assert!(
+        history["until"].is_string() && history["lastVerified"].is_string(),
+        "{history}"
+    );
     assert_eq!(harness.paths("jobs"), ["jobs/c-history-test"]);
 }
 
@@ -87,42 +96,84 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
             .paths("metastoretasks")
             .into_iter()
             .map(|path| harness.get(&path)["spec"]["undo"].clone());
-        specs.filter(|undo| undo["dryRun"] == false).collect::<Vec<_>>()
+        specs
+            .filter(|undo| undo["dryRun"] == false)
+            .collect::<Vec<_>>()
     };
-    assert_eq!(plugin_with_input(&harness, &["undo", "c", "prefix=a"], "no\n").await, None);
+    assert_eq!(
+        plugin_with_input(&harness, &["undo", "c", "prefix=a"], "no\n").await,
+        None
+    );
     let arguments = ["undo", "c", "prefix=a", "--dry-run", "--yes"];
-    assert!(plugin_with_input(&harness, &arguments, "").await.unwrap().contains("the plan"));
+    assert!(
+        plugin_with_input(&harness, &arguments, "")
+            .await
+            .unwrap()
+            .contains("the plan")
+    );
     assert!(applied_undos().is_empty());
-    plugin_with_input(&harness, &["undo", "c", "prefix=a", "--dry-run", "--at=2h"], "")
+    plugin_with_input(
+        &harness,
+        &["undo", "c", "prefix=a", "--dry-run", "--at=2h"],
+        "",
+    )
+    .await
+    .unwrap();
+    let restore_point_of = |path: &String| {
+        harness.get(path)["spec"]["undo"]["at"]
+            .as_str()?
+            .parse::<Timestamp>()
+            .ok()
+    };
+    let restore_point = harness
+        .paths("metastoretasks")
+        .iter()
+        .find_map(restore_point_of)
+        .unwrap();
+    assert_eq!(Timestamp::now().duration_since(restore_point).as_hours(), 2);
+    plugin_with_input(&harness, &["undo", "c", "prefix=a", "--exact"], "yes\n")
         .await
         .unwrap();
-    let restore_point_of =
-        |path: &String| harness.get(path)["spec"]["undo"]["at"].as_str()?.parse::<Timestamp>().ok();
-    let restore_point = harness.paths("metastoretasks").iter().find_map(restore_point_of).unwrap();
-    assert_eq!(Timestamp::now().duration_since(restore_point).as_hours(), 2);
-    plugin_with_input(&harness, &["undo", "c", "prefix=a", "--exact"], "yes\n").await.unwrap();
     let [undo] = applied_undos().try_into().unwrap();
-    assert!(is_superset(&undo, &json!({"plannedAt": 80, "exact": true})), "{undo}");
+    assert!(
+        is_superset(&undo, &json!({"plannedAt": 80, "exact": true})),
+        "{undo}"
+    );
     assert!(undo["expiresAt"].is_string(), "{undo}");
 }
 
 #[tokio::test]
 async fn operator_crashing_after_each_write_creates_one_undo_job() {
     let harness = cluster_with_undo_plan().await;
-    add_task(&mut harness.world(), "u", json!({"undo": {"target": "key=a"}}));
+    add_task(
+        &mut harness.world(),
+        "u",
+        json!({"undo": {"target": "key=a"}}),
+    );
     *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
     let status = &harness.get("metastoretasks/u")["status"];
     assert!(
-        is_superset(status, &json!({"phase": "Succeeded", "undo": {"text": "the plan"}})),
+        is_superset(
+            status,
+            &json!({"phase": "Succeeded", "undo": {"text": "the plan"}})
+        ),
         "{status}"
     );
-    let calls =
-        [harness.server.changes.lock().clone(), harness.server.noop_calls.lock().clone()].concat();
-    assert_eq!(calls.iter().filter(|call| call.contains("jobs/")).count(), 1, "{calls:?}");
+    let calls = [
+        harness.server.changes.lock().clone(),
+        harness.server.noop_calls.lock().clone(),
+    ]
+    .concat();
+    assert_eq!(
+        calls.iter().filter(|call| call.contains("jobs/")).count(),
+        1,
+        "{calls:?}"
+    );
 }
 
-/// Gives the object a new UID and resets its status, as restoring its namespace with Velero would. Deletes all Jobs.
+/// Gives the object a new UID and resets its status, as restoring its namespace with Velero would.
+/// Deletes all Jobs.
 pub(super) fn recreate(harness: &Harness, path: &str) -> Value {
     let mut world = harness.world();
     world.objects.retain(|path, _| !path.starts_with("jobs/"));
@@ -135,12 +186,19 @@ pub(super) fn recreate(harness: &Harness, path: &str) -> Value {
 #[tokio::test]
 async fn restored_or_reapplied_task_does_not_run_again() {
     let harness = cluster_with_undo_plan().await;
-    add_task(&mut harness.world(), "u", json!({"undo": {"target": "key=a"}}));
+    add_task(
+        &mut harness.world(),
+        "u",
+        json!({"undo": {"target": "key=a"}}),
+    );
     harness.settle().await;
-    assert_eq!(harness.get("metastoretasks/u")["status"]["phase"], "Succeeded");
+    assert_eq!(
+        harness.get("metastoretasks/u")["status"]["phase"],
+        "Succeeded"
+    );
     let identity = harness.get("configmaps/c-identity");
-    // In the first iteration, only the task's annotation records the earlier run. In the second, only the identity
-    // ConfigMap does, as when a manifest is reapplied from Git.
+    // In the first iteration, only the task's annotation records the earlier run. In the second,
+    // only the identity ConfigMap does, as when a manifest is reapplied from Git.
     harness.world().object_mut("configmaps/c-identity")["data"]["startedTasks"] = json!("[]");
     for _ in 0..2 {
         let task = serde_json::from_value(recreate(&harness, "metastoretasks/u")).unwrap();
@@ -149,7 +207,10 @@ async fn restored_or_reapplied_task_does_not_run_again() {
         reconcile_task_once(&task, &harness.context).await.unwrap();
         let status = &harness.get("metastoretasks/u")["status"];
         assert_eq!(status["phase"], "Rejected");
-        assert!(is_superset(&status["conditions"][1], &json!({"type": "Ready", "status": "True"})));
+        assert!(is_superset(
+            &status["conditions"][1],
+            &json!({"type": "Ready", "status": "True"})
+        ));
         let mut world = harness.world();
         *world.object_mut("configmaps/c-identity") = identity.clone();
         world.object_mut("metastoretasks/u")["metadata"]["annotations"] = json!({});
@@ -160,13 +221,23 @@ async fn restored_or_reapplied_task_does_not_run_again() {
 #[tokio::test]
 async fn recreated_unfinished_task_is_stalled() {
     let harness = cluster_with_undo_plan().await;
-    add_task(&mut harness.world(), "t", json!({"undo": {"target": "key=a"}}));
+    add_task(
+        &mut harness.world(),
+        "t",
+        json!({"undo": {"target": "key=a"}}),
+    );
     harness.pass().await;
-    assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Running");
+    assert_eq!(
+        harness.get("metastoretasks/t")["status"]["phase"],
+        "Running"
+    );
 
     let task = serde_json::from_value(recreate(&harness, "metastoretasks/t")).unwrap();
     reconcile_task_once(&task, &harness.context).await.unwrap();
-    assert_eq!(condition(&harness.get("metastoretasks/t"), "Stalled"), "True AlreadyStarted");
+    assert_eq!(
+        condition(&harness.get("metastoretasks/t"), "Stalled"),
+        "True AlreadyStarted"
+    );
 }
 
 #[tokio::test]
@@ -183,7 +254,11 @@ async fn archiver_keeps_running_while_its_store_is_missing() {
 async fn recreated_failed_task_is_stalled() {
     // The task fails because its undo Job leaves no termination message.
     let harness = three_member_cluster().await;
-    add_task(&mut harness.world(), "t", json!({"undo": {"target": "key=a"}}));
+    add_task(
+        &mut harness.world(),
+        "t",
+        json!({"undo": {"target": "key=a"}}),
+    );
     *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
     assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Failed");
@@ -211,7 +286,9 @@ async fn recreated_backup_keeps_its_artifact_only_if_namespace_and_name_match() 
             .await
             .unwrap();
         let backup = serde_json::from_value(recreate(&harness, "metastorebackups/b")).unwrap();
-        reconcile_backup_once(&backup, &harness.context).await.unwrap();
+        reconcile_backup_once(&backup, &harness.context)
+            .await
+            .unwrap();
         let status = &harness.get("metastorebackups/b")["status"];
         assert_eq!(status["phase"], phase);
         assert_eq!(status["artifact"] == artifact, phase == "Succeeded");

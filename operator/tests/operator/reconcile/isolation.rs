@@ -37,7 +37,10 @@ async fn cluster_is_reconciled_beside_undecodable_objects() {
     let harness = three_member_cluster().await;
     add_undecodable_objects(&harness);
     harness.spec()["replicas"] = json!(1);
-    converge(&harness, "undecodable objects", |world| has_voters(world, 1)).await;
+    converge(&harness, "undecodable objects", |world| {
+        has_voters(world, 1)
+    })
+    .await;
 }
 
 /// Runs the real operator, because only its controllers list clusters.
@@ -56,21 +59,33 @@ async fn operator_starts_beside_undecodable_objects_and_reports_them() {
         .spawn()
         .unwrap();
     let get = async |path: &str| {
-        let output = Command::new("curl").args(["-s", &format!("http://{address}{path}")]).output();
+        let output = Command::new("curl")
+            .args(["-s", &format!("http://{address}{path}")])
+            .output();
         String::from_utf8(output.await.unwrap().stdout).unwrap()
     };
 
-    eventually("the other cluster gets a member", Duration::from_secs(60), || async {
-        let is_done = !harness.paths("statefulsets").is_empty();
-        is_done.then_some(()).ok_or_else(|| harness.status().to_string())
-    })
+    eventually(
+        "the other cluster gets a member",
+        Duration::from_secs(60),
+        || async {
+            let is_done = !harness.paths("statefulsets").is_empty();
+            is_done
+                .then_some(())
+                .ok_or_else(|| harness.status().to_string())
+        },
+    )
     .await;
     for (kind, plural) in KINDS {
-        eventually("the object is reported", Duration::from_secs(60), || async {
-            let object = harness.get(&format!("{plural}/bad"));
-            let is_done = condition(&object, "Stalled") == "True Undecodable";
-            is_done.then_some(()).ok_or_else(|| object.to_string())
-        })
+        eventually(
+            "the object is reported",
+            Duration::from_secs(60),
+            || async {
+                let object = harness.get(&format!("{plural}/bad"));
+                let is_done = condition(&object, "Stalled") == "True Undecodable";
+                is_done.then_some(()).ok_or_else(|| object.to_string())
+            },
+        )
         .await;
         let series = format!(r#"undecodable_objects{{kind="{kind}",name="bad",namespace="n"}} 1"#);
         assert!(get("/metrics").await.contains(&series), "{series}");
@@ -80,7 +95,9 @@ async fn operator_starts_beside_undecodable_objects_and_reports_them() {
 
 #[tokio::test(start_paused = true)]
 async fn panic_or_hang_becomes_an_error() {
-    let error = contain(async { panic!("a planted bug") }).await.unwrap_err();
+    let error = contain(async { panic!("a planted bug") })
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("panicked"), "{error}");
     let error = contain(std::future::pending()).await.unwrap_err();
     assert!(error.to_string().contains("cancelled"), "{error}");

@@ -23,7 +23,13 @@ async fn state_with(pod_status: Option<Value>, warning: &str) -> JobState {
         let event = json!({"metadata": {"name": "e"}, "reason": "Failed", "note": warning});
         harness.insert("events/e", event);
     }
-    let state = job_state(&harness.client, "n", "b-verify", "owner", JobPurpose::Verify);
+    let state = job_state(
+        &harness.client,
+        "n",
+        "b-verify",
+        "owner",
+        JobPurpose::Verify,
+    );
     state.await.unwrap()
 }
 
@@ -54,7 +60,11 @@ async fn job_reports_why_its_pod_cannot_start() {
         (Some(creating.clone()), "", ""),
         (Some(creating), mount, mount),
         (Some(no_secret), "", "secret \"keys\" not found"),
-        (Some(unschedulable), "", "persistentvolumeclaim \"backups\" not found"),
+        (
+            Some(unschedulable),
+            "",
+            "persistentvolumeclaim \"backups\" not found",
+        ),
     ] {
         match state_with(pod, warning).await {
             JobState::Waiting(why) => {
@@ -75,7 +85,11 @@ async fn running_sidecar_does_not_block_job_completion() {
             container("agent", terminated),
         ]})
     };
-    let report = VerifyReport { restore_seconds: 3, is_compared: true, message: "equal".into() };
+    let report = VerifyReport {
+        restore_seconds: 3,
+        is_compared: true,
+        message: "equal".into(),
+    };
     let text = serde_json::to_string(&report).unwrap();
     let state = state_with(Some(status(0, &text)), "").await;
     assert_eq!(state, JobState::Succeeded(JobReport::Verify(report)));
@@ -85,8 +99,17 @@ async fn running_sidecar_does_not_block_job_completion() {
 
 #[tokio::test]
 async fn job_is_retried_after_its_first_pod_fails() {
-    let agent = container("agent", json!({"terminated": {"exitCode": 1, "message": "no route"}}));
-    let state =
-        state_with(Some(json!({"phase": "Running", "containerStatuses": [agent]})), "").await;
-    assert!(matches!(state, JobState::Running | JobState::Waiting(_)), "{state:?}");
+    let agent = container(
+        "agent",
+        json!({"terminated": {"exitCode": 1, "message": "no route"}}),
+    );
+    let state = state_with(
+        Some(json!({"phase": "Running", "containerStatuses": [agent]})),
+        "",
+    )
+    .await;
+    assert!(
+        matches!(state, JobState::Running | JobState::Waiting(_)),
+        "{state:?}"
+    );
 }

@@ -1,14 +1,16 @@
-//! Runs a cluster of fake members through its whole lifecycle, while the operator crashes after each write and the
-//! API server hangs, restarts and rejects requests.
+//! Runs a cluster of fake members through its whole lifecycle, while the operator crashes after
+//! each write and the API server hangs, restarts and rejects requests.
 
 use super::members::{DB_IN_USE, DB_SIZE, QUOTA};
 use super::*;
 use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 
-/// A scenario must converge within this many reconciliation passes, including those that crash or hit a fault.
+/// A scenario must converge within this many reconciliation passes, including those that crash or
+/// hit a fault.
 const MAX_SCENARIO_PASSES: usize = 400;
-/// Testing all crash points takes minutes, so they are split into this many shards. The seed picks one shard per run.
+/// Testing all crash points takes minutes, so they are split into this many shards. The seed picks
+/// one shard per run.
 const SHARDS: u64 = 24;
 
 /// The number of clusters simulated concurrently. They mostly wait for I/O.
@@ -131,7 +133,8 @@ const LIFECYCLE: &[Scenario] = &[
             spec(world)["replicas"] = json!(1);
         },
         is_done: |world| {
-            // The earlier in-place restore kept the old members' PVCs and labelled them as retired. Do not count those.
+            // The earlier in-place restore kept the old members' PVCs and labelled them as retired.
+            // Do not count those.
             let is_retired =
                 |claim: &Value| !claim["metadata"]["labels"]["metastore.io/retired"].is_null();
             let claims = world.all("persistentvolumeclaims");
@@ -150,10 +153,14 @@ pub(super) async fn three_member_cluster() -> Harness {
     harness
 }
 
-/// Bumps the cluster's generation and reconciles until `is_done` holds and the operator is idle. `title` describes
-/// what the test has just changed.
+/// Bumps the cluster's generation and reconciles until `is_done` holds and the operator is idle.
+/// `title` describes what the test has just changed.
 pub(super) async fn converge(harness: &Harness, title: &'static str, is_done: fn(&World) -> bool) {
-    let scenario = Scenario { title, trigger: |_| {}, is_done };
+    let scenario = Scenario {
+        title,
+        trigger: |_| {},
+        is_done,
+    };
     scenario.begin(harness);
     scenario.run(harness, "no faults").await;
 }
@@ -182,7 +189,9 @@ pub(super) fn spec(world: &mut World) -> &mut Value {
 pub(super) fn has_voters(world: &World, count: usize) -> bool {
     let members = &world.state.members;
     members.len() == count
-        && members.iter().all(|member| !member.is_learner && world.is_running(member.id))
+        && members
+            .iter()
+            .all(|member| !member.is_learner && world.is_running(member.id))
         && world.all("statefulsets").count() == count
 }
 
@@ -192,22 +201,35 @@ pub(super) fn has_replaced_lost_volume(world: &World) -> bool {
 
 pub(super) fn condition_is(world: &World, kind: &str, status: &str) -> bool {
     let cluster = world.object("metastoreclusters/c");
-    let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
+    let mut conditions = cluster["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten();
     conditions.any(|condition| condition["type"] == kind && condition["status"] == status)
 }
 
 fn follower(world: &World) -> u64 {
     let mut members = world.state.members.iter();
-    members.find(|member| member.id != world.state.leader).unwrap().id
+    members
+        .find(|member| member.id != world.state.leader)
+        .unwrap()
+        .id
 }
 
 fn raise_alarm(world: &mut World, kind: pb::AlarmType, member_id: u64) {
-    world.state.alarms.push(pb::AlarmMember { member_id, alarm: kind as i32 });
+    world.state.alarms.push(pb::AlarmMember {
+        member_id,
+        alarm: kind as i32,
+    });
 }
 
 fn is_defragmented(world: &World) -> bool {
     let db_sizes = &world.state.db_sizes;
-    world.state.members.iter().all(|member| db_sizes.get(&member.id) == Some(&DB_IN_USE))
+    world
+        .state
+        .members
+        .iter()
+        .all(|member| db_sizes.get(&member.id) == Some(&DB_IN_USE))
 }
 
 impl Scenario {
@@ -220,7 +242,8 @@ impl Scenario {
         harness.server.simulate(&mut world);
     }
 
-    /// Runs passes until the scenario is done and the operator is idle. `faults` describes the injected faults.
+    /// Runs passes until the scenario is done and the operator is idle. `faults` describes the
+    /// injected faults.
     async fn run(&self, harness: &Harness, faults: &str) {
         self.run_with(harness, faults, |_| {}).await;
     }
@@ -235,11 +258,19 @@ impl Scenario {
             let outcome = harness.try_pass().await;
             let world = server.world.lock();
             let violations = &world.state.violations;
-            assert!(violations.is_empty(), "{}, {faults}: {violations:?}", self.title);
+            assert!(
+                violations.is_empty(),
+                "{}, {faults}: {violations:?}",
+                self.title
+            );
             let is_idle = server.changes.lock().len() == changes_before;
             if matches!(outcome, Some(Ok(_))) && is_idle && (self.is_done)(&world) {
                 let bootstraps = 1 + world.state.restores;
-                assert_eq!(world.state.bootstraps, bootstraps, "{}, {faults}", self.title);
+                assert_eq!(
+                    world.state.bootstraps, bootstraps,
+                    "{}, {faults}",
+                    self.title
+                );
                 return;
             }
         }
@@ -264,12 +295,18 @@ struct Checkpoint {
 impl Checkpoint {
     fn capture(harness: &Harness) -> Self {
         let world = harness.world();
-        Self { objects: world.objects.clone(), state: world.state.clone() }
+        Self {
+            objects: world.objects.clone(),
+            state: world.state.clone(),
+        }
     }
 
     async fn start(&self, faults: FaultInjector) -> Harness {
-        let world =
-            World { objects: self.objects.clone(), state: self.state.clone(), ..World::default() };
+        let world = World {
+            objects: self.objects.clone(),
+            state: self.state.clone(),
+            ..World::default()
+        };
         let harness = Harness::new(Server {
             world: Mutex::new(world),
             faults: Mutex::new(faults),
@@ -292,8 +329,8 @@ async fn lifecycle_survives_a_crash_after_every_write() {
     }
 }
 
-/// Samples the writes of each scenario. For each sampled write, replays the scenario and crashes the operator right
-/// after that write.
+/// Samples the writes of each scenario. For each sampled write, replays the scenario and crashes
+/// the operator right after that write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn lifecycle_survives_a_crash_after_any_single_write() {
@@ -306,7 +343,9 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
         scenario.begin(&harness);
         let mut checkpoints = Vec::new();
         let save_checkpoint = |changes| checkpoints.push((changes, Checkpoint::capture(&harness)));
-        scenario.run_with(&harness, "no faults", save_checkpoint).await;
+        scenario
+            .run_with(&harness, "no faults", save_checkpoint)
+            .await;
         let changes = harness.server.changes.lock().clone();
         let is_in_shard = |(index, _): &(usize, &String)| *index as u64 % shards == shard;
         futures::stream::iter(changes.iter().enumerate().filter(is_in_shard))
@@ -341,14 +380,19 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
         "AuthDisable",
     ] {
         let is_call = |call: &String| call.starts_with(&format!("{method} of "));
-        assert!(calls.iter().any(is_call), "the operator never called {method}: {calls:#?}");
+        assert!(
+            calls.iter().any(is_call),
+            "the operator never called {method}: {calls:#?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn lifecycle_survives_api_server_faults() {
     for seed in metastore_tests::seeds(1) {
-        let harness = Checkpoint::default().start(FaultInjector::seeded(seed)).await;
+        let harness = Checkpoint::default()
+            .start(FaultInjector::seeded(seed))
+            .await;
         for scenario in LIFECYCLE {
             scenario.begin(&harness);
             scenario.run(&harness, &format!("SEED={seed}")).await;
@@ -391,7 +435,8 @@ async fn failing_long_running_call_backs_off() {
     assert!(conditions.contains("disk failure"), "{conditions}");
 }
 
-/// Defragmentation can outlast a pass. The operator sends one request and keeps reconciling meanwhile.
+/// Defragmentation can outlast a pass. The operator sends one request and keeps reconciling
+/// meanwhile.
 #[tokio::test]
 async fn long_running_call_is_sent_once_and_polled() {
     let harness = cluster_with_defrag_task().await;
@@ -420,14 +465,34 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
     let reconciling = || {
         let status = &harness.status();
         let conditions = status["conditions"].as_array().unwrap();
-        let found = conditions.iter().find(|condition| condition["type"] == "Reconciling");
+        let found = conditions
+            .iter()
+            .find(|condition| condition["type"] == "Reconciling");
         found.unwrap().clone()
     };
     let state = harness.world().state.clone();
     for (rejected_method, path_part, code, reason, expected) in [
-        ("PATCH", "/statefulsets/", 500, "ReconcileFailed", "rejected with 500"),
-        ("PATCH", "/statefulsets/", 429, "ReconcileFailed", "rejected with 429"),
-        ("GET", "/pods", 503, "ObservationFailed", "rejected with 503"),
+        (
+            "PATCH",
+            "/statefulsets/",
+            500,
+            "ReconcileFailed",
+            "rejected with 500",
+        ),
+        (
+            "PATCH",
+            "/statefulsets/",
+            429,
+            "ReconcileFailed",
+            "rejected with 429",
+        ),
+        (
+            "GET",
+            "/pods",
+            503,
+            "ObservationFailed",
+            "rejected with 503",
+        ),
     ] {
         harness.server.faults.lock().always_reject = Some((rejected_method, path_part, code));
         harness.spec()["config"] = json!({"logLevel": "error"});
@@ -457,7 +522,11 @@ async fn storage_repair_is_observed_via_peers_and_reported_once() {
     }
     harness.settle().await;
     let members = harness.status()["members"].clone();
-    let repairing = members.as_array().unwrap().iter().filter(|m| m["state"] == "Repairing");
+    let repairing = members
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|m| m["state"] == "Repairing");
     assert_eq!(repairing.count(), 1, "{members}");
     assert!(condition_is(&harness.world(), "StorageHealthy", "False"));
     harness.world().repairing_member = None;
@@ -475,7 +544,10 @@ async fn recreating_a_cluster_resets_backoff() {
     assert!(harness.try_pass().await.unwrap().is_err());
     harness.server.faults.lock().always_reject = None;
     harness.pass().await;
-    assert!(harness.get("services/c").is_null(), "the retry is delayed by backoff");
+    assert!(
+        harness.get("services/c").is_null(),
+        "the retry is delayed by backoff"
+    );
     harness.world().object_mut("metastoreclusters/c")["metadata"]["uid"] = json!("new");
     harness.pass().await;
     assert!(!harness.get("services/c").is_null());

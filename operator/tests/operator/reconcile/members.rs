@@ -1,5 +1,5 @@
-//! Fake members that serve etcd's API on loopback addresses. They share one state value, so comparing it before and
-//! after a call distinguishes a change from a no-op.
+//! Fake members that serve etcd's API on loopback addresses. They share one state value, so
+//! comparing it before and after a call distinguishes a change from a no-op.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -46,7 +46,8 @@ pub(super) struct ClusterState {
     pub(super) has_cut_over: bool,
     /// Maps each PVC that holds data to its member ID.
     pub(super) volumes: BTreeMap<String, u64>,
-    /// Unsafe actions by the operator, such as removing the leader. Scenarios assert that there are none.
+    /// Unsafe actions by the operator, such as removing the leader. Scenarios assert that there
+    /// are none.
     pub(super) violations: Vec<String>,
 }
 
@@ -105,7 +106,10 @@ impl Default for Addresses {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         Self {
             // Avoids 127.0.x.x and 127.77.x.x, which other tests use.
-            network: [100 + u8::try_from(network / 256 % 150).unwrap(), network.to_be_bytes()[1]],
+            network: [
+                100 + u8::try_from(network / 256 % 150).unwrap(),
+                network.to_be_bytes()[1],
+            ],
             last_octet: 0,
             port: listener.local_addr().unwrap().port(),
         }
@@ -130,10 +134,16 @@ impl Addresses {
 pub(super) fn start(server: &Arc<Server>, addresses: &mut Addresses, id: u64) -> RunningMember {
     let listener = addresses.listen();
     let address = listener.local_addr().unwrap().ip();
-    let router = axum::Router::new().fallback(serve).with_state((server.clone(), id, address));
+    let router = axum::Router::new()
+        .fallback(serve)
+        .with_state((server.clone(), id, address));
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();
     let task = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-    RunningMember { id, address, server: task.abort_handle() }
+    RunningMember {
+        id,
+        address,
+        server: task.abort_handle(),
+    }
 }
 
 async fn serve(
@@ -142,7 +152,9 @@ async fn serve(
 ) -> Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
     let token = request.headers().get("token").cloned();
-    let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await.unwrap();
+    let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES)
+        .await
+        .unwrap();
     let should_hang = server.world.lock().hanging_rpc == Some(method.as_str());
     if should_hang {
         *server.hanging_calls.lock() += 1;
@@ -151,7 +163,11 @@ async fn serve(
     let (result, change) = {
         let mut world = server.world.lock();
         // The member has exited, or another member has its address.
-        if !world.running.values().any(|m| m.id == id && m.address == address) {
+        if !world
+            .running
+            .values()
+            .any(|m| m.id == id && m.address == address)
+        {
             return grpc_error((Code::Unavailable, "the member has exited"));
         }
         if world.repairing_member == Some(id) {
@@ -187,14 +203,27 @@ async fn serve(
     )]);
     let body =
         Full::new(axum::body::Bytes::from(bytes)).with_trailers(async { Some(Ok(trailers)) });
-    ([(header::CONTENT_TYPE, "application/grpc")], Body::new(body)).into_response()
+    (
+        [(header::CONTENT_TYPE, "application/grpc")],
+        Body::new(body),
+    )
+        .into_response()
 }
 
 fn grpc_error((code, text): (Code, &'static str)) -> Response {
     let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static("application/grpc")),
-        (header::HeaderName::from_static("grpc-status"), HeaderValue::from(code as i32)),
-        (header::HeaderName::from_static("grpc-message"), HeaderValue::from_static(text)),
+        (
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        ),
+        (
+            header::HeaderName::from_static("grpc-status"),
+            HeaderValue::from(code as i32),
+        ),
+        (
+            header::HeaderName::from_static("grpc-message"),
+            HeaderValue::from_static(text),
+        ),
     ];
     (headers, Body::empty()).into_response()
 }
@@ -205,16 +234,26 @@ impl World {
     }
 
     fn running_voters(&self) -> usize {
-        let voters = self.state.members.iter().filter(|member| !member.is_learner);
+        let voters = self
+            .state
+            .members
+            .iter()
+            .filter(|member| !member.is_learner);
         voters.filter(|member| self.is_running(member.id)).count()
     }
 
     pub(super) fn has_quorum(&self) -> bool {
-        let voters = self.state.members.iter().filter(|member| !member.is_learner).count();
+        let voters = self
+            .state
+            .members
+            .iter()
+            .filter(|member| !member.is_learner)
+            .count();
         self.running_voters() > voters / 2
     }
 
-    /// Starts a member on a volume: it resumes from its data, or else bootstraps or joins as configured.
+    /// Starts a member on a volume: it resumes from its data, or else bootstraps or joins as
+    /// configured.
     pub(super) fn start_on_volume(&mut self, name: &str, claim: &str, config: &str) -> Option<u64> {
         let is_member =
             |state: &ClusterState, id: u64| state.members.iter().any(|member| member.id == id);
@@ -225,7 +264,9 @@ impl World {
         if config.contains("initial-cluster-state: \"new\"") {
             state.bootstraps += 1;
             if state.bootstraps > 1 + state.restores {
-                state.violations.push(format!("{name} bootstrapped a second cluster"));
+                state
+                    .violations
+                    .push(format!("{name} bootstrapped a second cluster"));
             }
             state.last_id += 1;
             let id = state.last_id;
@@ -248,7 +289,10 @@ impl World {
         if initial_cluster.len() != state.members.len() {
             return None;
         }
-        let own_url = initial_cluster.into_iter().find(|(other, _)| other == name)?.1;
+        let own_url = initial_cluster
+            .into_iter()
+            .find(|(other, _)| other == name)?
+            .1;
         let member = state
             .members
             .iter_mut()
@@ -304,7 +348,11 @@ impl World {
                 0 => Ok(self.status(id).encode_to_vec()),
                 other if self.repairing_member == Some(other) => {
                     let errors = vec![format!("{REPAIRING}: catching up with a leader")];
-                    Ok(pb::StatusResponse { errors, ..self.status(other) }.encode_to_vec())
+                    Ok(pb::StatusResponse {
+                        errors,
+                        ..self.status(other)
+                    }
+                    .encode_to_vec())
                 }
                 _ => Err((Code::Unavailable, "the member does not respond")),
             },
@@ -377,7 +425,10 @@ impl World {
             }
             "RoleAdd" => {
                 if std::mem::replace(&mut self.state.auth.has_root_role, true) {
-                    Err((Code::FailedPrecondition, "etcdserver: role name already exists"))
+                    Err((
+                        Code::FailedPrecondition,
+                        "etcdserver: role name already exists",
+                    ))
                 } else {
                     Ok(Vec::new())
                 }
@@ -392,7 +443,10 @@ impl World {
                     self.state.auth.is_enabled = true;
                     Ok(Vec::new())
                 } else {
-                    Err((Code::FailedPrecondition, "etcdserver: root user does not exist"))
+                    Err((
+                        Code::FailedPrecondition,
+                        "etcdserver: root user does not exist",
+                    ))
                 }
             }
             "AuthDisable" => {
@@ -432,11 +486,20 @@ impl World {
 
     fn add(&mut self, request: &pb::MemberAddRequest) -> RpcResult {
         let state = &mut self.state;
-        if state.members.iter().any(|member| member.peer_ur_ls == request.peer_ur_ls) {
-            return Err((Code::FailedPrecondition, "etcdserver: Peer URLs already exists"));
+        if state
+            .members
+            .iter()
+            .any(|member| member.peer_ur_ls == request.peer_ur_ls)
+        {
+            return Err((
+                Code::FailedPrecondition,
+                "etcdserver: Peer URLs already exists",
+            ));
         }
         if !request.is_learner {
-            state.violations.push("a member was added as a voter".into());
+            state
+                .violations
+                .push("a member was added as a voter".into());
         }
         if state.members.iter().any(|member| member.is_learner) {
             return Err((
@@ -457,7 +520,9 @@ impl World {
     fn promote(&mut self, request: &pb::MemberPromoteRequest) -> RpcResult {
         let is_ready = self.is_running(request.id);
         let mut members = self.state.members.iter_mut();
-        let member = members.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
+        let member = members
+            .find(|member| member.id == request.id)
+            .ok_or(UNKNOWN_MEMBER)?;
         if !is_ready || !member.is_learner {
             let text = "etcdserver: can only promote a learner member which is in sync with leader";
             return Err((Code::FailedPrecondition, text));
@@ -467,20 +532,30 @@ impl World {
     }
 
     fn remove(&mut self, request: &pb::MemberRemoveRequest) -> RpcResult {
-        let position = self.state.members.iter().position(|member| member.id == request.id);
+        let position = self
+            .state
+            .members
+            .iter()
+            .position(|member| member.id == request.id);
         let removed = self.state.members.remove(position.ok_or(UNKNOWN_MEMBER)?);
         if !removed.is_learner && self.state.leader == request.id && self.state.members.len() > 1 {
-            self.state.violations.push(format!("the leader {:x} was removed", request.id));
+            self.state
+                .violations
+                .push(format!("the leader {:x} was removed", request.id));
         }
         if !self.has_quorum() {
-            self.state.violations.push(format!("removing {:x} broke the quorum", request.id));
+            self.state
+                .violations
+                .push(format!("removing {:x} broke the quorum", request.id));
         }
         Ok(pb::MemberRemoveResponse::default().encode_to_vec())
     }
 
     fn update(&mut self, request: &pb::MemberUpdateRequest) -> RpcResult {
         let mut members = self.state.members.iter_mut();
-        let member = members.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
+        let member = members
+            .find(|member| member.id == request.id)
+            .ok_or(UNKNOWN_MEMBER)?;
         member.peer_ur_ls.clone_from(&request.peer_ur_ls);
         Ok(pb::MemberUpdateResponse::default().encode_to_vec())
     }
@@ -491,7 +566,10 @@ impl World {
         }
         let is_voter = |member: &pb::Member| member.id == request.target_id && !member.is_learner;
         if !self.state.members.iter().any(is_voter) || !self.is_running(request.target_id) {
-            return Err((Code::FailedPrecondition, "etcdserver: bad leader transferee"));
+            return Err((
+                Code::FailedPrecondition,
+                "etcdserver: bad leader transferee",
+            ));
         }
         self.state.leader = request.target_id;
         Ok(pb::MoveLeaderResponse::default().encode_to_vec())
@@ -504,7 +582,10 @@ impl World {
         if request.action == AlarmAction::Deactivate as i32 {
             self.state.alarms.retain(|alarm| !is_target(alarm));
         }
-        pb::AlarmResponse { alarms: self.state.alarms.clone(), ..pb::AlarmResponse::default() }
+        pb::AlarmResponse {
+            alarms: self.state.alarms.clone(),
+            ..pb::AlarmResponse::default()
+        }
     }
 
     fn compact(&mut self, request: &pb::CompactionRequest) -> RpcResult {
@@ -521,7 +602,13 @@ impl World {
             let text = "etcdserver: authentication is not enabled";
             return Err((Code::FailedPrecondition, text));
         }
-        if self.state.auth.users.get(&request.name).is_some_and(String::is_empty) {
+        if self
+            .state
+            .auth
+            .users
+            .get(&request.name)
+            .is_some_and(String::is_empty)
+        {
             let text = "auth: authentication failed, password was given for no password user";
             return Err((Code::Unknown, text));
         }

@@ -22,19 +22,35 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
     });
     harness.insert("services/etcd", service.clone());
     harness.spec()["bootstrap"] = json!({"mirror": {"endpoints": ["http://etcd:2379"]}});
-    add_task(&mut harness.world(), "redirect", json!({"redirectService": {"service": "etcd"}}));
-    converge(&harness, "redirect the Service", |world| phase(world, "redirect") == "Succeeded")
-        .await;
+    add_task(
+        &mut harness.world(),
+        "redirect",
+        json!({"redirectService": {"service": "etcd"}}),
+    );
+    converge(&harness, "redirect the Service", |world| {
+        phase(world, "redirect") == "Succeeded"
+    })
+    .await;
     let redirected = harness.get("services/etcd")["spec"].clone();
     assert_eq!(redirected["ports"][0]["targetPort"], 2379, "{redirected}");
     let pods = harness.paths("pods");
     for pod in &pods {
         let labels = &harness.get(pod)["metadata"]["labels"];
-        assert!(is_superset(labels, &redirected["selector"]), "{labels} {redirected}");
+        assert!(
+            is_superset(labels, &redirected["selector"]),
+            "{labels} {redirected}"
+        );
     }
     assert_eq!(pods.len(), 3);
-    add_task(&mut harness.world(), "revert", json!({"revertService": {"service": "etcd"}}));
-    converge(&harness, "revert the Service", |world| phase(world, "revert") == "Succeeded").await;
+    add_task(
+        &mut harness.world(),
+        "revert",
+        json!({"revertService": {"service": "etcd"}}),
+    );
+    converge(&harness, "revert the Service", |world| {
+        phase(world, "revert") == "Succeeded"
+    })
+    .await;
     assert_eq!(harness.get("services/etcd")["spec"], service["spec"]);
 
     add_task(&mut harness.world(), "cutover", json!({"cutover": {}}));
@@ -42,7 +58,11 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
         phase(world, "cutover") == "Succeeded" && world.state.has_cut_over
     })
     .await;
-    add_task(&mut harness.world(), "late", json!({"revertService": {"service": "etcd"}}));
+    add_task(
+        &mut harness.world(),
+        "late",
+        json!({"revertService": {"service": "etcd"}}),
+    );
     converge(&harness, "revert the Service after the cutover", |world| {
         phase(world, "late") == "Failed"
     })

@@ -12,7 +12,10 @@ async fn members_with_local_volumes_move_off_cordoned_nodes() {
     harness.spec()["recovery"] = json!({});
     let set_node = |name: &str, is_cordoned: bool| {
         let node = json!({"metadata": {"name": name}, "spec": {"unschedulable": is_cordoned}});
-        harness.context.nodes.apply(&Event::Apply(serde_json::from_value(node).unwrap()));
+        harness
+            .context
+            .nodes
+            .apply(&Event::Apply(serde_json::from_value(node).unwrap()));
     };
     set_node("spare", false);
     for path in harness.paths("statefulsets") {

@@ -7,7 +7,8 @@ use tokio::process::Command;
 use super::lifecycle::three_member_cluster;
 use super::*;
 
-/// Runs `kubectl metastore` and returns its stdout. The operator keeps reconciling until the command exits.
+/// Runs `kubectl metastore` and returns its stdout. The operator keeps reconciling until the
+/// command exits.
 async fn plugin(harness: &Harness, arguments: &[&str]) -> String {
     plugin_with_input(harness, arguments, "").await.unwrap()
 }
@@ -20,7 +21,10 @@ pub(super) async fn plugin_with_input(
 ) -> Option<String> {
     let output = run_plugin(harness, arguments, input).await;
     eprint!("{}", String::from_utf8_lossy(&output.stderr));
-    output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8(output.stdout).unwrap())
 }
 
 async fn run_plugin(harness: &Harness, arguments: &[&str], input: &str) -> std::process::Output {
@@ -81,16 +85,22 @@ async fn the_plugin_shows_nodes_and_zones() {
     harness.pass().await;
     let text = plugin(&harness, &["status", "c"]).await;
     let row = text.lines().find(|line| line.starts_with(&leader)).unwrap();
-    assert_eq!(row.split_whitespace().collect::<Vec<_>>()[2..5], ["Ready", "n1", "west"], "{text}");
+    assert_eq!(
+        row.split_whitespace().collect::<Vec<_>>()[2..5],
+        ["Ready", "n1", "west"],
+        "{text}"
+    );
 }
 
 #[tokio::test]
 async fn restore_under_another_name_warns_about_provided_certificates() {
     let provided = json!({"secrets": {"server": "s", "peer": "p", "client": "c"}});
     let managed = json!({"operatorCA": {}});
-    for (issuer, to, warns) in
-        [(&provided, "new", true), (&provided, "old", false), (&managed, "new", false)]
-    {
+    for (issuer, to, warns) in [
+        (&provided, "new", true),
+        (&provided, "old", false),
+        (&managed, "new", false),
+    ] {
         let harness = three_member_cluster().await;
         let name = names::identity("old");
         let data = json!({"goodSpec": json!({"tls": {"issuer": issuer}}).to_string()});
@@ -106,7 +116,8 @@ async fn restore_under_another_name_warns_about_provided_certificates() {
     }
 }
 
-/// If the plugin ignored `--context` and used the current context, it could restart or restore the wrong cluster.
+/// If the plugin ignored `--context` and used the current context, it could restart or restore the
+/// wrong cluster.
 #[test]
 fn plugin_forwards_connection_flags_and_rejects_unknown_commands() {
     let directory = tempfile::tempdir().unwrap();
@@ -122,15 +133,24 @@ fn plugin_forwards_connection_flags_and_rejects_unknown_commands() {
     std::fs::write(directory.path().join("file"), config.to_string()).unwrap();
     let run = |arguments: &str| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"));
-        command.args(arguments.split(' ')).current_dir(&directory).env("PATH", directory.path());
+        command
+            .args(arguments.split(' '))
+            .current_dir(&directory)
+            .env("PATH", directory.path());
         let output = command.output().unwrap();
-        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8(output.stdout).unwrap())
     };
     assert_eq!(
         run("status -A -o yaml --kubeconfig file --context other --as eve").unwrap(),
         "--kubeconfig=file --context=other --as=eve get metastoreclusters --namespace other --output yaml --all-namespaces\n"
     );
-    assert_eq!(run("status -o yaml --kubeconfig file --context missing"), None);
+    assert_eq!(
+        run("status -o yaml --kubeconfig file --context missing"),
+        None
+    );
     assert_eq!(run("stauts --kubeconfig file"), None);
     assert_eq!(
         run("--version").unwrap(),
@@ -145,10 +165,17 @@ async fn plugin_works_with_a_proxy_in_its_environment() {
     let output = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
         .arg("status")
         .env("KUBECONFIG", harness.write_kubeconfig(dir.path()))
-        .envs([("HTTPS_PROXY", "http://127.0.0.1:1"), ("NO_PROXY", "127.0.0.1")])
+        .envs([
+            ("HTTPS_PROXY", "http://127.0.0.1:1"),
+            ("NO_PROXY", "127.0.0.1"),
+        ])
         .output();
     let output = output.await.unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 /// The new cluster would serve the old volumes, and look restored.
@@ -163,7 +190,10 @@ async fn restore_refuses_a_name_whose_volumes_are_left() {
     );
 
     let output = run_plugin(&harness, &["restore", "b", "--to", "old"], "").await;
-    assert!(String::from_utf8_lossy(&output.stderr).contains("still exists"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("still exists"),
+        "{output:?}"
+    );
     assert!(harness.get("metastoreclusters/old").is_null());
 }
 
@@ -173,9 +203,23 @@ async fn restore_of_a_deleted_cluster_does_not_guess_its_settings() {
     let harness = Harness::new(Server::default()).await;
     harness.insert("metastorebackups/b", backup_object("b", "deleted"));
     let output = run_plugin(&harness, &["restore", "b", "--to", "new"], "").await;
-    assert!(String::from_utf8_lossy(&output.stderr).contains("--spec"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("--spec"),
+        "{output:?}"
+    );
     assert!(harness.get("metastoreclusters/new").is_null());
 
-    plugin(&harness, &["restore", "b", "--to", "new", "--spec", r#"{"replicas": 1}"#]).await;
+    plugin(
+        &harness,
+        &[
+            "restore",
+            "b",
+            "--to",
+            "new",
+            "--spec",
+            r#"{"replicas": 1}"#,
+        ],
+    )
+    .await;
     assert_eq!(harness.get("metastoreclusters/new")["spec"]["replicas"], 1);
 }

@@ -6,8 +6,13 @@ use super::*;
 #[tokio::test]
 async fn quota_below_the_data_is_rejected_and_restarts_no_member() {
     let harness = three_member_cluster().await;
-    let objects =
-        |plural| harness.paths(plural).iter().map(|path| harness.get(path)).collect::<Vec<_>>();
+    let objects = |plural| {
+        harness
+            .paths(plural)
+            .iter()
+            .map(|path| harness.get(path))
+            .collect::<Vec<_>>()
+    };
     let before = objects("statefulsets");
 
     harness.spec()["config"]["quota"] = json!("8Mi");
@@ -24,14 +29,23 @@ async fn quota_below_the_data_is_rejected_and_restarts_no_member() {
 #[tokio::test]
 async fn setting_without_an_effect_is_reported_while_the_rest_applies() {
     for (change, expected) in [
-        (json!({"storage": {"size": "5Gi"}}), "False VolumesCannotShrink"),
-        (json!({"history": {"storeRef": {"name": "typo"}}}), "False StoreNotFound"),
+        (
+            json!({"storage": {"size": "5Gi"}}),
+            "False VolumesCannotShrink",
+        ),
+        (
+            json!({"history": {"storeRef": {"name": "typo"}}}),
+            "False StoreNotFound",
+        ),
     ] {
         let harness = three_member_cluster().await;
         merge(&mut harness.spec(), change);
         harness.spec()["replicas"] = json!(1);
         converge(&harness, "a scale-in", |world| has_voters(world, 1)).await;
-        assert_eq!([harness.condition("Accepted"), harness.condition("Ready")], [expected; 2]);
+        assert_eq!(
+            [harness.condition("Accepted"), harness.condition("Ready")],
+            [expected; 2]
+        );
     }
 }
 
@@ -44,7 +58,10 @@ async fn nothing_starts_until_the_store_to_restore_from_exists() {
     assert_eq!(harness.condition("Accepted"), "False StoreNotFound");
     assert_eq!(harness.paths("statefulsets"), [""; 0]);
 
-    harness.insert("metastorebackupstores/s", store_object("s", &json!({"gcs": {"bucket": "b"}})));
+    harness.insert(
+        "metastorebackupstores/s",
+        store_object("s", &json!({"gcs": {"bucket": "b"}})),
+    );
     harness.settle().await;
     assert_eq!(harness.paths("statefulsets").len(), 1);
 }
@@ -98,9 +115,15 @@ async fn existing_claims_follow_the_spec_and_keep_foreign_metadata() {
         harness.settle().await;
 
         let mut expected = original.clone();
-        merge(&mut expected, json!({"labels": labels, "annotations": annotations}));
+        merge(
+            &mut expected,
+            json!({"labels": labels, "annotations": annotations}),
+        );
         let mut actual = harness.get(path)["metadata"].take();
-        merge(&mut actual, json!({"annotations": {(names::CUSTOM_METADATA_ANNOTATION): null}}));
+        merge(
+            &mut actual,
+            json!({"annotations": {(names::CUSTOM_METADATA_ANNOTATION): null}}),
+        );
         assert_eq!(actual, expected);
     }
 }

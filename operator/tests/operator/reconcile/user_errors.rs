@@ -22,7 +22,12 @@ fn base64(text: &str) -> Value {
 
 fn password_matches(world: &World, secret: &str, user: &str) -> bool {
     let stored = &world.object(secret)["data"]["password"];
-    world.state.auth.users.get(user).is_some_and(|actual| *stored == base64(actual))
+    world
+        .state
+        .auth
+        .users
+        .get(user)
+        .is_some_and(|actual| *stored == base64(actual))
 }
 
 async fn cluster_with_auth() -> Harness {
@@ -52,9 +57,11 @@ async fn deleted_root_secret_is_restored() {
 async fn changed_root_password_is_applied() {
     let harness = cluster_with_auth().await;
     harness.world().object_mut("secrets/c-root")["data"]["password"] = base64("another");
-    converge(&harness, "the password in the root Secret changes", |world| {
-        world.state.auth.users["root"] == "another"
-    })
+    converge(
+        &harness,
+        "the password in the root Secret changes",
+        |world| world.state.auth.users["root"] == "another",
+    )
     .await;
 }
 
@@ -63,15 +70,37 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
     let operator_can_log_in =
         |world: &World| password_matches(world, "secrets/c-operator", names::OPERATOR_USER);
     let harness = cluster_with_auth().await;
-    harness.world().state.auth.users.remove(names::OPERATOR_USER);
-    converge(&harness, "the operator's user is deleted", operator_can_log_in).await;
+    harness
+        .world()
+        .state
+        .auth
+        .users
+        .remove(names::OPERATOR_USER);
+    converge(
+        &harness,
+        "the operator's user is deleted",
+        operator_can_log_in,
+    )
+    .await;
     harness.world().objects.remove("secrets/c-operator");
-    converge(&harness, "the operator's Secret is deleted", operator_can_log_in).await;
-    harness.world().state.auth.users.insert("root".to_owned(), "forgotten".to_owned());
+    converge(
+        &harness,
+        "the operator's Secret is deleted",
+        operator_can_log_in,
+    )
+    .await;
+    harness
+        .world()
+        .state
+        .auth
+        .users
+        .insert("root".to_owned(), "forgotten".to_owned());
     harness.world().objects.remove("secrets/c-root");
-    converge(&harness, "the root password is changed and its Secret deleted", |world| {
-        password_matches(world, "secrets/c-root", "root")
-    })
+    converge(
+        &harness,
+        "the root password is changed and its Secret deleted",
+        |world| password_matches(world, "secrets/c-root", "root"),
+    )
     .await;
 }
 
@@ -81,7 +110,12 @@ async fn transient_login_failure_resets_no_password() {
         let harness = cluster_with_auth().await;
         harness.world().failing_login = Some(names::OPERATOR_USER);
         if is_root_rejected {
-            harness.world().state.auth.users.insert("root".to_owned(), "changed".to_owned());
+            harness
+                .world()
+                .state
+                .auth
+                .users
+                .insert("root".to_owned(), "changed".to_owned());
         }
         harness.world().events.clear();
         harness.pass().await;
@@ -92,14 +126,24 @@ async fn transient_login_failure_resets_no_password() {
 #[tokio::test]
 async fn lockout_is_reported_if_root_has_no_password() {
     let harness = cluster_with_auth().await;
-    harness.world().state.auth.users.remove(names::OPERATOR_USER);
-    harness.world().state.auth.users.insert("root".to_owned(), String::new());
+    harness
+        .world()
+        .state
+        .auth
+        .users
+        .remove(names::OPERATOR_USER);
+    harness
+        .world()
+        .state
+        .auth
+        .users
+        .insert("root".to_owned(), String::new());
     harness.pass().await;
     harness.assert_status_contains("PasswordRejected");
 }
 
-/// Whether the passwords of root and of the operator's user match their Secrets, and no member still runs with the Pod
-/// template that resets the root password.
+/// Whether the passwords of root and of the operator's user match their Secrets, and no member
+/// still runs with the Pod template that resets the root password.
 fn passwords_match_secrets(world: &World) -> bool {
     password_matches(world, "secrets/c-root", "root")
         && password_matches(world, "secrets/c-operator", names::OPERATOR_USER)
@@ -110,9 +154,16 @@ fn passwords_match_secrets(world: &World) -> bool {
 #[tokio::test]
 async fn cluster_survives_deletion_of_all_secrets() {
     let harness = cluster_with_auth().await;
-    harness.world().objects.retain(|path, _| !path.starts_with("secrets/"));
-    converge(&harness, "kubectl delete secret -l metastore.io/cluster=c", passwords_match_secrets)
-        .await;
+    harness
+        .world()
+        .objects
+        .retain(|path, _| !path.starts_with("secrets/"));
+    converge(
+        &harness,
+        "kubectl delete secret -l metastore.io/cluster=c",
+        passwords_match_secrets,
+    )
+    .await;
 }
 
 /// The Kubernetes control plane is rebuilt, or the volumes move to another Kubernetes cluster.
@@ -133,7 +184,9 @@ async fn cluster_recovers_from_its_volumes_and_spec() {
     for path in harness.paths("configmaps") {
         let config = harness.get(&path)["data"][CONFIG_FILE].clone();
         let mut lines = config.as_str().unwrap().lines();
-        let urls = lines.find(|line| line.contains("listen-peer-urls")).unwrap();
+        let urls = lines
+            .find(|line| line.contains("listen-peer-urls"))
+            .unwrap();
         assert!(!urls.contains("http://"), "{urls}");
     }
     harness.spec()["image"]["repository"] = json!("a");
@@ -169,9 +222,11 @@ async fn obsolete_objects_are_deleted() {
     .await;
     harness.spec()["networkPolicy"] = json!({"enabled": false});
     harness.spec()["replicas"] = json!(1);
-    converge(&harness, "disable the NetworkPolicy and scale down to one member", |world| {
-        !exists(world, "networkpolicies/c") && !exists(world, "poddisruptionbudgets/c")
-    })
+    converge(
+        &harness,
+        "disable the NetworkPolicy and scale down to one member",
+        |world| !exists(world, "networkpolicies/c") && !exists(world, "poddisruptionbudgets/c"),
+    )
     .await;
 }
 
@@ -187,8 +242,8 @@ async fn unmanaged_service_is_not_adopted() {
     assert_eq!(accepted["reason"], "NameConflict", "{accepted}");
 }
 
-/// Pointing the Service at this cluster would not last: the operator would revert it the next time it reconciled the
-/// cluster that owns the Service.
+/// Pointing the Service at this cluster would not last: the operator would revert it the next time
+/// it reconciled the cluster that owns the Service.
 #[tokio::test]
 async fn service_of_another_managed_cluster_is_not_redirected() {
     let labels =
@@ -200,10 +255,16 @@ async fn service_of_another_managed_cluster_is_not_redirected() {
     let harness = three_member_cluster().await;
     harness.spec()["bootstrap"] = json!({"mirror": {"endpoints": ["http://other:2379"]}});
     harness.insert("services/other", service.clone());
-    add_task(&mut harness.world(), "redirect", json!({"redirectService": {"service": "other"}}));
-    converge(&harness, "redirect the Service of a mirrored MetaStore", |world| {
-        world.object("metastoretasks/redirect")["status"]["phase"] == "Failed"
-    })
+    add_task(
+        &mut harness.world(),
+        "redirect",
+        json!({"redirectService": {"service": "other"}}),
+    );
+    converge(
+        &harness,
+        "redirect the Service of a mirrored MetaStore",
+        |world| world.object("metastoretasks/redirect")["status"]["phase"] == "Failed",
+    )
     .await;
     assert_eq!(harness.get("services/other"), service);
 }
@@ -220,7 +281,8 @@ async fn members_are_managed_while_the_spec_is_rejected() {
     .await;
 }
 
-/// This happens if a failed node hosted both a member and an admission webhook, such as cert-manager's.
+/// This happens if a failed node hosted both a member and an admission webhook, such as
+/// cert-manager's.
 #[tokio::test]
 async fn members_are_replaced_while_a_webhook_is_down() {
     let harness = three_member_cluster().await;
@@ -241,18 +303,24 @@ async fn members_are_replaced_while_a_webhook_is_down() {
     .await;
 }
 
-/// Another controller holds a finalizer on the NetworkPolicy, and a webhook keeps mutating a Service.
+/// Another controller holds a finalizer on the NetworkPolicy, and a webhook keeps mutating a
+/// Service.
 #[tokio::test]
 async fn members_are_replaced_while_other_objects_cannot_converge() {
     let harness = three_member_cluster().await;
     harness.spec()["networkPolicy"] = json!({"enabled": true});
-    converge(&harness, "enable the NetworkPolicy", |world| exists(world, "networkpolicies/c"))
-        .await;
+    converge(&harness, "enable the NetworkPolicy", |world| {
+        exists(world, "networkpolicies/c")
+    })
+    .await;
     harness.world().object_mut("networkpolicies/c")["metadata"]["finalizers"] =
         json!(["example.org/audit"]);
     harness.spec()["networkPolicy"] = json!({"enabled": false});
     let fields = json!({"spec": {"clusterIP": "10.0.0.1"}});
-    merge(harness.world().object_mut("services/c-peer"), fields.clone());
+    merge(
+        harness.world().object_mut("services/c-peer"),
+        fields.clone(),
+    );
     harness.world().webhook = Some(("services/c-peer", fields));
     harness.world().lose_any_volume();
     converge(
@@ -281,11 +349,18 @@ async fn members_are_managed_while_the_user_provided_secret_is_missing() {
     .await;
     harness.world().objects.remove("secrets/own");
     let name = harness.world().state.members[0].name.clone();
-    harness.world().objects.remove(&format!("configmaps/{name}"));
-    converge(&harness, "the user-provided Secret and a member's ConfigMap are deleted", |world| {
-        let mut members = world.state.members.iter();
-        members.all(|member| exists(world, &format!("configmaps/{}", member.name)))
-    })
+    harness
+        .world()
+        .objects
+        .remove(&format!("configmaps/{name}"));
+    converge(
+        &harness,
+        "the user-provided Secret and a member's ConfigMap are deleted",
+        |world| {
+            let mut members = world.state.members.iter();
+            members.all(|member| exists(world, &format!("configmaps/{}", member.name)))
+        },
+    )
     .await;
 }
 
@@ -317,7 +392,8 @@ async fn replacing_a_cert_manager_secret_keeps_its_type() {
     .await;
 }
 
-/// If the peer certificates were replaced immediately, a member that restarts could not reach its peers.
+/// If the peer certificates were replaced immediately, a member that restarts could not reach its
+/// peers.
 #[tokio::test]
 async fn members_keep_their_certificates_when_the_issuer_changes() {
     let harness = three_member_cluster().await;
@@ -373,7 +449,8 @@ fn delete_cluster_with_data(world: &mut World) {
     metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
 }
 
-/// The operator names its CA Secret `<cluster>-ca`, but a user may have given that name to a cert-manager CA.
+/// The operator names its CA Secret `<cluster>-ca`, but a user may have given that name to a
+/// cert-manager CA.
 #[tokio::test]
 async fn only_operator_owned_secrets_are_deleted_with_the_data() {
     let harness = cluster_with_auth().await;
@@ -381,7 +458,10 @@ async fn only_operator_owned_secrets_are_deleted_with_the_data() {
     harness.insert("secrets/c-ca", unmanaged_ca);
     delete_cluster_with_data(&mut harness.world());
     harness.settle().await;
-    assert_eq!(harness.paths("persistentvolumeclaims"), Vec::<String>::new());
+    assert_eq!(
+        harness.paths("persistentvolumeclaims"),
+        Vec::<String>::new()
+    );
     assert!(harness.get("secrets/c-root").is_null());
     assert_eq!(harness.get("secrets/c-ca")["data"]["tls.key"], "eA==");
 }
@@ -394,7 +474,10 @@ async fn cluster_can_be_deleted_after_other_crds_are_removed() {
         harness.server.faults.lock().always_reject = Some(("GET", kind, 404));
         delete_cluster_with_data(&mut harness.world());
         harness.settle().await;
-        assert_eq!(harness.paths("persistentvolumeclaims"), Vec::<String>::new());
+        assert_eq!(
+            harness.paths("persistentvolumeclaims"),
+            Vec::<String>::new()
+        );
     }
 }
 
@@ -415,7 +498,8 @@ async fn orphaned_members_are_adopted() {
     .await;
 }
 
-/// Kubernetes keeps a deleted PVC only while a Pod uses it, so hibernation must wait until the members have new PVCs.
+/// Kubernetes keeps a deleted PVC only while a Pod uses it, so hibernation must wait until the
+/// members have new PVCs.
 #[tokio::test]
 async fn deleting_volume_claims_loses_no_data() {
     let harness = three_member_cluster().await;
@@ -426,13 +510,17 @@ async fn deleting_volume_claims_loses_no_data() {
     }
     harness.spec()["hibernated"] = json!(true);
     harness.spec()["recovery"]["memberReplacement"]["maxPerHour"] = json!(100);
-    converge(&harness, "all claims are deleted, and hibernation is requested", |world| {
-        let mut sets = world.all("statefulsets");
-        let mut claims = world.all("persistentvolumeclaims");
-        world.state.members.len() == 3
-            && sets.all(|(_, set)| set["spec"]["replicas"] == 0)
-            && claims.all(|(_, claim)| claim["metadata"]["deletionTimestamp"].is_null())
-    })
+    converge(
+        &harness,
+        "all claims are deleted, and hibernation is requested",
+        |world| {
+            let mut sets = world.all("statefulsets");
+            let mut claims = world.all("persistentvolumeclaims");
+            world.state.members.len() == 3
+                && sets.all(|(_, set)| set["spec"]["replicas"] == 0)
+                && claims.all(|(_, claim)| claim["metadata"]["deletionTimestamp"].is_null())
+        },
+    )
     .await;
 }
 
@@ -456,10 +544,16 @@ async fn cluster_without_a_version_keeps_its_current_version() {
     harness.world().objects.remove(identity);
     harness.settle().await;
     assert!(!harness.get(identity).is_null());
-    assert_eq!(member_images(&harness), before, "after losing the identity ConfigMap");
+    assert_eq!(
+        member_images(&harness),
+        before,
+        "after losing the identity ConfigMap"
+    );
     harness.spec()["version"] = json!("0.2.0");
     converge(&harness, "the user sets the new version", |world| {
-        world.all("pods").all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "a:0.2.0")
+        world
+            .all("pods")
+            .all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "a:0.2.0")
     })
     .await;
 }
@@ -471,20 +565,31 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
     harness.settle().await;
     harness.spec()["image"]["repository"] = json!("nowhere");
     harness.spec()["pods"]["resources"] = json!({"limits": {"memory": "30Gi"}});
-    converge(&harness, "a missing image, and a memory limit above the namespace quota", |world| {
-        let status = &world.object("metastoreclusters/c")["status"];
-        status["conditions"][0]["reason"] == "RolledBack" && status["ready"] == "3/3"
-    })
+    converge(
+        &harness,
+        "a missing image, and a memory limit above the namespace quota",
+        |world| {
+            let status = &world.object("metastoreclusters/c")["status"];
+            status["conditions"][0]["reason"] == "RolledBack" && status["ready"] == "3/3"
+        },
+    )
     .await;
     let backup = backup_object("b", "c");
     harness.insert("metastorebackups/b", backup.clone());
     let backup = serde_json::from_value(backup).unwrap();
     harness.server.faults.lock().always_reject = Some(("PATCH", "/jobs/", 403));
-    reconcile_backup_once(&backup, &harness.context).await.unwrap();
+    reconcile_backup_once(&backup, &harness.context)
+        .await
+        .unwrap();
     let pending = &harness.get("metastorebackups/b")["status"]["conditions"][0];
-    assert_eq!([&pending["reason"], &pending["message"]], ["JobPending", "rejected with 403"]);
+    assert_eq!(
+        [&pending["reason"], &pending["message"]],
+        ["JobPending", "rejected with 403"]
+    );
     harness.server.faults.lock().always_reject = None;
-    reconcile_backup_once(&backup, &harness.context).await.unwrap();
+    reconcile_backup_once(&backup, &harness.context)
+        .await
+        .unwrap();
     let container = &harness.get("jobs/b-backup")["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], "agent");
     assert_eq!(container["resources"]["limits"], Value::Null);
@@ -526,7 +631,8 @@ async fn a_sidecar_does_not_block_the_test_restore_job() {
     }
 }
 
-/// The new cluster's first member reads the backup again after each failed start, so the backup must still exist.
+/// The new cluster's first member reads the backup again after each failed start, so the backup
+/// must still exist.
 #[tokio::test]
 async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
     let harness = Harness::new(Server::default()).await;
@@ -539,7 +645,10 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
             "storeRef": {"name": "backups"},
         },
     });
-    for (name, finished_at) in [("old", "2026-01-01T03:00:00Z"), ("new", "2026-01-02T03:00:00Z")] {
+    for (name, finished_at) in [
+        ("old", "2026-01-01T03:00:00Z"),
+        ("new", "2026-01-02T03:00:00Z"),
+    ] {
         let complete = json!({
             "type": "Complete", "status": "True", "reason": "AsExpected", "message": "",
             "lastTransitionTime": finished_at,
@@ -554,11 +663,16 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
     harness.spec()["bootstrap"] = json!({"restore": {"backupRef": {"name": "old"}}});
     let schedule = serde_json::from_value(schedule).unwrap();
     let is_expired = async || {
-        reconcile_schedule_once(&schedule, &harness.context).await.unwrap();
+        reconcile_schedule_once(&schedule, &harness.context)
+            .await
+            .unwrap();
         let metadata = &harness.get("metastorebackups/old")["metadata"];
         metadata["annotations"][names::EXPIRED_ANNOTATION] == "true"
     };
-    assert!(!is_expired().await, "a backup must not expire while it is being restored");
+    assert!(
+        !is_expired().await,
+        "a backup must not expire while it is being restored"
+    );
     harness.world().object_mut("metastoreclusters/c")["status"] = json!({"clusterID": "7"});
     assert!(is_expired().await);
 }
@@ -570,18 +684,30 @@ async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
     harness.spec()["recovery"]["memberReplacement"]["unhealthyAfter"] = json!("0s");
     harness.settle().await;
     let claims = harness.paths("persistentvolumeclaims");
-    harness.context =
-        new_operator("nowhere", "0.1.0", harness.client.clone(), harness.client_port).await;
+    harness.context = new_operator(
+        "nowhere",
+        "0.1.0",
+        harness.client.clone(),
+        harness.client_port,
+    )
+    .await;
     let is_rolled_back = |world: &World| {
         let status = world.object("metastoreclusters/c")["status"].clone();
         status["conditions"][0]["reason"] == "OperatorRolledBack" && status["ready"] == "3/3"
     };
-    converge(&harness, "an operator with a wrong registry", is_rolled_back).await;
+    converge(
+        &harness,
+        "an operator with a wrong registry",
+        is_rolled_back,
+    )
+    .await;
     assert_eq!(harness.paths("persistentvolumeclaims"), claims);
     let fixed_operator = new_operator("b", "0.1.0", harness.client.clone(), harness.client_port);
     harness.context = fixed_operator.await;
     converge(&harness, "the registry is fixed", |world| {
-        world.all("pods").all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "b:0.1.0")
+        world
+            .all("pods")
+            .all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "b:0.1.0")
     })
     .await;
     assert_eq!(harness.paths("persistentvolumeclaims"), claims);
@@ -596,16 +722,21 @@ async fn storage_class_change_replaces_members() {
         }
     }
     harness.spec()["storage"]["storageClassName"] = json!("fast");
-    converge(&harness, "the storage class changes from slow to fast", |world| {
-        let mut claims = world.all("persistentvolumeclaims");
-        world.state.members.len() == 3
-            && world.all("persistentvolumeclaims").count() == 3
-            && claims.all(|(_, claim)| claim["spec"]["storageClassName"] == "fast")
-    })
+    converge(
+        &harness,
+        "the storage class changes from slow to fast",
+        |world| {
+            let mut claims = world.all("persistentvolumeclaims");
+            world.state.members.len() == 3
+                && world.all("persistentvolumeclaims").count() == 3
+                && claims.all(|(_, claim)| claim["spec"]["storageClassName"] == "fast")
+        },
+    )
     .await;
 }
 
-/// If `quota-backend-bytes` exceeded the PVCs' capacity, all disks could fill up before a NOSPACE alarm is raised.
+/// If `quota-backend-bytes` exceeded the PVCs' capacity, all disks could fill up before a NOSPACE
+/// alarm is raised.
 #[tokio::test]
 async fn quota_tracks_actual_volume_capacity() {
     fn quotas(world: &World) -> Vec<u64> {
@@ -617,22 +748,31 @@ async fn quota_tracks_actual_volume_capacity() {
     }
     let harness = three_member_cluster().await;
     harness.spec()["config"]["quota"] = json!("8Gi");
-    converge(&harness, "the quota is set close to the volume size", |world| {
-        quotas(world) == [8 << 30; 3] && condition_is(world, "AllMembersUpdated", "True")
-    })
+    converge(
+        &harness,
+        "the quota is set close to the volume size",
+        |world| quotas(world) == [8 << 30; 3] && condition_is(world, "AllMembersUpdated", "True"),
+    )
     .await;
     harness.world().state.forbids_volume_expansion = true;
     harness.spec()["storage"]["size"] = json!("50Gi");
     harness.spec()["config"]["quota"] = json!("40Gi");
-    converge(&harness, "larger volumes are requested but cannot be expanded", |world| {
-        world
-            .all("persistentvolumeclaims")
-            .all(|(_, claim)| claim["spec"]["resources"]["requests"]["storage"] == "50Gi")
-    })
+    converge(
+        &harness,
+        "larger volumes are requested but cannot be expanded",
+        |world| {
+            world
+                .all("persistentvolumeclaims")
+                .all(|(_, claim)| claim["spec"]["resources"]["requests"]["storage"] == "50Gi")
+        },
+    )
     .await;
     assert_eq!(quotas(&harness.world()), [8 << 30; 3]);
     harness.world().state.forbids_volume_expansion = false;
-    converge(&harness, "the volumes are expanded", |world| quotas(world) == [40 << 30; 3]).await;
+    converge(&harness, "the volumes are expanded", |world| {
+        quotas(world) == [40 << 30; 3]
+    })
+    .await;
 }
 
 /// A new MetaStoreCluster bootstraps from a backup, but the previous cluster's volumes still exist.
@@ -650,7 +790,8 @@ async fn bootstrapping_from_a_backup_is_rejected_when_volumes_already_exist() {
     assert!(message.contains("n/c/7/old.db"), "{message}");
 }
 
-/// An operator installed from manifests keeps running after Helm installs a second operator with a different registry.
+/// An operator installed from manifests keeps running after Helm installs a second operator with a
+/// different registry.
 #[tokio::test]
 async fn two_installations_do_not_roll_members_back_and_forth() {
     let harness = three_member_cluster().await;
@@ -661,14 +802,18 @@ async fn two_installations_do_not_roll_members_back_and_forth() {
         "--max-concurrent-rollouts=0",
         "--lease-namespace=other",
     ]);
-    let other = make_context(&settings, harness.client.clone(), harness.client_port).await.unwrap();
+    let other = make_context(&settings, harness.client.clone(), harness.client_port)
+        .await
+        .unwrap();
     harness.settle().await;
     let sets = harness.paths("statefulsets");
     let before: Vec<_> = sets.iter().map(|set| harness.get(set)).collect();
     harness.server.changes.lock().clear();
     for _ in 0..10 {
         let object = harness.get("metastoreclusters/c");
-        reconcile_once(&serde_json::from_value(object).unwrap(), &other).await.unwrap();
+        reconcile_once(&serde_json::from_value(object).unwrap(), &other)
+            .await
+            .unwrap();
         harness.pass().await;
     }
     let after: Vec<_> = sets.iter().map(|set| harness.get(set)).collect();

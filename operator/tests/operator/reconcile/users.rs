@@ -25,7 +25,10 @@ impl Fixture {
         client.enable_auth("a", "b").await.unwrap();
         let token = client.log_in("root", "a").await.unwrap();
         let harness = Harness::new(Server::default()).await;
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/kubernetes/user.yaml");
+        let file = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../examples/kubernetes/user.yaml"
+        );
         let example = std::fs::read_to_string(file).unwrap();
         let mut user: Value = serde_saphyr::from_str(&example).unwrap();
         user["metadata"]["namespace"] = json!("n");
@@ -43,7 +46,9 @@ impl Fixture {
     async fn sync(&self) {
         let now = Timestamp::now();
         let cluster = ("n", "secure", "7");
-        sync_users(&self.harness.context, cluster, &self.administrator, now).await.unwrap();
+        sync_users(&self.harness.context, cluster, &self.administrator, now)
+            .await
+            .unwrap();
     }
 
     fn edit_object(&self, path: &str, edit: impl FnOnce(&mut Value)) {
@@ -67,14 +72,25 @@ impl Fixture {
     }
 
     async fn may_put(&self, token: &str, key: &'static str) -> bool {
-        let put = pb::PutRequest { key: key.into(), ..pb::PutRequest::default() };
+        let put = pb::PutRequest {
+            key: key.into(),
+            ..pb::PutRequest::default()
+        };
         let put = self.member.client().kv.put(authenticated(token, put)).await;
         put.is_ok()
     }
 
     async fn may_read(&self, token: &str, key: &'static str) -> bool {
-        let range = pb::RangeRequest { key: key.into(), ..pb::RangeRequest::default() };
-        let range = self.member.client().kv.range(authenticated(token, range)).await;
+        let range = pb::RangeRequest {
+            key: key.into(),
+            ..pb::RangeRequest::default()
+        };
+        let range = self
+            .member
+            .client()
+            .kv
+            .range(authenticated(token, range))
+            .await;
         range.is_ok()
     }
 
@@ -98,7 +114,10 @@ fn authenticated<T>(token: &str, message: T) -> tonic::Request<T> {
 async fn user_is_created_updated_and_deleted() {
     let fixture = Fixture::new().await;
     fixture.sync().await;
-    assert_eq!(fixture.ready_condition(), (json!("True"), json!("AsExpected")));
+    assert_eq!(
+        fixture.ready_condition(),
+        (json!("True"), json!("AsExpected"))
+    );
     let status = fixture.harness.get(USER)["status"].to_string();
     assert!(!status.contains(&fixture.password()), "{status}");
     let token = fixture.log_in(&fixture.password()).await.unwrap();
@@ -107,7 +126,8 @@ async fn user_is_created_updated_and_deleted() {
     assert!(!fixture.may_put(&token, "prices").await);
     assert!(!fixture.may_read(&token, "other").await);
 
-    // If two permissions share a start key, granting the second one again duplicates it. Syncing must still converge.
+    // If two permissions share a start key, granting the second one again duplicates it. Syncing
+    // must still converge.
     for access in ["Read", "ReadWrite", "Write"] {
         fixture.edit_object(USER, |user| {
             user["spec"]["permissions"] = json!([
@@ -138,7 +158,11 @@ async fn user_is_created_updated_and_deleted() {
     assert_eq!(fixture.log_in("another").await, None);
     let revision = fixture.auth_revision().await;
     fixture.sync().await;
-    assert_eq!(fixture.auth_revision().await, revision, "a second sync must change nothing");
+    assert_eq!(
+        fixture.auth_revision().await,
+        revision,
+        "a second sync must change nothing"
+    );
 }
 
 #[tokio::test]
@@ -150,9 +174,15 @@ async fn manually_created_user_is_left_alone() {
         password: "own".into(),
         ..pb::AuthUserAddRequest::default()
     };
-    client.user_add(authenticated(&fixture.token, user)).await.unwrap();
+    client
+        .user_add(authenticated(&fixture.token, user))
+        .await
+        .unwrap();
     fixture.sync().await;
-    assert_eq!(fixture.ready_condition(), (json!("False"), json!("NameConflict")));
+    assert_eq!(
+        fixture.ready_condition(),
+        (json!("False"), json!("NameConflict"))
+    );
     fixture.harness.world().objects.remove(USER);
     fixture.sync().await;
     assert!(fixture.log_in("own").await.is_some());

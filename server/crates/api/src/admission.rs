@@ -96,7 +96,10 @@ impl Services {
         head: &request::Parts,
         remote: Option<SocketAddr>,
     ) -> Result<(Bytes, Permit), Status> {
-        let mut memory = self.throttle().pool(Resource::RequestMemory).empty_permit(remote);
+        let mut memory = self
+            .throttle()
+            .pool(Resource::RequestMemory)
+            .empty_permit(remote);
         let is_exempt = || head.extensions.get::<Exempt>().is_some();
         if !memory.try_resize(CALL_BYTES) && !is_exempt() {
             let error = self.throttle().reject(Resource::RequestMemory);
@@ -109,13 +112,17 @@ impl Services {
         let bytes_max = self.options().receive_bytes_max;
         let body = Announced::peek(body).await;
         // An oversized message is rejected without being read.
-        let bytes =
-            Some(body.message_bytes).filter(|bytes| *bytes <= bytes_max).unwrap_or(0) as u64;
+        let bytes = Some(body.message_bytes)
+            .filter(|bytes| *bytes <= bytes_max)
+            .unwrap_or(0) as u64;
         if bytes > CALL_BYTES / 8 && !memory.try_resize(CALL_BYTES + bytes) && !is_exempt() {
             let error = self.throttle().reject(Resource::RequestMemory);
             drop(memory);
-            let _ =
-                Box::pin(tokio::time::timeout(DISCARD_TIMEOUT, discard(body, &head.headers))).await;
+            let _ = Box::pin(tokio::time::timeout(
+                DISCARD_TIMEOUT,
+                discard(body, &head.headers),
+            ))
+            .await;
             return Err(error.into());
         }
 
@@ -129,11 +136,17 @@ impl Services {
         mut request: Request<RequestBody>,
         handler: impl FnOnce(Request<RequestBody>) -> F,
     ) -> HttpResponse {
-        let remote = request.extensions().get::<ClientAddress>().map(|address| address.0);
+        let remote = request
+            .extensions()
+            .get::<ClientAddress>()
+            .map(|address| address.0);
         // Base64 makes the largest request a third larger. Handlers do not buffer much more.
         let bytes_max = self.options().receive_bytes_max as u64 / 3 * 4;
         let bytes = request.body().size_hint().lower().min(bytes_max);
-        let _memory = match self.throttle().reserve(Resource::RequestMemory, remote, bytes) {
+        let _memory = match self
+            .throttle()
+            .reserve(Resource::RequestMemory, remote, bytes)
+        {
             Ok(memory) => memory,
             Err(error) => {
                 request.into_body().drain().await;
@@ -204,7 +217,8 @@ pub struct Call {
 }
 
 impl Call {
-    /// Reads a request and runs the admission checks. `learner_policy` decides whether a learner serves it.
+    /// Reads a request and runs the admission checks. `learner_policy` decides whether a learner
+    /// serves it.
     ///
     /// # Errors
     /// The error response to send if the request is malformed, over a limit or not permitted.
@@ -241,7 +255,12 @@ impl Call {
             learner_policy(&request),
             CallType::Unary,
         ) {
-            Ok(_) => policy.callers.admit(services.keyspace(), &credentials).await,
+            Ok(_) => {
+                policy
+                    .callers
+                    .admit(services.keyspace(), &credentials)
+                    .await
+            }
             Err(error) => Err(error),
         };
         if let Err(error) = admission {
@@ -289,8 +308,19 @@ impl Call {
     }
 
     pub(crate) fn client(&self) -> Client<'_> {
-        let Self { services, headers, extensions, .. } = self;
-        Client { services, connection: self.remote, headers, extensions, arrived: self.started }
+        let Self {
+            services,
+            headers,
+            extensions,
+            ..
+        } = self;
+        Client {
+            services,
+            connection: self.remote,
+            headers,
+            extensions,
+            arrived: self.started,
+        }
     }
 
     /// Runs a read, and keeps its memory reserved until the response has been sent.
@@ -379,8 +409,8 @@ impl Call {
 pub struct StreamCall {
     /// This member's services, for calls on the client's behalf.
     pub services: Services,
-    /// The caller's credentials. They are extracted even while authentication is disabled, because it may be enabled
-    /// while the stream is open.
+    /// The caller's credentials. They are extracted even while authentication is disabled, because
+    /// it may be enabled while the stream is open.
     pub credentials: Credentials,
     /// The metadata of the request.
     pub headers: HeaderMap,
@@ -411,12 +441,19 @@ impl StreamCall {
         learner_may_serve: bool,
         memory: Arc<Mutex<Permit>>,
     ) -> Result<Self, EtcdError> {
-        let request::Parts { headers, mut extensions, .. } = head;
+        let request::Parts {
+            headers,
+            mut extensions,
+            ..
+        } = head;
         clear_response_slot(&extensions);
         let requires_leader =
             services.check_preconditions(&headers, learner_may_serve, CallType::BidiStream)?;
         let credentials = credentials(&headers, &extensions);
-        policy.callers.admit(services.keyspace(), &credentials).await?;
+        policy
+            .callers
+            .admit(services.keyspace(), &credentials)
+            .await?;
 
         let caller = Caller::new(&services, &headers, &extensions, remote);
         prepare_delegation(policy, &mut extensions, remote);
@@ -436,8 +473,19 @@ impl StreamCall {
 
     /// The client, as if its next request had just arrived.
     pub(crate) fn client(&self) -> Client<'_> {
-        let Self { services, headers, extensions, .. } = self;
-        Client { services, connection: self.remote, headers, extensions, arrived: Instant::now() }
+        let Self {
+            services,
+            headers,
+            extensions,
+            ..
+        } = self;
+        Client {
+            services,
+            connection: self.remote,
+            headers,
+            extensions,
+            arrived: Instant::now(),
+        }
     }
 
     /// Begins the audit line for one of the stream's requests.
@@ -455,13 +503,15 @@ impl StreamCall {
         self.services.keyspace()
     }
 
-    /// Resolves to the error that must end the stream. Every stream ends when the server stops. If the client requires
-    /// a leader, its stream also ends after about three election timeouts without a leader, or when mirroring from the
-    /// source cluster stalls.
+    /// Resolves to the error that must end the stream. Every stream ends when the server stops. If
+    /// the client requires a leader, its stream also ends after about three election timeouts
+    /// without a leader, or when mirroring from the source cluster stalls.
     pub fn interrupted(&self) -> BoxFuture<'static, EtcdError> {
         let replication = &self.member().replication;
-        let (drained, leaderless) =
-            (replication.wait_for_drain(), replication.wait_until_leaderless());
+        let (drained, leaderless) = (
+            replication.wait_for_drain(),
+            replication.wait_until_leaderless(),
+        );
         let stalled = self.keyspace().wait_for_stall();
         let requires_leader = self.requires_leader;
         Box::pin(async move {
@@ -501,17 +551,34 @@ where
         let caller = || Caller::new(&services, &head.headers, &head.extensions, remote);
         let audit = Audit::for_rpc(&services, policy, caller, &request);
 
-        let admitted =
-            StreamCall::begin(services, policy, head, remote, learner_policy(&request), memory);
+        let admitted = StreamCall::begin(
+            services,
+            policy,
+            head,
+            remote,
+            learner_policy(&request),
+            memory,
+        );
         let responses = match admitted.await {
-            Ok(call) => handler(StreamCall { opening: audit.clone(), ..call }, request).await,
+            Ok(call) => {
+                handler(
+                    StreamCall {
+                        opening: audit.clone(),
+                        ..call
+                    },
+                    request,
+                )
+                .await
+            }
             Err(error) => Err(error.into()),
         };
         audit.end(responses.as_ref().map(|_| &()));
         responses
     };
     let response = counters::observe(policy.rpc, request, |request| async move {
-        start(request).await.map_or_else(Status::into_http, call::streaming)
+        start(request)
+            .await
+            .map_or_else(Status::into_http, call::streaming)
     });
     response.await.map(|body| body.with_guard(reservation))
 }
@@ -556,6 +623,8 @@ fn reserve_stream(
     services: &Services,
     remote: Option<SocketAddr>,
 ) -> Result<Arc<Mutex<Permit>>, EtcdError> {
-    let memory = services.throttle().reserve(Resource::StreamMemory, remote, STREAM_BYTES)?;
+    let memory = services
+        .throttle()
+        .reserve(Resource::StreamMemory, remote, STREAM_BYTES)?;
     Ok(Arc::new(Mutex::new(memory)))
 }

@@ -1,5 +1,5 @@
-//! The Archiver service. When the web UI asks for a key's archived history, the member streams that lookup to the
-//! history archiver (a separate process), which reports the result back.
+//! The Archiver service. When the web UI asks for a key's archived history, the member streams that
+//! lookup to the history archiver (a separate process), which reports the result back.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
 
-/// A stream ends after this long, so that the archiver's permissions are rechecked when it reconnects.
+/// A stream ends after this long, so that the archiver's permissions are rechecked when it
+/// reconnects.
 const STREAM_LIFETIME: Duration = Duration::from_secs(60);
 
 pub async fn lookups(
@@ -19,7 +20,9 @@ pub async fn lookups(
     _: LookupsRequest,
 ) -> Result<BoxStream<'static, Result<Lookup, Status>>, Status> {
     let lookups = ReceiverStream::new(call.member().archivers.connect());
-    let lookups = lookups.map(Ok).take_until(tokio::time::sleep(STREAM_LIFETIME));
+    let lookups = lookups
+        .map(Ok)
+        .take_until(tokio::time::sleep(STREAM_LIFETIME));
     Ok(lookups.take_until(call.interrupted()).boxed())
 }
 

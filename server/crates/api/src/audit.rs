@@ -27,8 +27,11 @@ use self::subject::{AnyMessage, Subject, truncate};
 use crate::Services;
 use crate::policy::{RpcPolicy, credentials};
 
-const DENIALS: [EtcdError; 3] =
-    [EtcdError::PermissionDenied, EtcdError::UserEmpty, EtcdError::InvalidAuthToken];
+const DENIALS: [EtcdError; 3] = [
+    EtcdError::PermissionDenied,
+    EtcdError::UserEmpty,
+    EtcdError::InvalidAuthToken,
+];
 /// How many key ranges are listed for a call that has certainly changed nothing.
 const REJECTED_RANGES_MAX: usize = 16;
 
@@ -83,7 +86,9 @@ impl Caller {
         Self {
             services: services.clone(),
             remote,
-            certificate: extensions.get::<TlsMarker>().and_then(|tls| tls.common_name.clone()),
+            certificate: extensions
+                .get::<TlsMarker>()
+                .and_then(|tls| tls.common_name.clone()),
             credentials: credentials(headers, extensions),
             parent: extensions.get::<Parent>().cloned(),
         }
@@ -91,7 +96,8 @@ impl Caller {
 
     fn user(&self) -> Option<Arc<str>> {
         let auth = self.services.member().keyspace.auth();
-        auth.is_enabled().then(|| auth.try_resolve_user(&self.credentials))?
+        auth.is_enabled()
+            .then(|| auth.try_resolve_user(&self.credentials))?
     }
 
     /// Begins the line for one request of a stream, such as the creation of a watch.
@@ -134,9 +140,15 @@ impl Line {
     fn for_http<B>(services: &Services, request: &Request<B>, level: AuditLevel) -> Self {
         let extensions = request.extensions();
         let remote = extensions.get::<ClientAddress>().map(|address| address.0);
-        let mut line =
-            Self::new(Caller::new(services, request.headers(), extensions, remote), level);
-        line.http = Some(truncate(&format!("{} {}", request.method(), request.uri().path())));
+        let mut line = Self::new(
+            Caller::new(services, request.headers(), extensions, remote),
+            level,
+        );
+        line.http = Some(truncate(&format!(
+            "{} {}",
+            request.method(),
+            request.uri().path()
+        )));
         line
     }
 
@@ -146,11 +158,17 @@ impl Line {
         }
 
         let has_failed = status.code() != Code::Ok;
-        let is_login = self.rpc.is_some_and(|rpc| rpc.path() == rpc::AUTHENTICATE.path());
+        let is_login = self
+            .rpc
+            .is_some_and(|rpc| rpc.path() == rpc::AUTHENTICATE.path());
         let is_failed_login = is_login && has_failed && !EtcdError::AuthNotEnabled.matches(status);
         // The Lock and Election services keep only the text of an error.
-        let is_denial = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
-            || DENIALS.iter().any(|denial| denial.text() == status.message());
+        let is_denial = matches!(
+            status.code(),
+            Code::PermissionDenied | Code::Unauthenticated
+        ) || DENIALS
+            .iter()
+            .any(|denial| denial.text() == status.message());
         let services = &self.caller.services;
         if !(is_failed_login || is_denial || services.logs(self.level)) {
             return;
@@ -173,25 +191,40 @@ impl Line {
         };
         let mut fields: Vec<(&str, Option<Value>)> = vec![
             ("user", user.map(|user| truncate(&user).into())),
-            ("certificate", self.caller.certificate.as_deref().map(Value::from)),
-            ("remote", self.caller.remote.map(|remote| remote.to_string().into())),
+            (
+                "certificate",
+                self.caller.certificate.as_deref().map(Value::from),
+            ),
+            (
+                "remote",
+                self.caller.remote.map(|remote| remote.to_string().into()),
+            ),
             ("via", Some(via.into())),
             ("http", self.http.take().map(Value::from)),
             ("rpc", self.rpc.map(|rpc| rpc.path().into())),
         ];
         let is_rejected = is_denial || status.code() == Code::InvalidArgument || limit.is_some();
-        let ranges_max = if is_rejected { REJECTED_RANGES_MAX } else { usize::MAX };
+        let ranges_max = if is_rejected {
+            REJECTED_RANGES_MAX
+        } else {
+            usize::MAX
+        };
         fields.extend(self.subject.fields(self.rpc, ranges_max));
 
         let has_error = has_failed && !status.message().is_empty();
         let milliseconds = self.started.elapsed().as_micros() as f64 / 1000.0;
         fields.extend([
             ("result", Some(CODE_NAMES[status.code() as usize].into())),
-            ("error", has_error.then(|| truncate(status.message()).into())),
+            (
+                "error",
+                has_error.then(|| truncate(status.message()).into()),
+            ),
             ("revision", self.revision.map(Value::from)),
             ("duration_ms", Some(milliseconds.into())),
         ]);
-        let present = fields.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        let present = fields
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)));
         audit::write(&present.collect::<Vec<_>>(), limit);
     }
 }
@@ -218,7 +251,10 @@ impl Audit {
         caller: impl FnOnce() -> Caller,
         request: &dyn AnyMessage,
     ) -> Self {
-        let Some(level) = policy.audit.map(|level| subject::level(request).unwrap_or(level)) else {
+        let Some(level) = policy
+            .audit
+            .map(|level| subject::level(request).unwrap_or(level))
+        else {
             return Self::default();
         };
         if !services.may_log(level) {
@@ -236,7 +272,10 @@ impl Audit {
         let (shared, is_borrowed) = match &caller.parent {
             Some(Parent::Rpc) => return Self::default(),
             Some(Parent::Http(line)) => (Arc::clone(line), true),
-            _ => (Arc::new(Mutex::new(Line::new(caller.clone(), level))), false),
+            _ => (
+                Arc::new(Mutex::new(Line::new(caller.clone(), level))),
+                false,
+            ),
         };
         let subject = Subject::new(request);
         let mut line = shared.lock();
@@ -253,7 +292,10 @@ impl Audit {
         line.caller.credentials = std::mem::take(&mut caller.credentials);
         (line.rpc, line.level, line.subject, line.revision) = (Some(rpc), level, subject, None);
         drop(line);
-        Self { line: Some(shared), is_borrowed }
+        Self {
+            line: Some(shared),
+            is_borrowed,
+        }
     }
 
     /// Begins the line of an HTTP request. The calls that are made with its extensions describe it.
@@ -267,8 +309,13 @@ impl Audit {
             return Self::default();
         };
         let line = Arc::new(Mutex::new(Line::for_http(services, request, level)));
-        request.extensions_mut().insert(Parent::Http(Arc::clone(&line)));
-        Self { line: Some(line), is_borrowed: false }
+        request
+            .extensions_mut()
+            .insert(Parent::Http(Arc::clone(&line)));
+        Self {
+            line: Some(line),
+            is_borrowed: false,
+        }
     }
 
     /// Records the keys that an HTTP request reads without calling an RPC.

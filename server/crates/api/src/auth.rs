@@ -54,7 +54,8 @@ proposal_handlers! {
 
 /// Reads users and roles linearizably and checks that the client may see them.
 ///
-/// etcd sends these reads through the Raft log. A read index gives the same responses without a log entry.
+/// etcd sends these reads through the Raft log. A read index gives the same responses without a log
+/// entry.
 async fn read(
     call: &Call,
     kind: RequestKind,
@@ -70,7 +71,11 @@ async fn read(
 
 pub async fn status(call: &Call, _: AuthStatusRequest) -> Result<AuthStatusResponse, Status> {
     let (state, header) = read(call, RequestKind::AuthStatus, |_, _| Ok(())).await?;
-    Ok(AuthStatusResponse { header, enabled: state.enabled, auth_revision: state.revision })
+    Ok(AuthStatusResponse {
+        header,
+        enabled: state.enabled,
+        auth_revision: state.revision,
+    })
 }
 
 pub async fn authenticate(
@@ -79,16 +84,29 @@ pub async fn authenticate(
 ) -> Result<AuthenticateResponse, Status> {
     let _login = call.client().acquire(Resource::Logins, 1).await?;
     let (token, revision) = call.keyspace().authenticate(&name, &password).await?;
-    Ok(AuthenticateResponse { header: Some(call.keyspace().header_at(revision)), token })
+    Ok(AuthenticateResponse {
+        header: Some(call.keyspace().header_at(revision)),
+        token,
+    })
 }
 
 pub async fn user_add(
     call: &Call,
     request: AuthUserAddRequest,
 ) -> Result<AuthUserAddResponse, Status> {
-    let AuthUserAddRequest { name, password, options, .. } = request;
-    let added = call.keyspace().add_user(name, password, options, &call.credentials).await?;
-    Ok(AuthUserAddResponse { header: Some(call.keyspace().header_at(added.revision)) })
+    let AuthUserAddRequest {
+        name,
+        password,
+        options,
+        ..
+    } = request;
+    let added = call
+        .keyspace()
+        .add_user(name, password, options, &call.credentials)
+        .await?;
+    Ok(AuthUserAddResponse {
+        header: Some(call.keyspace().header_at(added.revision)),
+    })
 }
 
 pub async fn user_get(
@@ -100,7 +118,10 @@ pub async fn user_get(
     })
     .await?;
     let user = state.user(&name).ok_or(EtcdError::UserNotFound)?;
-    Ok(AuthUserGetResponse { header, roles: user.record.roles.clone() })
+    Ok(AuthUserGetResponse {
+        header,
+        roles: user.record.roles.clone(),
+    })
 }
 
 pub async fn user_list(
@@ -108,7 +129,10 @@ pub async fn user_list(
     _: AuthUserListRequest,
 ) -> Result<AuthUserListResponse, Status> {
     let (state, header) = read(call, RequestKind::AuthUserList, AuthState::check_admin).await?;
-    Ok(AuthUserListResponse { header, users: state.user_names().map(str::to_owned).collect() })
+    Ok(AuthUserListResponse {
+        header,
+        users: state.user_names().map(str::to_owned).collect(),
+    })
 }
 
 pub async fn user_change_password(
@@ -124,7 +148,9 @@ pub async fn user_change_password(
             &call.credentials,
         )
         .await?;
-    Ok(AuthUserChangePasswordResponse { header: Some(call.keyspace().header_at(changed.revision)) })
+    Ok(AuthUserChangePasswordResponse {
+        header: Some(call.keyspace().header_at(changed.revision)),
+    })
 }
 
 pub async fn role_get(
@@ -135,7 +161,9 @@ pub async fn role_get(
         state.check_role_get(identity, &role)
     })
     .await?;
-    let perm = state.reported_permissions(&role).ok_or(EtcdError::RoleNotFound)?;
+    let perm = state
+        .reported_permissions(&role)
+        .ok_or(EtcdError::RoleNotFound)?;
     Ok(AuthRoleGetResponse { header, perm })
 }
 
@@ -144,5 +172,8 @@ pub async fn role_list(
     _: AuthRoleListRequest,
 ) -> Result<AuthRoleListResponse, Status> {
     let (state, header) = read(call, RequestKind::AuthRoleList, AuthState::check_admin).await?;
-    Ok(AuthRoleListResponse { header, roles: state.role_names().map(str::to_owned).collect() })
+    Ok(AuthRoleListResponse {
+        header,
+        roles: state.role_names().map(str::to_owned).collect(),
+    })
 }

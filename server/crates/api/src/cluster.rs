@@ -34,8 +34,10 @@ fn to_members(records: Vec<MemberRecord>) -> Vec<Member> {
 pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
     parse_peer_urls(&request.peer_ur_ls)?;
     call.keyspace().check_admin(&call.credentials).await?;
-    let (member, members) =
-        call.member().add_member(&request.peer_ur_ls, request.is_learner).await?;
+    let (member, members) = call
+        .member()
+        .add_member(&request.peer_ur_ls, request.is_learner)
+        .await?;
     Ok(MemberAddResponse {
         header: header(call),
         member: Some(to_member(member)),
@@ -48,15 +50,24 @@ pub async fn remove(
     MemberRemoveRequest { id }: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Status> {
     let members = call.member().remove_member(MemberId(id)).await?;
-    Ok(MemberRemoveResponse { header: header(call), members: to_members(members) })
+    Ok(MemberRemoveResponse {
+        header: header(call),
+        members: to_members(members),
+    })
 }
 
 pub async fn update(
     call: &Call,
     MemberUpdateRequest { id, peer_ur_ls }: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Status> {
-    let members = call.member().update_member(MemberId(id), peer_ur_ls).await?;
-    Ok(MemberUpdateResponse { header: header(call), members: to_members(members) })
+    let members = call
+        .member()
+        .update_member(MemberId(id), peer_ur_ls)
+        .await?;
+    Ok(MemberUpdateResponse {
+        header: header(call),
+        members: to_members(members),
+    })
 }
 
 pub async fn list(
@@ -66,7 +77,9 @@ pub async fn list(
     if linearizable {
         call.member().replication.linearize().await?;
     }
-    call.keyspace().check_authenticated(&call.credentials).await?;
+    call.keyspace()
+        .check_authenticated(&call.credentials)
+        .await?;
     Ok(MemberListResponse {
         header: header(call),
         members: to_members(call.member().member_list.list()),
@@ -78,5 +91,8 @@ pub async fn promote(
     MemberPromoteRequest { id }: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Status> {
     let members = call.member().promote_member(MemberId(id)).await?;
-    Ok(MemberPromoteResponse { header: header(call), members: to_members(members) })
+    Ok(MemberPromoteResponse {
+        header: header(call),
+        members: to_members(members),
+    })
 }

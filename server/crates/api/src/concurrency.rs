@@ -1,7 +1,9 @@
-//! A port of etcd's Go package `concurrency` for the Lock and Election services. Each waiter creates a leased key
-//! that is prefixed with the lock or election name. The oldest key owns the lock.
+//! A port of etcd's Go package `concurrency` for the Lock and Election services. Each waiter
+//! creates a leased key that is prefixed with the lock or election name. The oldest key owns the
+//! lock.
 //!
-//! The key layout matches the Go package, so its `Mutex` and `Election` interoperate with these services.
+//! The key layout matches the Go package, so its `Mutex` and `Election` interoperate with these
+//! services.
 
 use bytes::Bytes;
 use http::{Extensions, HeaderMap};
@@ -34,15 +36,16 @@ const UNKNOWN_TO_CLIENTV3: [EtcdError; 6] = [
     EtcdError::TimeoutWaitAppliedIndex,
 ];
 
-/// The operations that the Lock and Election services are built from, performed on behalf of one client.
+/// The operations that the Lock and Election services are built from, performed on behalf of one
+/// client.
 #[derive(Clone)]
 pub struct Session {
     caller: InProcessClient<Services>,
 }
 
-/// Converts an error to what etcd would return. etcd's Lock and Election services call the store through clientv3,
-/// which drops the gRPC code of each error that it recognizes, so the caller gets `Unknown`. Unlike in etcd, `Stopped`
-/// keeps its code, so that clients fail over.
+/// Converts an error to what etcd would return. etcd's Lock and Election services call the store
+/// through clientv3, which drops the gRPC code of each error that it recognizes, so the caller gets
+/// `Unknown`. Unlike in etcd, `Stopped` keeps its code, so that clients fail over.
 pub fn to_clientv3_status(status: Status) -> Status {
     let etcd_error = EtcdError::from_text(status.message());
     if etcd_error
@@ -56,7 +59,9 @@ pub fn to_clientv3_status(status: Status) -> Status {
 impl Session {
     /// Creates a session on behalf of the client that sent these headers and extensions.
     pub fn new(services: &Services, headers: &HeaderMap, extensions: &Extensions) -> Self {
-        Self { caller: InProcessClient::on_behalf_of(services.clone(), headers, extensions) }
+        Self {
+            caller: InProcessClient::on_behalf_of(services.clone(), headers, extensions),
+        }
     }
 
     /// Returns the caller's lease, or grants a new one that is never renewed.
@@ -67,7 +72,10 @@ impl Session {
         if lease != 0 {
             return Ok(lease);
         }
-        let request = LeaseGrantRequest { ttl: SESSION_TTL_SECONDS, id: 0 };
+        let request = LeaseGrantRequest {
+            ttl: SESSION_TTL_SECONDS,
+            id: 0,
+        };
         let granted: LeaseGrantResponse = self
             .caller
             .unary(rpc::LEASE_GRANT.path(), &request)
@@ -78,21 +86,34 @@ impl Session {
 
     /// Calls Range. Errors are converted by [`to_clientv3_status`].
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.caller.unary(rpc::RANGE.path(), &request).await.map_err(to_clientv3_status)
+        self.caller
+            .unary(rpc::RANGE.path(), &request)
+            .await
+            .map_err(to_clientv3_status)
     }
 
     /// Calls Txn. Errors are converted by [`to_clientv3_status`].
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        self.caller.unary(rpc::TXN.path(), &request).await.map_err(to_clientv3_status)
+        self.caller
+            .unary(rpc::TXN.path(), &request)
+            .await
+            .map_err(to_clientv3_status)
     }
 
     /// Deletes one key. Errors are converted by [`to_clientv3_status`].
     pub async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Status> {
-        let request = DeleteRangeRequest { key, ..Default::default() };
-        self.caller.unary(rpc::DELETE_RANGE.path(), &request).await.map_err(to_clientv3_status)
+        let request = DeleteRangeRequest {
+            key,
+            ..Default::default()
+        };
+        self.caller
+            .unary(rpc::DELETE_RANGE.path(), &request)
+            .await
+            .map_err(to_clientv3_status)
     }
 
-    /// Waits for the deletion of all keys under `prefix` that were created at or before `max_create_revision`.
+    /// Waits for the deletion of all keys under `prefix` that were created at or before
+    /// `max_create_revision`.
     ///
     /// # Errors
     /// The status of the failed read or cancelled watch. Return it to the client.
@@ -109,7 +130,9 @@ impl Session {
                 return Ok(());
             };
             let revision = response.header.map_or(0, |header| header.revision);
-            let mut watch = self.watch(decode(predecessor)?.key, Bytes::new(), revision).await;
+            let mut watch = self
+                .watch(decode(predecessor)?.key, Bytes::new(), revision)
+                .await;
             while !watch
                 .next()
                 .await?
@@ -123,7 +146,9 @@ impl Session {
 
     /// Starts a watch at a revision. Errors are reported by [`Watch::next`].
     pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
-        Watch { responses: self.caller.watch(key, range_end, start_revision).await }
+        Watch {
+            responses: self.caller.watch(key, range_end, start_revision).await,
+        }
     }
 }
 
@@ -136,7 +161,8 @@ impl Watch {
     /// The next response with events, or `None` once the stream has ended.
     ///
     /// # Errors
-    /// The error that clientv3 would report if the watch fails or is cancelled. Return it to the client.
+    /// The error that clientv3 would report if the watch fails or is cancelled. Return it to the
+    /// client.
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         while let Some(message) = self.responses.next_message().await {
             let response = WatchResponse::decode(message.map_err(to_clientv3_status)?)
@@ -162,7 +188,8 @@ impl Watch {
 /// # Errors
 /// `Internal` if it is malformed, which the store's checksums rule out. Return it to the client.
 pub fn decode(pair: &EncodedKeyValue) -> Result<KeyValue, Status> {
-    pair.decode().map_err(|error| Status::internal(error.to_string()))
+    pair.decode()
+        .map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Appends the separator to a lock or election name.
@@ -173,7 +200,13 @@ pub fn waiter_prefix(name: &[u8]) -> Bytes {
 /// A waiter's key: the prefix followed by the lease id in hexadecimal (Go's `%x`).
 pub fn waiter_key(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
-    Bytes::from([prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat())
+    Bytes::from(
+        [
+            prefix,
+            format!("{sign}{:x}", lease.unsigned_abs()).as_bytes(),
+        ]
+        .concat(),
+    )
 }
 
 /// A request for the oldest (ascending) or newest (descending) key under `prefix`.
@@ -201,12 +234,17 @@ pub fn create_revision_is(key: &Bytes, revision: i64) -> Compare {
 
 /// A range operation.
 pub fn get(request: RangeRequest) -> RequestOp {
-    RequestOp { request: Some(request_op::Request::RequestRange(request)) }
+    RequestOp {
+        request: Some(request_op::Request::RequestRange(request)),
+    }
 }
 
 /// An operation that reads one key.
 pub fn get_key(key: &Bytes) -> RequestOp {
-    get(RangeRequest { key: key.clone(), ..Default::default() })
+    get(RangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    })
 }
 
 /// A put operation with a lease.
@@ -224,10 +262,12 @@ pub fn put(key: &Bytes, value: Bytes, lease: i64) -> RequestOp {
 /// An operation that deletes one key.
 pub fn delete(key: &Bytes) -> RequestOp {
     RequestOp {
-        request: Some(request_op::Request::RequestDeleteRange(DeleteRangeRequest {
-            key: key.clone(),
-            ..Default::default()
-        })),
+        request: Some(request_op::Request::RequestDeleteRange(
+            DeleteRangeRequest {
+                key: key.clone(),
+                ..Default::default()
+            },
+        )),
     }
 }
 
@@ -239,7 +279,11 @@ pub fn first_pair_of_range_op(
     response: &TxnResponse,
     position: usize,
 ) -> Result<Option<KeyValue>, Status> {
-    match response.responses.get(position).and_then(|op| op.response.as_ref()) {
+    match response
+        .responses
+        .get(position)
+        .and_then(|op| op.response.as_ref())
+    {
         Some(response_op::Response::ResponseRange(range)) => {
             range.kvs.first().map(decode).transpose()
         }
@@ -249,8 +293,8 @@ pub fn first_pair_of_range_op(
 
 /// A guard that removes a waiter's key if its client disconnects while waiting.
 ///
-/// The handler is dropped when the client cancels the call. Without this guard, the key would block later waiters
-/// until its lease expired.
+/// The handler is dropped when the client cancels the call. Without this guard, the key would block
+/// later waiters until its lease expired.
 pub struct WaiterGuard {
     session: Session,
     request: Option<TxnRequest>,
@@ -260,8 +304,14 @@ impl WaiterGuard {
     /// Creates a guard that executes `request` on drop, unless [`WaiterGuard::disarm`] is called.
     pub fn new(session: &Session, request: TxnRequest) -> Self {
         // The wait may fail because the client is throttled. Its key must go all the same.
-        let caller = session.caller.clone().with_extension(crate::throttle::Exempt);
-        Self { session: Session { caller }, request: Some(request) }
+        let caller = session
+            .caller
+            .clone()
+            .with_extension(crate::throttle::Exempt);
+        Self {
+            session: Session { caller },
+            request: Some(request),
+        }
     }
 
     /// Disarms the guard, so that the key is not removed.
@@ -272,7 +322,8 @@ impl WaiterGuard {
     /// Removes the key immediately, after a failed wait.
     pub async fn remove_now(mut self) {
         if let Some(request) = self.request.take() {
-            // The caller gets the original error. If this fails too, the key expires with its lease.
+            // The caller gets the original error. If this fails too, the key expires with its
+            // lease.
             let _ = self.session.txn(request).await;
         }
     }

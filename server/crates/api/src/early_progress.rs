@@ -1,11 +1,12 @@
 //! Sends watch progress notifications to a kube-apiserver before it requests them.
 //!
-//! The API server serves consistent lists from its watch cache. It reads the current revision with a get on the
-//! watched prefix, then waits for its watch to reach that revision. If nothing changes under the prefix, it needs a
-//! progress notification, which it only requests up to 100 ms later. We send one right after the get.
+//! The API server serves consistent lists from its watch cache. It reads the current revision with
+//! a get on the watched prefix, then waits for its watch to reach that revision. If nothing changes
+//! under the prefix, it needs a progress notification, which it only requests up to 100 ms later.
+//! We send one right after the get.
 //!
-//! Since Kubernetes 1.38, the API server also waits for its cache after a failed transaction, so we also send a
-//! notification after such a transaction.
+//! Since Kubernetes 1.38, the API server also waits for its cache after a failed transaction, so we
+//! also send a notification after such a transaction.
 //!
 //! [`StreamControl::send_early_progress`] keeps this from changing the protocol for other clients.
 
@@ -19,7 +20,8 @@ use parking_lot::RwLock;
 
 /// Maximum watches tracked per connection. Further ones only get progress on request, as with etcd.
 const WATCHES_MAX: usize = 1000;
-/// Maximum key length of a tracked watch. The API server watches whole resource types, whose prefixes are short.
+/// Maximum key length of a tracked watch. The API server watches whole resource types, whose
+/// prefixes are short.
 const KEY_BYTES_MAX: usize = 1024;
 
 /// The watches with `progress_notify`, by connection.
@@ -32,12 +34,14 @@ struct TrackedWatch {
 }
 
 impl EarlyProgress {
-    /// Called after the client at `remote` has read `key` and the response held at most one key-value pair.
+    /// Called after the client at `remote` has read `key` and the response held at most one
+    /// key-value pair.
     pub fn after_read(&self, remote: SocketAddr, key: &[u8]) {
         self.notify_progress(remote, |prefix| prefix.starts_with(key));
     }
 
-    /// Called after a transaction from `remote` has failed a comparison. `key` is the key of its first comparison.
+    /// Called after a transaction from `remote` has failed a comparison. `key` is the key of its
+    /// first comparison.
     pub fn after_conflict(&self, remote: SocketAddr, key: &[u8]) {
         self.notify_progress(remote, |prefix| key.starts_with(prefix));
     }
@@ -52,7 +56,11 @@ impl EarlyProgress {
 
     /// Starts tracking a watch stream from `remote`.
     pub fn track(&self, remote: SocketAddr, stream: StreamControl) -> TrackedStream {
-        TrackedStream { clients: self.clone(), remote, stream }
+        TrackedStream {
+            clients: self.clone(),
+            remote,
+            stream,
+        }
     }
 }
 
@@ -75,7 +83,10 @@ impl TrackedStream {
         let is_known =
             |watch: &TrackedWatch| watch.key == *key && watch.stream.same_stream(&self.stream);
         if watches.len() < WATCHES_MAX && !watches.iter().any(is_known) {
-            watches.push(TrackedWatch { key: key.clone(), stream: self.stream.clone() });
+            watches.push(TrackedWatch {
+                key: key.clone(),
+                stream: self.stream.clone(),
+            });
         }
     }
 }

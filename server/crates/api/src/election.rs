@@ -18,7 +18,8 @@ use crate::concurrency::{self, Session, WaiterGuard};
 
 const MISSING_LEADER_KEY: &str = r#""leader" field must be provided"#;
 
-/// A transaction that deletes the candidate's key unless the key has been recreated since `create_revision`.
+/// A transaction that deletes the candidate's key unless the key has been recreated since
+/// `create_revision`.
 fn resign_txn(key: &Bytes, create_revision: i64) -> TxnRequest {
     TxnRequest {
         compare: vec![concurrency::create_revision_is(key, create_revision)],
@@ -73,18 +74,26 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
         }
     }
     let guard = WaiterGuard::new(session, resign_txn(&key, create_revision));
-    let wait_result = session.wait_for_predecessors(&prefix, create_revision - 1).await;
-    // As in etcd, keep the candidate's key even if the wait failed. The guard deletes the key only if the client
-    // disconnects during the wait.
+    let wait_result = session
+        .wait_for_predecessors(&prefix, create_revision - 1)
+        .await;
+    // As in etcd, keep the candidate's key even if the wait failed. The guard deletes the key only
+    // if the client disconnects during the wait.
     guard.disarm();
     wait_result?;
     Ok(CampaignResponse {
         header: response.header,
-        leader: Some(LeaderKey { name: request.name, key, rev: create_revision, lease }),
+        leader: Some(LeaderKey {
+            name: request.name,
+            key,
+            rev: create_revision,
+            lease,
+        }),
     })
 }
 
-/// Yields the election's leader on each change. As in etcd, a failed read or watch ends the stream without an error.
+/// Yields the election's leader on each change. As in etcd, a failed read or watch ends the stream
+/// without an error.
 fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse> + Send {
     let get_leader = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
     async_stream::stream! {
@@ -119,14 +128,21 @@ async fn first_candidate(
     read_header: Option<&ResponseHeader>,
 ) -> Option<(Option<ResponseHeader>, EncodedKeyValue)> {
     let revision = read_header.map_or(0, |header| header.revision);
-    let mut watch = session.watch(prefix.clone(), prefix_end(prefix), revision).await;
+    let mut watch = session
+        .watch(prefix.clone(), prefix_end(prefix), revision)
+        .await;
     loop {
         let response = watch.next().await.ok()??;
         // Deletions are skipped, as in etcd.
-        let put = response.events.into_iter().find(|event| event.r#type == EventType::Put as i32);
+        let put = response
+            .events
+            .into_iter()
+            .find(|event| event.r#type == EventType::Put as i32);
         if let Some(pair) = put.and_then(|event| event.kv) {
             let revision = concurrency::decode(&pair).ok()?.mod_revision;
-            let header = response.header.map(|header| ResponseHeader { revision, ..header });
+            let header = response
+                .header
+                .map(|header| ResponseHeader { revision, ..header });
             return Some((header, pair));
         }
     }
@@ -138,7 +154,9 @@ fn session(call: &Call) -> Session {
 
 pub async fn proclaim(call: &Call, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
     let session = session(call);
-    let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
+    let leader = request
+        .leader
+        .ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
     let lease = session.lease(leader.lease).await?;
     let header =
         update_candidate_value(&session, &leader.key, leader.rev, lease, request.value).await?;
@@ -149,16 +167,26 @@ pub async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderRespons
     let prefix = concurrency::waiter_prefix(&request.name);
     let get_leader = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
     let response = session(call).range(get_leader).await?;
-    let kv =
-        response.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
-    Ok(LeaderResponse { header: response.header, kv: Some(kv) })
+    let kv = response
+        .kvs
+        .into_iter()
+        .next()
+        .ok_or_else(|| Status::unknown("election: no leader"))?;
+    Ok(LeaderResponse {
+        header: response.header,
+        kv: Some(kv),
+    })
 }
 
 pub async fn resign(call: &Call, request: ResignRequest) -> Result<ResignResponse, Status> {
-    let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
+    let leader = request
+        .leader
+        .ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
     let resignation = resign_txn(&leader.key, leader.rev);
     let response = session(call).txn(resignation).await?;
-    Ok(ResignResponse { header: response.header })
+    Ok(ResignResponse {
+        header: response.header,
+    })
 }
 
 pub async fn observe(
@@ -171,7 +199,9 @@ pub async fn observe(
     let end = metastore_revision_model::prefix_end(&prefix);
     let permitted = call
         .keyspace()
-        .authorize(&call.credentials, |state, identity| state.check_range(identity, &prefix, &end));
+        .authorize(&call.credentials, |state, identity| {
+            state.check_range(identity, &prefix, &end)
+        });
     if let Err(error) = permitted.await {
         call.opening.end::<()>(Err(&error.into()));
     }

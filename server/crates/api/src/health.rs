@@ -1,6 +1,7 @@
 //! The gRPC health service. As in etcd, it only knows the service name `""`.
 //!
-//! Voters always report SERVING. As in etcd, learners reject health checks, so that clients connect to voters.
+//! Voters always report SERVING. As in etcd, learners reject health checks, so that clients connect
+//! to voters.
 
 use std::collections::HashMap;
 
@@ -24,7 +25,9 @@ pub struct HealthListResponse {
 }
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
-    HealthCheckResponse { status: status as i32 }
+    HealthCheckResponse {
+        status: status as i32,
+    }
 }
 
 pub async fn check(_: &Call, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {

@@ -40,8 +40,9 @@ pub fn is_allowed_on_learner(request: &RangeRequest) -> bool {
 /// Handles `KV.Range`.
 ///
 /// # Errors
-/// `InvalidArgument` for an empty key or invalid sort option, `OutOfRange` for a compacted or future revision,
-/// `PermissionDenied`, or `Unavailable` if a linearizable read cannot reach a quorum. Return the status to the client.
+/// `InvalidArgument` for an empty key or invalid sort option, `OutOfRange` for a compacted or
+/// future revision, `PermissionDenied`, or `Unavailable` if a linearizable read cannot reach a
+/// quorum. Return the status to the client.
 pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     validate::range(&request)?;
     let started = Instant::now();
@@ -82,7 +83,8 @@ async fn serve_range(
     Ok(response)
 }
 
-/// Waits for the read index if the read is linearizable, checks permissions, and returns the client's identity.
+/// Waits for the read index if the read is linearizable, checks permissions, and returns the
+/// client's identity.
 async fn prepare_range(
     keyspace: &Keyspace,
     credentials: &Credentials,
@@ -100,20 +102,29 @@ async fn prepare_range(
 }
 
 async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, RequestError> {
-    let kind = if request.range_end.is_empty() { ReadKind::Point } else { ReadKind::Range };
+    let kind = if request.range_end.is_empty() {
+        ReadKind::Point
+    } else {
+        ReadKind::Range
+    };
     let (reader, request) = (call.keyspace().reader(), request.clone());
-    call.read(kind, move |budget: &ReadBudget<'_>| reader.try_range(&request, budget)).await
+    call.read(kind, move |budget: &ReadBudget<'_>| {
+        reader.try_range(&request, budget)
+    })
+    .await
 }
 
 /// Handles `KV.Put`.
 ///
 /// # Errors
-/// `InvalidArgument` for an empty key or an oversized request, `NotFound` for an unknown lease, `ResourceExhausted`
-/// above the quota, `PermissionDenied`, or `Unavailable`, after which the write may still be applied. Return the status
-/// to the client.
+/// `InvalidArgument` for an empty key or an oversized request, `NotFound` for an unknown lease,
+/// `ResourceExhausted` above the quota, `PermissionDenied`, or `Unavailable`, after which the write
+/// may still be applied. Return the status to the client.
 pub async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let keyspace = call.keyspace();
-    keyspace.check_quota(quota::put_cost(&request), &call.credentials).await?;
+    keyspace
+        .check_quota(quota::put_cost(&request), &call.credentials)
+        .await?;
     validate::put(&request)?;
     let key = traces::is_enabled().then(|| traces::text(&request.key));
     let attributes = || vec![KeyValue::new("key", key.unwrap_or_default())];
@@ -145,11 +156,13 @@ pub async fn delete_range(
 /// Handles `KV.Txn`.
 ///
 /// # Errors
-/// `InvalidArgument` for duplicate keys or too many operations, or any error of the operations it contains. After
-/// `Unavailable`, its writes may still be applied. Return the status to the client.
+/// `InvalidArgument` for duplicate keys or too many operations, or any error of the operations it
+/// contains. After `Unavailable`, its writes may still be applied. Return the status to the client.
 pub async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
     let keyspace = call.keyspace();
-    keyspace.check_quota(quota::txn_cost(&request), &call.credentials).await?;
+    keyspace
+        .check_quota(quota::txn_cost(&request), &call.credentials)
+        .await?;
     validate::txn(&request, keyspace.txn_operations_max())?;
     let attributes = traces::is_enabled().then(|| txn_attributes(&request));
     let attributes = || attributes.unwrap_or_default();
@@ -229,8 +242,12 @@ pub async fn compact(
 ) -> Result<CompactionResponse, Status> {
     let keyspace = call.keyspace();
     let CompactionRequest { revision, physical } = request;
-    let attributes =
-        || vec![KeyValue::new("is_physical", physical), KeyValue::new("rev", revision)];
+    let attributes = || {
+        vec![
+            KeyValue::new("is_physical", physical),
+            KeyValue::new("rev", revision),
+        ]
+    };
     let proposal = call.propose(WriteCost::default(), request);
     let mut response = traces::in_span("compact", attributes, proposal).await?;
     if physical {
@@ -273,16 +290,22 @@ fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
     use request_op::Request;
     let compare_keys = request.compare.iter().map(|compare| &compare.key);
     let first_compare_key = compare_keys.into_iter().find(|key| !key.is_empty());
-    let first_op = request.success.iter().find_map(|op| match op.request.as_ref()? {
-        Request::RequestPut(put) => Some((&put.key, "put")),
-        Request::RequestRange(range) => Some((&range.key, "range")),
-        Request::RequestDeleteRange(delete) => Some((&delete.key, "delete_range")),
-        Request::RequestTxn(_) => None,
-    });
-    let first_lease = request.success.iter().find_map(|op| match op.request.as_ref()? {
-        Request::RequestPut(put) => Some(put.lease),
-        _ => None,
-    });
+    let first_op = request
+        .success
+        .iter()
+        .find_map(|op| match op.request.as_ref()? {
+            Request::RequestPut(put) => Some((&put.key, "put")),
+            Request::RequestRange(range) => Some((&range.key, "range")),
+            Request::RequestDeleteRange(delete) => Some((&delete.key, "delete_range")),
+            Request::RequestTxn(_) => None,
+        });
+    let first_lease = request
+        .success
+        .iter()
+        .find_map(|op| match op.request.as_ref()? {
+            Request::RequestPut(put) => Some(put.lease),
+            _ => None,
+        });
     let to_i64 = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
     let (key, kind) = first_op.map_or((String::new(), ""), |(key, kind)| (traces::text(key), kind));
     vec![
@@ -317,9 +340,14 @@ fn recheck_auth_at_end(
     chunks.chain(end)
 }
 
-/// The number of keys in the first chunk. As in etcd, a negative limit returns the whole range in one chunk.
+/// The number of keys in the first chunk. As in etcd, a negative limit returns the whole range in
+/// one chunk.
 fn first_chunk_keys(request: &RangeRequest) -> usize {
-    if request.limit < 0 { usize::MAX } else { FIRST_CHUNK_KEYS }
+    if request.limit < 0 {
+        usize::MAX
+    } else {
+        FIRST_CHUNK_KEYS
+    }
 }
 
 /// Reads the next chunk. If the stream cannot get the memory for it, `keys` is reduced.
@@ -346,7 +374,11 @@ async fn read_chunk(
             return Ok(chunk);
         }
         if chunk.kvs.len() <= 1 {
-            return Err(call.services.throttle().reject(Resource::StreamMemory).into());
+            return Err(call
+                .services
+                .throttle()
+                .reject(Resource::StreamMemory)
+                .into());
         }
         *keys = chunk.kvs.len() / 2;
     }

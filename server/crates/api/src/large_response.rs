@@ -1,6 +1,7 @@
 //! Encodes large responses in chunks, as the client reads them.
 //!
-//! Encoding such a response in one piece would double its memory use and block the runtime thread during the copy.
+//! Encoding such a response in one piece would double its memory use and block the runtime thread
+//! during the copy.
 
 use std::any::Any;
 use std::iter;
@@ -36,13 +37,18 @@ pub(crate) fn success(
     mut message: impl Message + 'static,
     length: usize,
 ) -> Response<ResponseBody> {
-    let Some(chunks) = (length >= LARGE_BYTES).then(|| take_chunks(&mut message)).flatten() else {
+    let Some(chunks) = (length >= LARGE_BYTES)
+        .then(|| take_chunks(&mut message))
+        .flatten()
+    else {
         return call::success(message);
     };
 
     let mut prefix = BytesMut::with_capacity(PREFIX_BYTES);
     frame::put_prefix(length, &mut prefix);
-    call::with_body(ResponseBody::from_chunks(iter::once(prefix.freeze()).chain(chunks)))
+    call::with_body(ResponseBody::from_chunks(
+        iter::once(prefix.freeze()).chain(chunks),
+    ))
 }
 
 /// Returns `None`, and leaves the message as it is, unless its type can hold many pairs.
@@ -55,9 +61,21 @@ fn take_chunks(message: &mut dyn Any) -> Option<Chunks> {
 }
 
 fn range(response: RangeResponse) -> Chunks {
-    let RangeResponse { header, kvs, more, count } = response;
-    let head = whole(&RangeResponse { header, ..RangeResponse::default() });
-    let tail = whole(&RangeResponse { more, count, ..RangeResponse::default() });
+    let RangeResponse {
+        header,
+        kvs,
+        more,
+        count,
+    } = response;
+    let head = whole(&RangeResponse {
+        header,
+        ..RangeResponse::default()
+    });
+    let tail = whole(&RangeResponse {
+        more,
+        count,
+        ..RangeResponse::default()
+    });
     Box::new(head.chain(pairs(tag::KVS, kvs)).chain(tail))
 }
 
@@ -121,16 +139,30 @@ mod tests {
     fn chunks_are_small_and_concatenate_to_the_full_encoding() {
         let sizes = iter::repeat_n(1000, 500).chain([CHUNK_BYTES, 0, 1]);
         let list = RangeResponse {
-            header: Some(ResponseHeader { revision: 7, ..ResponseHeader::default() }),
-            kvs: sizes.map(|bytes| EncodedKeyValue(vec![1; bytes].into())).collect(),
+            header: Some(ResponseHeader {
+                revision: 7,
+                ..ResponseHeader::default()
+            }),
+            kvs: sizes
+                .map(|bytes| EncodedKeyValue(vec![1; bytes].into()))
+                .collect(),
             more: true,
             count: 900,
         };
-        let deletion =
-            DeleteRangeResponse { header: list.header, deleted: 3, prev_kvs: list.kvs.clone() };
+        let deletion = DeleteRangeResponse {
+            header: list.header,
+            deleted: 3,
+            prev_kvs: list.kvs.clone(),
+        };
         let txn = |responses: Vec<OpResponse>| {
-            let responses = responses.into_iter().map(|it| ResponseOp { response: Some(it) });
-            TxnResponse { header: list.header, succeeded: true, responses: responses.collect() }
+            let responses = responses
+                .into_iter()
+                .map(|it| ResponseOp { response: Some(it) });
+            TxnResponse {
+                header: list.header,
+                succeeded: true,
+                responses: responses.collect(),
+            }
         };
         let outer = txn(vec![
             OpResponse::ResponsePut(PutResponse::default()),
@@ -146,7 +178,9 @@ mod tests {
 
     fn check(mut message: impl Message + 'static) {
         let expected = message.encode_to_vec();
-        let chunks: Vec<Bytes> = take_chunks(&mut message).expect("it can hold pairs").collect();
+        let chunks: Vec<Bytes> = take_chunks(&mut message)
+            .expect("it can hold pairs")
+            .collect();
         assert!(chunks.iter().all(|chunk| chunk.len() < CHUNK_BYTES + 10));
         assert!(chunks.concat() == expected);
     }

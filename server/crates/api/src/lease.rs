@@ -33,7 +33,8 @@ pub async fn grant(
     while request.id == 0 {
         request.id = rand::rng().random::<i64>() & i64::MAX;
     }
-    // The minimum TTL depends on this member's flags, so enforce it before proposing: apply must be deterministic.
+    // The minimum TTL depends on this member's flags, so enforce it before proposing: apply must be
+    // deterministic.
     request.ttl = metastore_lease::granted_ttl(request.ttl, keyspace.options().lease_ttl_min)
         .map_err(|_| EtcdError::LeaseTTLTooLarge)?;
     let (id, ttl) = (request.id, request.ttl);
@@ -48,7 +49,10 @@ pub async fn revoke(
     call: &Call,
     LeaseRevokeRequest { id }: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Status> {
-    let command = LeaseRevokeCommand { id, expired_in_term: 0 };
+    let command = LeaseRevokeCommand {
+        id,
+        expired_in_term: 0,
+    };
     let attributes = || vec![KeyValue::new("id", id)];
     let proposal = call.propose(WriteCost::default(), command);
     let mut response = traces::in_span("lease_revoke", attributes, proposal).await?;
@@ -61,8 +65,12 @@ pub async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let keyspace = call.keyspace();
-    let has_many_keys =
-        || keyspace.reader().try_lease_keys(LeaseId(request.id)).map(|keys| keys.is_none());
+    let has_many_keys = || {
+        keyspace
+            .reader()
+            .try_lease_keys(LeaseId(request.id))
+            .map(|keys| keys.is_none())
+    };
     let _thread = if request.keys && has_many_keys().map_err(RequestError::from)? {
         Some(call.client().acquire(Resource::LongReads, 1).await?)
     } else {
@@ -71,8 +79,11 @@ pub async fn time_to_live(
 
     let mut response = keyspace.lease_time_to_live(&request).await?;
     if request.keys {
-        // Check permissions on the keys in the response, because the lease's keys may have changed since the read.
-        keyspace.check_lease_read(&response, &call.credentials).await?;
+        // Check permissions on the keys in the response, because the lease's keys may have changed
+        // since the read.
+        keyspace
+            .check_lease_read(&response, &call.credentials)
+            .await?;
     }
     keyspace.complete_header(&mut response.header);
     Ok(response)
@@ -104,7 +115,10 @@ pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRes
 
     Ok(LeaseLeasesResponse {
         header: Some(keyspace.header()),
-        leases: leases.into_iter().map(|LeaseId(id)| LeaseStatus { id }).collect(),
+        leases: leases
+            .into_iter()
+            .map(|LeaseId(id)| LeaseStatus { id })
+            .collect(),
     })
 }
 
@@ -166,11 +180,19 @@ async fn renew(
     request: LeaseKeepAliveRequest,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let audit = call.audit(&request);
-    // Build the header first, so that a successful renewal never reports a revision after the lease's revocation.
+    // Build the header first, so that a successful renewal never reports a revision after the
+    // lease's revocation.
     let header = Some(call.keyspace().header());
-    let ttl = call.keyspace().renew_lease(LeaseId(request.id), &call.credentials).await;
+    let ttl = call
+        .keyspace()
+        .renew_lease(LeaseId(request.id), &call.credentials)
+        .await;
 
-    let response = ttl.map(|ttl| LeaseKeepAliveResponse { header, id: request.id, ttl });
+    let response = ttl.map(|ttl| LeaseKeepAliveResponse {
+        header,
+        id: request.id,
+        ttl,
+    });
     let response = response.map_err(Status::from);
     audit.end(response.as_ref());
     response

@@ -6,8 +6,8 @@
 //! lock, election ─┘                 └─ cluster, maintenance              ─► member
 //! ```
 //!
-//! Each row of [`routes`] lists a route's access rules and handler. Handlers are stateless: they validate
-//! in the same order as etcd and then call the keyspace or the member.
+//! Each row of [`routes`] lists a route's access rules and handler. Handlers are stateless: they
+//! validate in the same order as etcd and then call the keyspace or the member.
 
 mod admission;
 mod archiver;

@@ -21,7 +21,10 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
     let response = session
         .txn(TxnRequest {
             compare: vec![concurrency::create_revision_is(&key, 0)],
-            success: vec![concurrency::put(&key, Bytes::new(), lease), get_owner.clone()],
+            success: vec![
+                concurrency::put(&key, Bytes::new(), lease),
+                get_owner.clone(),
+            ],
             failure: vec![concurrency::get_key(&key), get_owner],
         })
         .await?;
@@ -50,12 +53,22 @@ async fn wait_for_lock(
 ) -> Result<Option<ResponseHeader>, Status> {
     let guard = WaiterGuard::new(
         session,
-        TxnRequest { success: vec![concurrency::delete(key)], ..Default::default() },
+        TxnRequest {
+            success: vec![concurrency::delete(key)],
+            ..Default::default()
+        },
     );
     let wait = async {
-        session.wait_for_predecessors(prefix, create_revision - 1).await?;
+        session
+            .wait_for_predecessors(prefix, create_revision - 1)
+            .await?;
         // The lease, and with it the key, may have expired during the wait.
-        session.range(RangeRequest { key: key.clone(), ..Default::default() }).await
+        session
+            .range(RangeRequest {
+                key: key.clone(),
+                ..Default::default()
+            })
+            .await
     };
     match wait.await {
         Ok(response) => {
@@ -75,5 +88,7 @@ async fn wait_for_lock(
 pub async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let session = Session::new(call.services(), &call.headers, &call.extensions);
     let deleted = session.delete(request.key).await?;
-    Ok(UnlockResponse { header: deleted.header })
+    Ok(UnlockResponse {
+        header: deleted.header,
+    })
 }

@@ -40,11 +40,17 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
             event(Level::Info, format!("Alarm {name} disarmed for {member:x}"));
         }
     }
-    Ok(AlarmResponse { header: Some(keyspace.header()), alarms })
+    Ok(AlarmResponse {
+        header: Some(keyspace.header()),
+        alarms,
+    })
 }
 
 pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusResponse, Status> {
-    let mut response = call.member().member_status(MemberId(request.member)).await?;
+    let mut response = call
+        .member()
+        .member_status(MemberId(request.member))
+        .await?;
     if !request.with_quota_usage {
         response.quota_used_bytes = 0;
     }
@@ -80,7 +86,10 @@ pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Status> {
     };
     let (hash, revision) = call.client().run_long(hash).await?;
     METRICS.hash.observe(started.elapsed().as_secs_f64());
-    Ok(HashResponse { header: Some(call.keyspace().header_at(revision)), hash })
+    Ok(HashResponse {
+        header: Some(call.keyspace().header_at(revision)),
+        hash,
+    })
 }
 
 pub async fn hash_kv(
@@ -101,7 +110,9 @@ pub async fn hash_kv(
     let hash =
         move |is_cancelled: &dyn Fn() -> bool| Ok(reader.hash_kv_until(revision, is_cancelled)?);
     let hash = call.client().run_long(hash).await?;
-    METRICS.hash_revision.observe(started.elapsed().as_secs_f64());
+    METRICS
+        .hash_revision
+        .observe(started.elapsed().as_secs_f64());
     Ok(keyspace.hash_response(&hash))
 }
 
@@ -111,9 +122,16 @@ pub async fn snapshot(
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Status> {
     let permit = call.client().acquire(Resource::Snapshots, 1).await?;
     let id = call.member().replication.member_id;
-    event(Level::Info, format!("A client is downloading a snapshot from {id:x}"));
+    event(
+        Level::Info,
+        format!("A client is downloading a snapshot from {id:x}"),
+    );
     let engine = call.keyspace().reader().engine();
-    let version = call.member().member_list.current().snapshot_storage_version();
+    let version = call
+        .member()
+        .member_list
+        .current()
+        .snapshot_storage_version();
     Ok(snapshot_stream(engine, version, permit).boxed())
 }
 
@@ -121,7 +139,9 @@ pub async fn move_leader(
     call: &Call,
     MoveLeaderRequest { target_id, member }: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Status> {
-    call.member().move_leader_from(MemberId(member), MemberId(target_id)).await?;
+    call.member()
+        .move_leader_from(MemberId(member), MemberId(target_id))
+        .await?;
     // etcd omits the header in this response.
     Ok(MoveLeaderResponse { header: None })
 }

@@ -18,7 +18,8 @@ use crate::admission::Call;
 /// The default limit on how long a cutover or rollback may pause writes.
 const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// Timeout for reading the source cluster's revision. Shorter than the 2 s that clients wait for the mirror status.
+/// Timeout for reading the source cluster's revision. Shorter than the 2 s that clients wait for
+/// the mirror status.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn status(
@@ -40,7 +41,9 @@ pub async fn status(
         }
         .to_owned(),
         has_rolled_back: keyspace.is_mirroring()
-            && record.as_ref().is_some_and(|record| record.source_cluster_id != 0),
+            && record
+                .as_ref()
+                .is_some_and(|record| record.source_cluster_id != 0),
         last_revision: record.map_or(0, |record| record.last_revision),
         ..MirrorStatusResponse::default()
     };
@@ -114,7 +117,10 @@ pub async fn rollback(call: &Call, request: RollbackRequest) -> Result<RollbackR
 }
 
 fn mirror(call: &Call) -> Result<Arc<Mirror>, Status> {
-    call.services().mirror().cloned().ok_or_else(|| Status::failed_precondition(NO_MIRROR_SOURCE))
+    call.services()
+        .mirror()
+        .cloned()
+        .ok_or_else(|| Status::failed_precondition(NO_MIRROR_SOURCE))
 }
 
 fn max_pause(milliseconds: u64) -> Duration {
@@ -128,7 +134,8 @@ fn to_microseconds(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Runs a cutover or rollback in its own task, so that a client disconnecting cannot leave writes paused.
+/// Runs a cutover or rollback in its own task, so that a client disconnecting cannot leave writes
+/// paused.
 async fn run_detached(
     operation: impl Future<Output = Result<CutoverResult, CutoverError>> + Send + 'static,
 ) -> Result<CutoverResult, Status> {

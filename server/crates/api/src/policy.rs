@@ -10,8 +10,8 @@ use metastore_telemetry::audit::AuditLevel;
 
 /// Metadata keys for the auth token, as sent by gRPC clients and through the JSON gateway.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-/// Metadata key that marks requests from the JSON gateway. The gateway uses the server's certificate, whose common
-/// name must not be taken for the client's.
+/// Metadata key that marks requests from the JSON gateway. The gateway uses the server's
+/// certificate, whose common name must not be taken for the client's.
 const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 /// Where a request has arrived.
@@ -109,7 +109,8 @@ pub struct RpcPolicy {
     pub audit: Option<AuditLevel>,
 }
 
-/// Extracts a request's credentials. Does not allocate, except for a certificate without a common name.
+/// Extracts a request's credentials. Does not allocate, except for a certificate without a common
+/// name.
 pub fn credentials(headers: &HeaderMap, extensions: &Extensions) -> Credentials {
     if let Some(token) = TOKEN_KEYS.iter().find_map(|key| headers.get(*key)) {
         return Credentials::Token(token.clone());

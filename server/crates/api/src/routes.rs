@@ -68,11 +68,16 @@ pub struct Route {
 
 impl Route {
     const fn early(self) -> Self {
-        Self { is_early: true, ..self }
+        Self {
+            is_early: true,
+            ..self
+        }
     }
 
     fn matches(&self, path: &str) -> bool {
-        self.path.strip_suffix('*').map_or(self.path == path, |prefix| path.starts_with(prefix))
+        self.path
+            .strip_suffix('*')
+            .map_or(self.path == path, |prefix| path.starts_with(prefix))
     }
 
     /// The RPC, if this is the row of one.
@@ -97,7 +102,15 @@ const fn http(
     audit: Option<AuditLevel>,
     handler: Handler,
 ) -> Route {
-    Route { path, listeners, flag, callers, audit, is_early: false, handler }
+    Route {
+        path,
+        listeners,
+        flag,
+        callers,
+        audit,
+        is_early: false,
+        handler,
+    }
 }
 
 /// Each RPC boxes its own future. With one shared future type, every call would copy the bytes of
@@ -287,7 +300,10 @@ pub fn markdown() -> String {
 
         let (path, listeners) = (route.path, listeners.join(", "));
         // Writing to a string cannot fail.
-        let _ = writeln!(table, "| `{path}` | {listeners} | {flag} | {callers} | {audit} |");
+        let _ = writeln!(
+            table,
+            "| `{path}` | {listeners} | {flag} | {callers} | {audit} |"
+        );
     }
     table
 }
@@ -296,7 +312,13 @@ impl HttpEndpoints {
     /// Handles a request on a listener that serves nothing but these endpoints.
     pub async fn serve(&self, listener: Listener, request: &Request<()>) -> HttpResponse {
         let route = find(listener, request.uri().path(), self.flags);
-        let Some(route @ Route { handler: Handler::Endpoint(endpoint), .. }) = route else {
+        let Some(
+            route @ Route {
+                handler: Handler::Endpoint(endpoint),
+                ..
+            },
+        ) = route
+        else {
             return not_found();
         };
         match self.rejection(route.callers, request).await {
@@ -315,9 +337,21 @@ impl Services {
     ) -> ResponseFuture {
         let path = request.uri().path();
         match find(Grpc, path, self.options().flags) {
-            Some(&Route { handler: Handler::Rpc(rpc, serve), callers, audit, .. }) => {
-                serve(self.clone(), RpcPolicy { rpc, callers, audit }, request, remote)
-            }
+            Some(&Route {
+                handler: Handler::Rpc(rpc, serve),
+                callers,
+                audit,
+                ..
+            }) => serve(
+                self.clone(),
+                RpcPolicy {
+                    rpc,
+                    callers,
+                    audit,
+                },
+                request,
+                remote,
+            ),
             _ => std::future::ready(call::unknown_rpc(path)).boxed(),
         }
     }

@@ -24,12 +24,12 @@ use crate::throttle::{Permit, STALL_TIMEOUT};
 
 /// Bytes of the database in each message, as in etcd.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Messages are handed to the connection in batches, to save thread wakeups. The channel holds only one batch, so a
-/// slow client slows down the export.
+/// Messages are handed to the connection in batches, to save thread wakeups. The channel holds only
+/// one batch, so a slow client slows down the export.
 const BATCH_MESSAGES: usize = 8;
 
-/// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping the stream cancels
-/// the export.
+/// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping
+/// the stream cancels the export.
 pub fn snapshot_stream(
     engine: SharedEngine,
     storage_version: String,
@@ -56,7 +56,9 @@ pub fn snapshot_stream(
     let failure = end
         .filter(|is_complete| ready(!is_complete))
         .map(|_| Err(EtcdError::RequestTooManyRequests.into()));
-    ReceiverStream::new(stream).flat_map(futures::stream::iter).chain(failure)
+    ReceiverStream::new(stream)
+        .flat_map(futures::stream::iter)
+        .chain(failure)
 }
 
 type Batch = Vec<Result<SnapshotResponse, Status>>;

@@ -1,5 +1,5 @@
-//! The Watch service. Each stream is a response body polled by the connection, with no task or channel of its own.
-//! Queued responses are coalesced into one HTTP/2 frame.
+//! The Watch service. Each stream is a response body polled by the connection, with no task or
+//! channel of its own. Queued responses are coalesced into one HTTP/2 frame.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -33,11 +33,12 @@ use crate::throttle::{Permit, Resource};
 
 /// Queued responses are coalesced into one data frame until it reaches this size.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
-/// Events of at least this size are not copied into the frame, because other streams may share them.
+/// Events of at least this size are not copied into the frame, because other streams may share
+/// them.
 const SHARED_EVENTS_BYTES_MIN: usize = 8 * 1024;
 
-/// Minimum interval between frames if the client asked for batching. A socket write per event would make puts about 5%
-/// costlier.
+/// Minimum interval between frames if the client asked for batching. A socket write per event would
+/// make puts about 5% costlier.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The memory of a watch besides its keys.
@@ -51,7 +52,11 @@ const TOO_MANY_WATCHES: &str =
 pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> ResponseBody {
     let is_batched = call.headers.contains_key(WATCH_BATCH_EVENTS_KEY);
     let hub = call.keyspace().hub();
-    let hub_stream = if is_batched { hub.open_batched_stream() } else { hub.open_stream() };
+    let hub_stream = if is_batched {
+        hub.open_batched_stream()
+    } else {
+        hub.open_stream()
+    };
     let early_progress = call.services.early_progress();
     let progress_tracker = early_progress
         .zip(call.remote)
@@ -79,9 +84,11 @@ struct WatchBody {
     /// The create request that is being authorized. Later requests wait for it.
     authorization: Option<BoxFuture<'static, PermissionCheck>>,
     hub_stream: metastore_watch::Stream,
-    /// The events of the previous frame's last response. They are sent next, in their own frame, to avoid a copy.
+    /// The events of the previous frame's last response. They are sent next, in their own frame,
+    /// to avoid a copy.
     shared_events: Option<Bytes>,
-    /// Set if this stream gets progress notifications before it requests them. See the `early_progress` module.
+    /// Set if this stream gets progress notifications before it requests them. See the
+    /// `early_progress` module.
     progress_tracker: Option<TrackedStream>,
     interrupted: BoxFuture<'static, EtcdError>,
     state: StreamState,
@@ -112,7 +119,11 @@ impl WatchMemory {
     /// Follows a watch's responses, and returns the bytes that this one releases. A compacted watch
     /// can be cancelled twice.
     fn observe(&mut self, output: &WatchOutput) -> u64 {
-        let created_bytes = if output.created { self.pending.pop_front() } else { None };
+        let created_bytes = if output.created {
+            self.pending.pop_front()
+        } else {
+            None
+        };
         match (created_bytes, output.canceled) {
             (Some(bytes), true) => bytes,
             (Some(bytes), false) => self.by_watch_id.insert(output.watch_id, bytes).unwrap_or(0),
@@ -146,7 +157,10 @@ impl WatchBody {
 
     fn create(&mut self, create: WatchCreateRequest, request_bytes: usize) {
         let audit = self.call.audit(&create);
-        if !self.watch_memory.reserve(request_bytes, &mut self.call.memory.lock()) {
+        if !self
+            .watch_memory
+            .reserve(request_bytes, &mut self.call.memory.lock())
+        {
             let error = self.call.services.throttle().reject(Resource::StreamMemory);
             audit.end::<()>(Err(&error.into()));
             return self.hub_stream.reject(&create, TOO_MANY_WATCHES);
@@ -237,8 +251,11 @@ impl WatchBody {
 
     fn encode(&mut self, output: WatchOutput, buffer: &mut BytesMut) {
         let header = self.call.keyspace().header_at(0);
-        let (cluster, member, term) =
-            (header.cluster_id, MemberId(header.member_id), Term(header.raft_term));
+        let (cluster, member, term) = (
+            header.cluster_id,
+            MemberId(header.member_id),
+            Term(header.raft_term),
+        );
         let length = output.encoded_len(cluster, member, term);
         let is_shared = output.events.len() >= SHARED_EVENTS_BYTES_MIN;
         buffer.reserve(PREFIX_BYTES + length - if is_shared { output.events.len() } else { 0 });
@@ -294,12 +311,15 @@ impl HttpBody for WatchBody {
         }
         if !buffer.is_empty() {
             observe_frame(started.elapsed(), events);
-            // A full frame suggests that more responses are queued, so delay the next frame only after a partial one.
+            // A full frame suggests that more responses are queued, so delay the next frame only
+            // after a partial one.
             if let Some(batch_delay) = &mut this.batch_delay
                 && events > 0
                 && !is_full
             {
-                batch_delay.as_mut().reset((started + BATCH_INTERVAL).into());
+                batch_delay
+                    .as_mut()
+                    .reset((started + BATCH_INTERVAL).into());
             }
             return Poll::Ready(Some(Ok(Frame::data(buffer.freeze()))));
         }
@@ -329,7 +349,9 @@ fn observe_frame(elapsed: Duration, events: usize) {
     }
     METRICS.watch_events.inc_by(events as u64);
     METRICS.watch_frame.observe(seconds);
-    METRICS.watch_frame_per_event.observe(seconds / events as f64);
+    METRICS
+        .watch_frame_per_event
+        .observe(seconds / events as f64);
 }
 
 /// The cancel reason for an unauthorized watch, formatted like a grpc-go status error.
@@ -344,7 +366,8 @@ fn cancel_reason(error: EtcdError) -> String {
 fn trailers(status: &Status) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(2);
     if status.add_header(&mut headers).is_err() {
-        // The message is not a valid header value. The code alone still tells the client what to do.
+        // The message is not a valid header value. The code alone still tells the client what to
+        // do.
         headers.insert(
             HeaderName::from_static("grpc-status"),
             HeaderValue::from(status.code() as i32),

@@ -26,7 +26,9 @@ fn credentials_of(headers: &[(&'static str, &'static str)], common_name: Option<
     }
     let mut extensions = Extensions::new();
     if let Some(name) = common_name {
-        extensions.insert(PeerCertificate { common_name: Some(name.into()) });
+        extensions.insert(PeerCertificate {
+            common_name: Some(name.into()),
+        });
     }
     match credentials(&map, &extensions) {
         Credentials::None => "none".to_owned(),
@@ -41,7 +43,10 @@ fn a_token_takes_precedence_over_a_certificate() {
     assert_eq!(credentials_of(&[("token", "a.1")], None), "token a.1");
     let both = [("authorization", "Bearer b.2"), ("token", "a.1")];
     assert_eq!(credentials_of(&both, None), "token a.1");
-    assert_eq!(credentials_of(&both[..1], Some("alice")), "token Bearer b.2");
+    assert_eq!(
+        credentials_of(&both[..1], Some("alice")),
+        "token Bearer b.2"
+    );
     assert_eq!(credentials_of(&[], Some("alice")), "name alice");
     let gateway = [("grpcgateway-accept", "*/*")];
     assert_eq!(credentials_of(&gateway, Some("alice")), "none");
@@ -67,12 +72,15 @@ fn future_size<C: 'static, Q, F: Future>(_: impl Fn(&'static C, Q) -> F) -> usiz
     size_of::<F>()
 }
 
-/// Futures are copied when created and when spawned, so large ones are slow. The limit is one memory page.
+/// Futures are copied when created and when spawned, so large ones are slow. The limit is one
+/// memory page.
 #[test]
 fn futures_of_the_hot_calls_are_small() {
-    for (name, bytes) in
-        [("range", future_size(range)), ("put", future_size(put)), ("txn", future_size(txn))]
-    {
+    for (name, bytes) in [
+        ("range", future_size(range)),
+        ("put", future_size(put)),
+        ("txn", future_size(txn)),
+    ] {
         assert!(bytes <= 4096, "{name}: {bytes} bytes");
     }
 }
@@ -104,21 +112,37 @@ fn mutated_messages_do_not_panic() {
         prev_kv: true,
         ..PutRequest::default()
     };
-    let delete = DeleteRangeRequest { key: key(), range_end: key(), prev_kv: true };
-    let op = |request| RequestOp { request: Some(request) };
+    let delete = DeleteRangeRequest {
+        key: key(),
+        range_end: key(),
+        prev_kv: true,
+    };
+    let op = |request| RequestOp {
+        request: Some(request),
+    };
     let mut txn = TxnRequest {
-        compare: vec![Compare { key: key(), ..Compare::default() }],
+        compare: vec![Compare {
+            key: key(),
+            ..Compare::default()
+        }],
         success: vec![op(request_op::Request::RequestPut(put.clone()))],
         failure: vec![op(request_op::Request::RequestDeleteRange(delete.clone()))],
     };
     for _ in 0..3 {
         txn = TxnRequest {
-            success: vec![op(request_op::Request::RequestTxn(txn)), RequestOp::default()],
+            success: vec![
+                op(request_op::Request::RequestTxn(txn)),
+                RequestOp::default(),
+            ],
             ..TxnRequest::default()
         };
     }
-    let corpus =
-        [range.encode_to_vec(), put.encode_to_vec(), delete.encode_to_vec(), txn.encode_to_vec()];
+    let corpus = [
+        range.encode_to_vec(),
+        put.encode_to_vec(),
+        delete.encode_to_vec(),
+        txn.encode_to_vec(),
+    ];
     let corpus: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
     let dictionary: [&[u8]; 8] = [
         b"\x0a\x00",

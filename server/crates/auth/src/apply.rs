@@ -45,19 +45,21 @@ pub enum TokenChange {
 
 impl Change {
     fn put_user(&mut self, name: &str, user: &authpb::User) {
-        self.rows.push((user_row(name), Some(user.encode_to_vec().into())));
+        self.rows
+            .push((user_row(name), Some(user.encode_to_vec().into())));
     }
 
     fn put_role(&mut self, name: &str, role: &authpb::Role) {
-        self.rows.push((role_row(name), Some(role.encode_to_vec().into())));
+        self.rows
+            .push((role_row(name), Some(role.encode_to_vec().into())));
     }
 }
 
 type ApplyResult = Result<Change, EtcdError>;
 
 impl AuthState {
-    /// Applies a command that has passed [`AuthState::check_command`]. Returns `None` if it is not an auth command. A
-    /// failed command changes nothing.
+    /// Applies a command that has passed [`AuthState::check_command`]. Returns `None` if it is not
+    /// an auth command. A failed command changes nothing.
     pub fn apply(&mut self, command: &Request) -> Option<ApplyResult> {
         let result = match command {
             Request::AuthEnable(_) => self.enable(),
@@ -116,12 +118,14 @@ impl AuthState {
     /// Applies [`Request::Authenticate`], which only issues a token.
     ///
     /// # Errors
-    /// `AuthNotEnabled`, or `AuthFailed` if the user is unknown or has no password. Return the error to the client.
+    /// `AuthNotEnabled`, or `AuthFailed` if the user is unknown or has no password. Return the
+    /// error to the client.
     pub fn authenticate(&self, request: &AuthenticateCommand) -> Result<Change, EtcdError> {
         if !self.enabled {
             return Err(EtcdError::AuthNotEnabled);
         }
-        // The proposer has verified the password, and uses the auth revision to detect a concurrent change.
+        // The proposer has verified the password, and uses the auth revision to detect a concurrent
+        // change.
         match self.user(&request.name) {
             Some(user) if !user.has_no_password() => Ok(Change {
                 tokens: Some(TokenChange::Assign {
@@ -177,8 +181,11 @@ impl AuthState {
     fn change_password(&mut self, request: &UserChangePasswordCommand) -> ApplyResult {
         let user = self.user(&request.name).ok_or(EtcdError::UserNotFound)?;
         let mut record = user.record.clone();
-        record.password =
-            if user.has_no_password() { Bytes::new() } else { request.password_hash.clone() };
+        record.password = if user.has_no_password() {
+            Bytes::new()
+        } else {
+            request.password_hash.clone()
+        };
         let mut change = self.replace_user(&request.name, record);
         change.tokens = Some(TokenChange::InvalidateUser(request.name.clone()));
         Ok(change)
@@ -250,7 +257,10 @@ impl AuthState {
         if self.roles.remove(&request.role).is_none() {
             return Err(EtcdError::RoleNotFound);
         }
-        let mut change = Change { rows: vec![(role_row(&request.role), None)], tokens: None };
+        let mut change = Change {
+            rows: vec![(role_row(&request.role), None)],
+            tokens: None,
+        };
         let holders: Vec<(String, authpb::User)> = self
             .users
             .iter()
@@ -274,8 +284,9 @@ impl AuthState {
         let role = self.role(&request.name).ok_or(EtcdError::RoleNotFound)?;
         let mut role = role.clone();
         let permissions = &mut role.key_permission;
-        // Permissions are sorted by key. As in etcd, a grant is compared only with the first permission with that key.
-        // If two ranges share a start key, granting the second range again therefore adds a duplicate.
+        // Permissions are sorted by key. As in etcd, a grant is compared only with the first
+        // permission with that key. If two ranges share a start key, granting the second
+        // range again therefore adds a duplicate.
         let first = permissions.partition_point(|permission| permission.key < granted.key);
         match permissions.get_mut(first) {
             Some(entry) if entry.key == granted.key && entry.range_end == granted.range_end => {

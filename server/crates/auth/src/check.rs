@@ -66,9 +66,10 @@ impl User {
     }
 }
 
-/// All checks pass while authentication is disabled. While it is enabled, a check of key permissions fails with `user
-/// name is empty` if there is no identity, and with `revision of auth store is old` if the identity predates the
-/// current auth revision; the client should then authenticate again.
+/// All checks pass while authentication is disabled. While it is enabled, a check of key
+/// permissions fails with `user name is empty` if there is no identity, and with `revision of auth
+/// store is old` if the identity predates the current auth revision; the client should then
+/// authenticate again.
 impl AuthState {
     fn check_keys(
         &self,
@@ -80,8 +81,9 @@ impl AuthState {
         if !self.enabled {
             return Ok(());
         }
-        let identity =
-            identity.filter(|identity| identity.revision != 0).ok_or(EtcdError::UserEmpty)?;
+        let identity = identity
+            .filter(|identity| identity.revision != 0)
+            .ok_or(EtcdError::UserEmpty)?;
         if identity.revision < self.revision {
             return Err(EtcdError::AuthOldRevision);
         }
@@ -94,7 +96,8 @@ impl AuthState {
     /// Checks read access to a range.
     ///
     /// # Errors
-    /// `PermissionDenied` if access is not granted. `UserEmpty` or `AuthOldRevision` if the client must authenticate.
+    /// `PermissionDenied` if access is not granted. `UserEmpty` or `AuthOldRevision` if the client
+    /// must authenticate.
     pub fn check_range(
         &self,
         identity: Option<&Identity>,
@@ -107,7 +110,8 @@ impl AuthState {
     /// Checks write access to a key.
     ///
     /// # Errors
-    /// `PermissionDenied` if access is not granted. `UserEmpty` or `AuthOldRevision` if the client must authenticate.
+    /// `PermissionDenied` if access is not granted. `UserEmpty` or `AuthOldRevision` if the client
+    /// must authenticate.
     pub fn check_write(&self, identity: Option<&Identity>, key: &[u8]) -> Result<(), EtcdError> {
         self.check_keys(identity, key, b"", Access::Write)
     }
@@ -141,16 +145,19 @@ impl AuthState {
         }
     }
 
-    /// Checks that the client may see this user: administrators see all users, others only themselves.
+    /// Checks that the client may see this user: administrators see all users, others only
+    /// themselves.
     ///
     /// # Errors
     /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
     pub fn check_user_get(&self, identity: Option<&Identity>, name: &str) -> Result<(), EtcdError> {
         let caller = identity.map_or("", |identity| &*identity.username);
-        self.check_admin(identity).or_else(|error| if caller == name { Ok(()) } else { Err(error) })
+        self.check_admin(identity)
+            .or_else(|error| if caller == name { Ok(()) } else { Err(error) })
     }
 
-    /// Checks that the client may see this role: administrators see all roles, others only their own.
+    /// Checks that the client may see this role: administrators see all roles, others only their
+    /// own.
     ///
     /// # Errors
     /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
@@ -164,11 +171,12 @@ impl AuthState {
         })
     }
 
-    /// Checks write access to all keys of a lease, which a client needs in order to renew the lease, revoke it or
-    /// attach keys to it.
+    /// Checks write access to all keys of a lease, which a client needs in order to renew the
+    /// lease, revoke it or attach keys to it.
     ///
     /// # Errors
-    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`] if a read fails.
+    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`]
+    /// if a read fails.
     pub fn check_lease_write(
         &self,
         identity: Option<&Identity>,
@@ -188,7 +196,8 @@ impl AuthState {
     /// Checks read access to all keys of a lease, which is required to list them.
     ///
     /// # Errors
-    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`] if a read fails.
+    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`]
+    /// if a read fails.
     pub fn check_lease_read(
         &self,
         identity: Option<&Identity>,
@@ -233,10 +242,12 @@ impl AuthState {
         Ok(())
     }
 
-    /// Checks a transaction's compares and the operations of both branches, including nested transactions.
+    /// Checks a transaction's compares and the operations of both branches, including nested
+    /// transactions.
     ///
     /// # Errors
-    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`] if a read fails.
+    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`]
+    /// if a read fails.
     pub fn check_txn(
         &self,
         identity: Option<&Identity>,
@@ -268,11 +279,12 @@ impl AuthState {
 
     /// Authorizes a committed command. The server's own commands always pass.
     ///
-    /// The client was identified before the proposal, but permissions may have changed since. Permissions are thus checked at
-    /// apply time, identically on all members.
+    /// The client was identified before the proposal, but permissions may have changed since.
+    /// Permissions are thus checked at apply time, identically on all members.
     ///
     /// # Errors
-    /// [`ReadError::Etcd`] for the client, such as `permission denied`; [`ReadError::Engine`] if a read fails.
+    /// [`ReadError::Etcd`] for the client, such as `permission denied`; [`ReadError::Engine`] if a
+    /// read fails.
     pub fn check_command(
         &self,
         identity: Option<&Identity>,
@@ -286,8 +298,8 @@ impl AuthState {
             Request::Put(put) => self.check_put(identity, leases, put),
             Request::DeleteRange(delete) => Ok(self.check_delete(identity, delete)?),
             Request::Txn(txn) => self.check_txn(identity, leases, txn),
-            // Only revocations by clients are checked. The server sets `expired_in_term` when it revokes an expired
-            // lease.
+            // Only revocations by clients are checked. The server sets `expired_in_term` when it
+            // revokes an expired lease.
             Request::LeaseRevoke(revoke) if revoke.expired_in_term == 0 => {
                 self.check_lease_write(identity, leases, LeaseId(revoke.id))
             }
@@ -297,8 +309,8 @@ impl AuthState {
     }
 }
 
-/// Whether a command can change permissions. Only administrators may run it, and readers must see permissions and keys
-/// consistently: both from before the command, or both from after it.
+/// Whether a command can change permissions. Only administrators may run it, and readers must see
+/// permissions and keys consistently: both from before the command, or both from after it.
 pub fn changes_auth(request: &Request) -> bool {
     matches!(
         request,

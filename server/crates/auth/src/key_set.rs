@@ -64,10 +64,13 @@ impl KeySet {
         Self { intervals: merged }
     }
 
-    /// Whether the set contains every key in a request's range. An empty `range_end` means one key, and `"\0"`
-    /// means all keys from `key` on. As in etcd, an inverted range is checked as the single key `key`.
+    /// Whether the set contains every key in a request's range. An empty `range_end` means one key,
+    /// and `"\0"` means all keys from `key` on. As in etcd, an inverted range is checked as the
+    /// single key `key`.
     pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
-        let next_index = self.intervals.partition_point(|interval| interval.start[..] <= *key);
+        let next_index = self
+            .intervals
+            .partition_point(|interval| interval.start[..] <= *key);
         let Some(interval) = next_index.checked_sub(1).map(|at| &self.intervals[at]) else {
             return false;
         };
@@ -99,8 +102,10 @@ mod tests {
     }
 
     fn set(ranges: &[(&str, &str)]) -> KeySet {
-        let permissions: Vec<Permission> =
-            ranges.iter().map(|(key, end)| permission(key.as_bytes(), end.as_bytes())).collect();
+        let permissions: Vec<Permission> = ranges
+            .iter()
+            .map(|(key, end)| permission(key.as_bytes(), end.as_bytes()))
+            .collect();
         KeySet::union(&permissions)
     }
 
@@ -185,7 +190,10 @@ mod tests {
     }
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        proptest::collection::vec(prop_oneof![Just(0u8), Just(b'a'), Just(b'b'), Just(0xff)], 1..4)
+        proptest::collection::vec(
+            prop_oneof![Just(0u8), Just(b'a'), Just(b'b'), Just(0xff)],
+            1..4,
+        )
     }
 
     fn range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {

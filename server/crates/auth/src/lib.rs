@@ -1,7 +1,8 @@
 //! Users, roles, key range permissions and simple tokens.
 //!
-//! Implements the replicated auth state: its commands, its rows in `Table::Auth`, and the permission checks. It is
-//! deterministic and does no I/O: times, token prefixes and salts are arguments.
+//! Implements the replicated auth state: its commands, its rows in `Table::Auth`, and the
+//! permission checks. It is deterministic and does no I/O: times, token prefixes and salts are
+//! arguments.
 //!
 //! ```text
 //! committed command ─► AuthState::apply ─► rows, token changes

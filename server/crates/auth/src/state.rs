@@ -41,7 +41,10 @@ pub struct User {
 impl User {
     /// Whether the user was added without a password, and can only authenticate by certificate.
     pub fn has_no_password(&self) -> bool {
-        self.record.options.as_ref().is_some_and(|options| options.no_password)
+        self.record
+            .options
+            .as_ref()
+            .is_some_and(|options| options.no_password)
     }
 }
 
@@ -66,7 +69,8 @@ impl std::fmt::Debug for User {
 pub struct AuthState {
     /// Whether authentication is enabled.
     pub enabled: bool,
-    /// The auth revision, incremented by each change. Requests authenticated at an older revision are rejected.
+    /// The auth revision, incremented by each change. Requests authenticated at an older revision
+    /// are rejected.
     pub revision: u64,
     pub(crate) users: BTreeMap<String, Arc<User>>,
     pub(crate) roles: BTreeMap<String, Arc<authpb::Role>>,
@@ -97,7 +101,9 @@ impl AuthState {
                 users.push((decode_name(name, &key)?, record));
             } else if let Some(name) = key.strip_prefix(ROLE_PREFIX) {
                 let record = authpb::Role::decode(value).map_err(|_| corrupt_row(&key))?;
-                state.roles.insert(decode_name(name, &key)?, Arc::new(record));
+                state
+                    .roles
+                    .insert(decode_name(name, &key)?, Arc::new(record));
             } else if key == ENABLED_ROW {
                 state.enabled = value[..] == [1];
             } else if key == REVISION_ROW {
@@ -133,7 +139,8 @@ impl AuthState {
         self.roles.keys().map(String::as_str)
     }
 
-    /// A role's permissions as RoleGet reports them. The `root` role has full access, whatever it was granted.
+    /// A role's permissions as RoleGet reports them. The `root` role has full access, whatever it
+    /// was granted.
     pub fn reported_permissions(&self, name: &str) -> Option<Vec<authpb::Permission>> {
         let role = self.role(name)?;
         if name == ROOT {
@@ -149,7 +156,11 @@ impl AuthState {
     pub(crate) fn set_user(&mut self, name: String, record: authpb::User) {
         let permissions = self.merged_permissions(&record);
         let is_root = record.roles.iter().any(|role| role == ROOT);
-        let user = User { record, permissions, is_root };
+        let user = User {
+            record,
+            permissions,
+            is_root,
+        };
         self.users.insert(name, Arc::new(user));
     }
 
@@ -185,9 +196,14 @@ impl AuthState {
 }
 
 fn decode_name(name: &[u8], key: &Bytes) -> Result<String, EngineError> {
-    std::str::from_utf8(name).map(str::to_owned).map_err(|_| corrupt_row(key))
+    std::str::from_utf8(name)
+        .map(str::to_owned)
+        .map_err(|_| corrupt_row(key))
 }
 
 fn corrupt_row(key: &Bytes) -> EngineError {
-    EngineError::Corrupt(format!("auth row {:?} is corrupt", String::from_utf8_lossy(key)))
+    EngineError::Corrupt(format!(
+        "auth row {:?} is corrupt",
+        String::from_utf8_lossy(key)
+    ))
 }

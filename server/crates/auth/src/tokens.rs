@@ -10,7 +10,8 @@ use parking_lot::RwLock;
 /// etcd's default TTL.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);
 
-/// One member's simple tokens. Every member learns of tokens from the Raft log, but tracks expiry locally.
+/// One member's simple tokens. Every member learns of tokens from the Raft log, but tracks expiry
+/// locally.
 ///
 /// `now` is monotonic time since any fixed point.
 pub struct SimpleTokens {
@@ -27,7 +28,10 @@ struct Token {
 /// Omits the tokens, which are secrets.
 impl std::fmt::Debug for SimpleTokens {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("SimpleTokens").field("ttl", &self.ttl).finish_non_exhaustive()
+        formatter
+            .debug_struct("SimpleTokens")
+            .field("ttl", &self.ttl)
+            .finish_non_exhaustive()
     }
 }
 
@@ -44,7 +48,10 @@ fn milliseconds(time: Duration) -> u64 {
 impl SimpleTokens {
     /// Creates an empty table. A token expires `ttl` after its last use; zero means 300 s.
     pub fn new(ttl: Duration) -> Self {
-        Self { ttl: if ttl.is_zero() { DEFAULT_TTL } else { ttl }, tokens: RwLock::default() }
+        Self {
+            ttl: if ttl.is_zero() { DEFAULT_TTL } else { ttl },
+            tokens: RwLock::default(),
+        }
     }
 
     fn expiry(&self, now: Duration) -> u64 {
@@ -53,15 +60,21 @@ impl SimpleTokens {
 
     /// Adds a token for a user.
     pub fn assign(&self, token: &str, user: &str, now: Duration) {
-        let entry = Token { user: user.into(), expires_at_ms: AtomicU64::new(self.expiry(now)) };
+        let entry = Token {
+            user: user.into(),
+            expires_at_ms: AtomicU64::new(self.expiry(now)),
+        };
         self.tokens.write().insert(token.into(), entry);
     }
 
-    /// Returns a token's user and extends the token's TTL. `None` if the token is unknown or has expired.
+    /// Returns a token's user and extends the token's TTL. `None` if the token is unknown or has
+    /// expired.
     pub fn user(&self, token: &str, now: Duration) -> Option<Arc<str>> {
         let tokens = self.tokens.read();
         let entry = tokens.get(token).filter(|entry| entry.is_valid_at(now))?;
-        entry.expires_at_ms.store(self.expiry(now), Ordering::Relaxed);
+        entry
+            .expires_at_ms
+            .store(self.expiry(now), Ordering::Relaxed);
         Some(Arc::clone(&entry.user))
     }
 

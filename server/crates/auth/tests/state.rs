@@ -43,7 +43,10 @@ impl Store {
             };
         }
         let loaded = AuthState::load(self.rows.clone()).expect("rows that were just written");
-        assert_eq!(loaded, self.state, "the stored rows must reproduce the state");
+        assert_eq!(
+            loaded, self.state,
+            "the stored rows must reproduce the state"
+        );
         Ok(tokens)
     }
 
@@ -62,7 +65,10 @@ impl Store {
     }
 
     fn identity(&self, name: &str) -> Identity {
-        Identity { username: name.into(), revision: self.state.revision }
+        Identity {
+            username: name.into(),
+            revision: self.state.revision,
+        }
     }
 }
 
@@ -75,7 +81,9 @@ fn user_add(name: &str) -> Request {
 }
 
 fn user_delete(name: &str) -> Request {
-    Request::AuthUserDelete(AuthUserDeleteRequest { name: name.to_owned() })
+    Request::AuthUserDelete(AuthUserDeleteRequest {
+        name: name.to_owned(),
+    })
 }
 
 fn change_password(name: &str, hash: &'static [u8]) -> Request {
@@ -100,11 +108,15 @@ fn revoke_role(name: &str, role: &str) -> Request {
 }
 
 fn role_add(name: &str) -> Request {
-    Request::AuthRoleAdd(AuthRoleAddRequest { name: name.to_owned() })
+    Request::AuthRoleAdd(AuthRoleAddRequest {
+        name: name.to_owned(),
+    })
 }
 
 fn role_delete(role: &str) -> Request {
-    Request::AuthRoleDelete(AuthRoleDeleteRequest { role: role.to_owned() })
+    Request::AuthRoleDelete(AuthRoleDeleteRequest {
+        role: role.to_owned(),
+    })
 }
 
 fn grant_permission(role: &str, kind: permission::Type, key: &str, range_end: &str) -> Request {
@@ -141,7 +153,8 @@ fn disable() -> Request {
     Request::AuthDisable(AuthDisableRequest {})
 }
 
-/// A store with users `root` and `alice`. Alice can read `r`..`s`, write `w`..`x`, and read and write `b`.
+/// A store with users `root` and `alice`. Alice can read `r`..`s`, write `w`..`x`, and read and
+/// write `b`.
 fn store_with_auth() -> Store {
     let mut store = Store::default();
     store.apply_all([
@@ -216,7 +229,10 @@ fn roles_are_granted_and_revoked() {
     store.assert_fails(revoke_role("alice", "c"), RoleNotGranted);
     store.apply_all([revoke_role("alice", "root"), role_delete("b")]);
     assert_eq!(store.state.revision, revision + 2);
-    assert_eq!(store.state.user("alice").expect("added").record.roles, ["a"]);
+    assert_eq!(
+        store.state.user("alice").expect("added").record.roles,
+        ["a"]
+    );
     store.assert_fails(role_delete("b"), RoleNotFound);
     assert_eq!(store.state.role_names().collect::<Vec<_>>(), ["a"]);
 }
@@ -245,20 +261,31 @@ fn permissions_are_granted_replaced_and_revoked() {
     ]);
     let permissions_of_role = |store: &Store| -> Vec<(i32, Bytes, Bytes)> {
         let permissions = store.state.reported_permissions("a").expect("added");
-        permissions.into_iter().map(|perm| (perm.perm_type, perm.key, perm.range_end)).collect()
+        permissions
+            .into_iter()
+            .map(|perm| (perm.perm_type, perm.key, perm.range_end))
+            .collect()
     };
     let row = |kind: permission::Type, key: &'static str, end: &'static str| {
         (kind as i32, Bytes::from(key), Bytes::from(end))
     };
     assert_eq!(
         permissions_of_role(&store),
-        [row(Write, "c", ""), row(Readwrite, "k", "m"), row(Read, "k", "\0")]
+        [
+            row(Write, "c", ""),
+            row(Readwrite, "k", "m"),
+            row(Read, "k", "\0")
+        ]
     );
-    // As in etcd, a grant can replace only the first permission with that start key, so this adds a duplicate.
+    // As in etcd, a grant can replace only the first permission with that start key, so this adds a
+    // duplicate.
     store.apply_all([grant_permission("a", Write, "k", "\0")]);
     assert_eq!(permissions_of_role(&store)[3], row(Write, "k", "\0"));
     store.apply_all([revoke_permission("a", "k", "\0")]);
-    assert_eq!(permissions_of_role(&store), [row(Write, "c", ""), row(Readwrite, "k", "m")]);
+    assert_eq!(
+        permissions_of_role(&store),
+        [row(Write, "c", ""), row(Readwrite, "k", "m")]
+    );
 
     store.apply_all([role_add("root"), grant_permission("root", Read, "x", "")]);
     assert_eq!(
@@ -282,7 +309,10 @@ fn authentication_requires_and_protects_root() {
     store.apply_all([grant_role("root", "root"), role_add("root")]);
     let revision = store.state.revision;
     store.apply_all([enable(), enable()]);
-    assert_eq!(store.state.revision, revision, "enabling does not advance the revision");
+    assert_eq!(
+        store.state.revision, revision,
+        "enabling does not advance the revision"
+    );
 
     store.assert_fails(user_delete("root"), InvalidAuthMgmt);
     store.assert_fails(role_delete("root"), InvalidAuthMgmt);
@@ -290,7 +320,10 @@ fn authentication_requires_and_protects_root() {
     store.assert_fails(authenticate("unknown"), AuthFailed);
     assert_eq!(
         store.apply(authenticate("root")),
-        Ok(Some(TokenChange::Assign { user: "root".to_owned(), prefix: "letters".to_owned() }))
+        Ok(Some(TokenChange::Assign {
+            user: "root".to_owned(),
+            prefix: "letters".to_owned()
+        }))
     );
     assert_eq!(store.state.revision, revision);
 
@@ -300,7 +333,8 @@ fn authentication_requires_and_protects_root() {
     store.apply_all([role_delete("root"), user_delete("root")]);
 }
 
-/// Lease 1 has a key that alice can write. Lease 2 has that key, and another that she can only read.
+/// Lease 1 has a key that alice can write. Lease 2 has that key, and another that she can only
+/// read.
 struct Leases;
 
 impl LeaseKeys for Leases {
@@ -314,23 +348,41 @@ impl LeaseKeys for Leases {
 }
 
 fn put(key: &'static str, lease: i64, prev_kv: bool) -> PutRequest {
-    PutRequest { key: key.into(), lease, prev_kv, ..PutRequest::default() }
+    PutRequest {
+        key: key.into(),
+        lease,
+        prev_kv,
+        ..PutRequest::default()
+    }
 }
 
 fn delete(key: &'static str, range_end: &'static str, prev_kv: bool) -> DeleteRangeRequest {
-    DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv }
+    DeleteRangeRequest {
+        key: key.into(),
+        range_end: range_end.into(),
+        prev_kv,
+    }
 }
 
 fn range(key: &'static str, range_end: &'static str) -> RangeRequest {
-    RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() }
+    RangeRequest {
+        key: key.into(),
+        range_end: range_end.into(),
+        ..RangeRequest::default()
+    }
 }
 
 fn op(request: Op) -> RequestOp {
-    RequestOp { request: Some(request) }
+    RequestOp {
+        request: Some(request),
+    }
 }
 
 fn nested(txn: TxnRequest) -> TxnRequest {
-    TxnRequest { failure: vec![op(Op::RequestTxn(txn))], ..TxnRequest::default() }
+    TxnRequest {
+        failure: vec![op(Op::RequestTxn(txn))],
+        ..TxnRequest::default()
+    }
 }
 
 fn compare(key: &'static str, range_end: &'static str) -> TxnRequest {
@@ -346,11 +398,17 @@ fn compare(key: &'static str, range_end: &'static str) -> TxnRequest {
 }
 
 fn txn_then(request: Op) -> TxnRequest {
-    TxnRequest { success: vec![op(request)], ..TxnRequest::default() }
+    TxnRequest {
+        success: vec![op(request)],
+        ..TxnRequest::default()
+    }
 }
 
 fn txn_else(request: Op) -> TxnRequest {
-    TxnRequest { failure: vec![op(request)], ..TxnRequest::default() }
+    TxnRequest {
+        failure: vec![op(request)],
+        ..TxnRequest::default()
+    }
 }
 
 fn denial(result: Result<(), ReadError>) -> Option<EtcdError> {
@@ -365,8 +423,12 @@ fn denial(result: Result<(), ReadError>) -> Option<EtcdError> {
 fn commands_require_permission_on_all_affected_keys() {
     let store = store_with_auth();
     let denied = Some(PermissionDenied);
-    let lease_revoke =
-        |id, expired_in_term| Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term });
+    let lease_revoke = |id, expired_in_term| {
+        Request::LeaseRevoke(LeaseRevokeCommand {
+            id,
+            expired_in_term,
+        })
+    };
     let cases: Vec<(Request, Option<EtcdError>)> = vec![
         (Request::Put(put("w1", 0, false)), None),
         (Request::Put(put("r1", 0, false)), denied),
@@ -384,23 +446,55 @@ fn commands_require_permission_on_all_affected_keys() {
         (Request::Txn(compare("r", "s")), None),
         (Request::Txn(compare("r", "t")), denied),
         (Request::Txn(compare("w1", "")), denied),
-        (Request::Txn(txn_then(Op::RequestRange(range("w1", "")))), denied),
-        (Request::Txn(txn_else(Op::RequestRange(range("r1", "")))), None),
+        (
+            Request::Txn(txn_then(Op::RequestRange(range("w1", "")))),
+            denied,
+        ),
+        (
+            Request::Txn(txn_else(Op::RequestRange(range("r1", "")))),
+            None,
+        ),
         // Both branches are checked, whichever is taken.
-        (Request::Txn(txn_then(Op::RequestPut(put("r1", 0, false)))), denied),
-        (Request::Txn(txn_else(Op::RequestPut(put("r1", 0, false)))), denied),
-        (Request::Txn(txn_else(Op::RequestPut(put("w1", 2, false)))), denied),
-        (Request::Txn(txn_then(Op::RequestDeleteRange(delete("w", "x", true)))), denied),
+        (
+            Request::Txn(txn_then(Op::RequestPut(put("r1", 0, false)))),
+            denied,
+        ),
+        (
+            Request::Txn(txn_else(Op::RequestPut(put("r1", 0, false)))),
+            denied,
+        ),
+        (
+            Request::Txn(txn_else(Op::RequestPut(put("w1", 2, false)))),
+            denied,
+        ),
+        (
+            Request::Txn(txn_then(Op::RequestDeleteRange(delete("w", "x", true)))),
+            denied,
+        ),
         // Nested transactions are checked too.
         (Request::Txn(nested(compare("w1", ""))), denied),
-        (Request::Txn(nested(nested(txn_else(Op::RequestPut(put("r1", 0, false)))))), denied),
-        (Request::Txn(nested(txn_then(Op::RequestPut(put("w1", 0, false))))), None),
-        (Request::Txn(txn_then(Op::RequestTxn(TxnRequest::default()))), None),
+        (
+            Request::Txn(nested(nested(txn_else(Op::RequestPut(put(
+                "r1", 0, false,
+            )))))),
+            denied,
+        ),
+        (
+            Request::Txn(nested(txn_then(Op::RequestPut(put("w1", 0, false))))),
+            None,
+        ),
+        (
+            Request::Txn(txn_then(Op::RequestTxn(TxnRequest::default()))),
+            None,
+        ),
         (lease_revoke(1, 0), None),
         (lease_revoke(2, 0), denied),
         (lease_revoke(2, 7), None),
         (lease_revoke(3, 0), None),
-        (Request::LeaseGrant(LeaseGrantRequest { id: 4, ttl: 5 }), None),
+        (
+            Request::LeaseGrant(LeaseGrantRequest { id: 4, ttl: 5 }),
+            None,
+        ),
         (user_add("bob"), denied),
         (disable(), denied),
         (enable(), denied),
@@ -444,20 +538,38 @@ fn a_stale_identity_fails_key_checks_but_not_admin_checks() {
     let mut store = store_with_auth();
     let alice = store.identity("alice");
     let root = store.identity("root");
-    let revision_zero = Identity { username: "alice".into(), revision: 0 };
+    let revision_zero = Identity {
+        username: "alice".into(),
+        revision: 0,
+    };
     store.apply_all([user_add("bob")]);
     let state = &store.state;
     for stale_identity in [&alice, &root] {
-        assert_eq!(state.check_range(Some(stale_identity), b"r1", b""), Err(AuthOldRevision));
+        assert_eq!(
+            state.check_range(Some(stale_identity), b"r1", b""),
+            Err(AuthOldRevision)
+        );
     }
-    assert_eq!(state.check_range(Some(&revision_zero), b"r1", b""), Err(UserEmpty));
+    assert_eq!(
+        state.check_range(Some(&revision_zero), b"r1", b""),
+        Err(UserEmpty)
+    );
     // Admin checks use the user's current roles.
     assert_eq!(state.check_admin(Some(&root)), Ok(()));
     assert_eq!(state.check_admin(Some(&alice)), Err(PermissionDenied));
-    let revoke = LeaseRevokeCommand { id: 2, expired_in_term: 0 };
+    let revoke = LeaseRevokeCommand {
+        id: 2,
+        expired_in_term: 0,
+    };
     let command = Request::LeaseRevoke(revoke);
-    assert_eq!(denial(state.check_command(Some(&root), &Leases, &command)), None);
-    assert_eq!(denial(state.check_command(Some(&alice), &Leases, &command)), Some(AuthOldRevision));
+    assert_eq!(
+        denial(state.check_command(Some(&root), &Leases, &command)),
+        None
+    );
+    assert_eq!(
+        denial(state.check_command(Some(&alice), &Leases, &command)),
+        Some(AuthOldRevision)
+    );
 }
 
 #[test]
@@ -467,9 +579,15 @@ fn non_admins_can_get_only_their_own_user_and_roles() {
     let state = &store.state;
     let alice = store.identity("alice");
     assert_eq!(state.check_user_get(Some(&alice), "alice"), Ok(()));
-    assert_eq!(state.check_user_get(Some(&alice), "bob"), Err(PermissionDenied));
+    assert_eq!(
+        state.check_user_get(Some(&alice), "bob"),
+        Err(PermissionDenied)
+    );
     assert_eq!(state.check_role_get(Some(&alice), "reader-writer"), Ok(()));
-    assert_eq!(state.check_role_get(Some(&alice), "other"), Err(PermissionDenied));
+    assert_eq!(
+        state.check_role_get(Some(&alice), "other"),
+        Err(PermissionDenied)
+    );
     assert_eq!(state.check_role_get(None, "other"), Err(UserEmpty));
     let root = store.identity("root");
     assert_eq!(state.check_user_get(Some(&root), "bob"), Ok(()));
@@ -484,12 +602,18 @@ fn lease_access_follows_key_permissions() {
     let store = store_with_auth();
     let state = &store.state;
     let alice = store.identity("alice");
-    assert_eq!(denial(state.check_lease_write(Some(&alice), &Leases, LeaseId(1))), None);
+    assert_eq!(
+        denial(state.check_lease_write(Some(&alice), &Leases, LeaseId(1))),
+        None
+    );
     assert_eq!(
         denial(state.check_lease_read(Some(&alice), &Leases, LeaseId(1))),
         Some(PermissionDenied)
     );
-    assert_eq!(denial(state.check_lease_read(Some(&alice), &Leases, LeaseId(3))), None);
+    assert_eq!(
+        denial(state.check_lease_read(Some(&alice), &Leases, LeaseId(3))),
+        None
+    );
 }
 
 #[test]

@@ -15,7 +15,8 @@ use crate::{TrustStore, Usage, schemes, verify_tls12, verify_tls13};
 /// Builds the TLS configuration of a gRPC client from in-memory certificates.
 ///
 /// # Errors
-/// A rustls error if the crypto provider supports none of the default TLS versions. This cannot happen with ring.
+/// A rustls error if the crypto provider supports none of the default TLS versions. This cannot
+/// happen with ring.
 pub fn client_config(roots: TrustStore, identity: CertifiedKey) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = server_verifier(move |leaf, intermediates, host, now| {
@@ -33,7 +34,8 @@ pub fn client_config(roots: TrustStore, identity: CertifiedKey) -> Result<Client
     Ok(config)
 }
 
-/// Builds a verifier that calls `verify` to check the chain and host name, and also checks the handshake signature.
+/// Builds a verifier that calls `verify` to check the chain and host name, and also checks the
+/// handshake signature.
 pub fn server_verifier(
     verify: impl Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &str, UnixTime) -> Result<(), Error>
     + Send

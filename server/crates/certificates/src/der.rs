@@ -48,7 +48,9 @@ impl<'a> Reader<'a> {
 
     /// Reads the contents of an element that must have this tag.
     pub(crate) fn read(&mut self, tag: u8) -> Option<&'a [u8]> {
-        self.any().filter(|(found, _)| *found == tag).map(|(_, contents)| contents)
+        self.any()
+            .filter(|(found, _)| *found == tag)
+            .map(|(_, contents)| contents)
     }
 
     /// Like [`Self::read`], but includes the tag and the length.
@@ -60,7 +62,11 @@ impl<'a> Reader<'a> {
 
     /// Like [`Self::read`], but yields empty contents if the next element has another tag.
     pub(crate) fn optional(&mut self, tag: u8) -> Option<&'a [u8]> {
-        if self.is_at(tag) { self.read(tag) } else { Some(&[]) }
+        if self.is_at(tag) {
+            self.read(tag)
+        } else {
+            Some(&[])
+        }
     }
 
     /// Reads a SEQUENCE, and returns a reader for its elements.
@@ -92,19 +98,25 @@ impl<'a> Reader<'a> {
     /// Reads an integer with this tag, in big-endian two's complement.
     pub(crate) fn integer(&mut self, tag: u8) -> Option<&'a [u8]> {
         let is_padded = |bytes: &[u8]| matches!(bytes, [0, 0..=0x7f, ..] | [0xff, 0x80..=0xff, ..]);
-        self.read(tag).filter(|bytes| !bytes.is_empty() && !is_padded(bytes))
+        self.read(tag)
+            .filter(|bytes| !bytes.is_empty() && !is_padded(bytes))
     }
 
     /// Reads an integer with this tag that fits in 64 bits.
     pub(crate) fn small_integer(&mut self, tag: u8) -> Option<i64> {
         let bytes = self.integer(tag).filter(|bytes| bytes.len() <= 8)?;
         let sign = if bytes[0] >= 0x80 { -1 } else { 0 };
-        Some(bytes.iter().fold(sign, |value, byte| (value << 8) | i64::from(*byte)))
+        Some(
+            bytes
+                .iter()
+                .fold(sign, |value, byte| (value << 8) | i64::from(*byte)),
+        )
     }
 
     /// Reads an INTEGER that must be above zero.
     pub(crate) fn positive_integer(&mut self) -> Option<&'a [u8]> {
-        self.integer(INTEGER).filter(|bytes| !matches!(bytes, [0] | [0x80..=0xff, ..]))
+        self.integer(INTEGER)
+            .filter(|bytes| !matches!(bytes, [0] | [0x80..=0xff, ..]))
     }
 
     /// Reads an OID whose components fit in 31 bits, which is Go's limit.

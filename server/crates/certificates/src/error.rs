@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// An invalid certificate or key. Messages follow Go's `crypto/tls`. Not retryable: the input must be fixed.
+/// An invalid certificate or key. Messages follow Go's `crypto/tls`. Not retryable: the input must
+/// be fixed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ParseError {
@@ -26,7 +27,8 @@ pub(crate) fn malformed(reason: impl fmt::Display) -> ParseError {
     ParseError::Malformed(reason.to_string())
 }
 
-/// Why a certificate is rejected. Messages start like those of Go's `crypto/x509`, which users search for.
+/// Why a certificate is rejected. Messages start like those of Go's `crypto/x509`, which users
+/// search for.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("x509: {0}")]
 pub enum VerifyError {

@@ -18,7 +18,8 @@ pub fn schemes() -> Vec<SignatureScheme> {
 /// Verifies a TLS 1.2 handshake signature.
 ///
 /// # Errors
-/// `PeerMisbehaved` (unadvertised scheme) or `InvalidCertificate` (bad certificate or signature). Fail the handshake.
+/// `PeerMisbehaved` (unadvertised scheme) or `InvalidCertificate` (bad certificate or signature).
+/// Fail the handshake.
 pub fn verify_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -29,17 +30,22 @@ pub fn verify_tls12(
     }
     let certificate = Certificate::from_der(certificate)
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
-    if certificate.key.verify_signature(signed.scheme, message, signed.signature()) {
+    if certificate
+        .key
+        .verify_signature(signed.scheme, message, signed.signature())
+    {
         Ok(HandshakeSignatureValid::assertion())
     } else {
         Err(Error::InvalidCertificate(CertificateError::BadSignature))
     }
 }
 
-/// Verifies a TLS 1.3 handshake signature. In TLS 1.3, the scheme implies the curve, and RSA requires PSS.
+/// Verifies a TLS 1.3 handshake signature. In TLS 1.3, the scheme implies the curve, and RSA
+/// requires PSS.
 ///
 /// # Errors
-/// `PeerMisbehaved` (unadvertised scheme) or `InvalidCertificate` (bad certificate or signature). Fail the handshake.
+/// `PeerMisbehaved` (unadvertised scheme) or `InvalidCertificate` (bad certificate or signature).
+/// Fail the handshake.
 pub fn verify_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,

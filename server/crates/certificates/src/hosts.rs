@@ -12,7 +12,8 @@ impl Certificate {
     /// Verifies that the certificate is valid for this host name or IP address.
     ///
     /// # Errors
-    /// [`VerifyError::Invalid`], listing the names that the certificate is valid for. Fail the handshake.
+    /// [`VerifyError::Invalid`], listing the names that the certificate is valid for. Fail the
+    /// handshake.
     pub fn check_host(&self, host: &str) -> Result<(), VerifyError> {
         if self.matches_host(host) {
             return Ok(());
@@ -32,10 +33,13 @@ impl Certificate {
         }))
     }
 
-    /// Whether the certificate is valid for this host name or IP address. The common name is ignored.
+    /// Whether the certificate is valid for this host name or IP address. The common name is
+    /// ignored.
     #[must_use]
     pub fn matches_host(&self, host: &str) -> bool {
-        let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let unbracketed = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'));
         if let Ok(target) = unbracketed.unwrap_or(host).parse::<IpAddr>() {
             return self.names.iter().any(|name| match name {
                 Name::Ip(bytes) => {
@@ -59,9 +63,9 @@ impl Certificate {
 /// Whether a pattern, whose first label may be `*`, matches this name.
 fn matches_pattern(pattern: &str, name: &str) -> bool {
     match pattern.strip_prefix("*.") {
-        Some(domain) => {
-            name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
-        }
+        Some(domain) => name
+            .split_once('.')
+            .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
         None => pattern.eq_ignore_ascii_case(name),
     }
 }
@@ -74,7 +78,9 @@ fn is_host_name(name: &str, allow_wildcard: bool) -> bool {
     rest.split('.').all(|label| {
         !label.is_empty()
             && !label.starts_with('-')
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     })
 }
 

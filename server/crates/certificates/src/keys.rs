@@ -23,10 +23,13 @@ impl PublicKey {
                 Certificate::from_der(&block.contents).map(|certificate| certificate.key)
             }
             "PUBLIC KEY" => Self::from_der(&block.contents),
-            "RSA PUBLIC KEY" => {
-                Ok(Self { algorithm: alg_id::RSA_ENCRYPTION.to_vec(), bits: block.contents })
-            }
-            label => Err(malformed(format!("PEM block {label:?} is not a public key"))),
+            "RSA PUBLIC KEY" => Ok(Self {
+                algorithm: alg_id::RSA_ENCRYPTION.to_vec(),
+                bits: block.contents,
+            }),
+            label => Err(malformed(format!(
+                "PEM block {label:?} is not a public key"
+            ))),
         }
     }
 
@@ -62,7 +65,8 @@ pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
 /// Parses a PEM certificate chain and its private key.
 ///
 /// # Errors
-/// [`ParseError::KeyMismatch`], or another [`ParseError`] if the chain or key is missing or malformed. Fix the files.
+/// [`ParseError::KeyMismatch`], or another [`ParseError`] if the chain or key is missing or
+/// malformed. Fix the files.
 pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, ParseError> {
     let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificates)
         .collect::<Result<_, _>>()
@@ -73,13 +77,19 @@ pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, Pa
     let leaf =
         Certificate::from_der(leaf).map_err(|error| ParseError::Certificate(error.to_string()))?;
     let key = signing_key(key)?;
-    // Sign a test message to check that the key matches the certificate: not every key type exposes its public key.
+    // Sign a test message to check that the key matches the certificate: not every key type exposes
+    // its public key.
     const TEST_MESSAGE: &[u8] = b"metastore";
     let schemes = crate::schemes();
     let signer = key.choose_scheme(&schemes);
     let is_match = signer.is_some_and(|signer| {
         let signature = signer.sign(TEST_MESSAGE).unwrap_or_default();
-        leaf.key.verify_signature(signer.scheme(), TEST_MESSAGE, &signature)
+        leaf.key
+            .verify_signature(signer.scheme(), TEST_MESSAGE, &signature)
     });
-    if is_match { Ok(CertifiedKey::new(chain, key)) } else { Err(ParseError::KeyMismatch) }
+    if is_match {
+        Ok(CertifiedKey::new(chain, key))
+    } else {
+        Err(ParseError::KeyMismatch)
+    }
 }

@@ -1,11 +1,12 @@
 //! Verifies certificates by the rules of Go's TLS library, which etcd and its clients use.
 //!
-//! Go accepts some certificates that rustls's default verifier (webpki) rejects: version 1 certificates, CA
-//! certificates used by servers, critical policy extensions, 1024-bit RSA keys. Certificates that work with etcd must
-//! work with MetaStore. This crate is strict wherever Go is: signatures, dates, issuers, path lengths, names and usages.
+//! Go accepts some certificates that rustls's default verifier (webpki) rejects: version 1
+//! certificates, CA certificates used by servers, critical policy extensions, 1024-bit RSA keys.
+//! Certificates that work with etcd must work with MetaStore. This crate is strict wherever Go is:
+//! signatures, dates, issuers, path lengths, names and usages.
 //!
-//! It opens no sockets, and no files other than the system's CA bundle. Signatures are verified by ring, or by
-//! RustCrypto for key types that ring lacks.
+//! It opens no sockets, and no files other than the system's CA bundle. Signatures are verified by
+//! ring, or by RustCrypto for key types that ring lacks.
 //!
 //! ```text
 //! parse, der    parsing                  verify   builds a chain to a trusted CA

@@ -22,7 +22,8 @@ pub(crate) enum Name {
 }
 
 impl Name {
-    /// Reads the SAN extension, skipping unsupported kinds of names. Returns `None` if it is malformed.
+    /// Reads the SAN extension, skipping unsupported kinds of names. Returns `None` if it is
+    /// malformed.
     pub(crate) fn read_all(mut extension: Reader<'_>) -> Option<Vec<Self>> {
         let names = extension.sequence()?.all(Self::read)?;
         let names: Vec<_> = names.into_iter().flatten().collect();
@@ -37,7 +38,12 @@ impl Name {
     /// Reads a `GeneralName`. The inner value is `None` for an unsupported kind.
     fn read(reader: &mut Reader<'_>) -> Option<Option<Self>> {
         let (tag, bytes) = reader.any()?;
-        let text = || str::from_utf8(bytes).ok().filter(|text| text.is_ascii()).map(str::to_owned);
+        let text = || {
+            str::from_utf8(bytes)
+                .ok()
+                .filter(|text| text.is_ascii())
+                .map(str::to_owned)
+        };
         Some(match tag {
             EMAIL => Some(Self::Email(text()?)),
             DNS => Some(Self::Dns(text()?)),
@@ -57,7 +63,9 @@ impl Name {
             Self::Uri(domain) => is_suffix(domain) && domain.parse::<IpAddr>().is_err(),
             Self::Ip(bytes) => {
                 let (network, mask) = bytes.split_at(bytes.len() / 2);
-                let bits = mask.iter().flat_map(|byte| (0..8).map(move |bit| (byte << bit) & 0x80));
+                let bits = mask
+                    .iter()
+                    .flat_map(|byte| (0..8).map(move |bit| (byte << bit) & 0x80));
                 // An IPv4-mapped network has no agreed meaning.
                 matches!(bytes.len(), 8 | 32) && bits.rev().is_sorted() && !is_mapped(network)
             }
@@ -87,7 +95,9 @@ impl Name {
         }
 
         let wildcard = self.domain().filter(|domain| domain.starts_with('*'));
-        let parents = wildcard.and_then(|domain| domain.split_once('.')).zip(base.split_once('.'));
+        let parents = wildcard
+            .and_then(|domain| domain.split_once('.'))
+            .zip(base.split_once('.'));
         parents.is_some_and(|((_, parent), (_, other))| parent.eq_ignore_ascii_case(other))
     }
 
@@ -145,7 +155,13 @@ impl ConstraintSubtrees {
 
         let [permitted, excluded] =
             [permitted, excluded].map(|list| list.into_iter().flatten().collect());
-        is_valid.then_some((Self { permitted, excluded }, is_supported))
+        is_valid.then_some((
+            Self {
+                permitted,
+                excluded,
+            },
+            is_supported,
+        ))
     }
 
     /// Checks the names of a certificate issued under this CA.
@@ -169,7 +185,11 @@ impl ConstraintSubtrees {
 
     /// Whether the name is in a permitted subtree, or none is of its kind.
     fn permits(&self, name: &Name) -> bool {
-        let subtrees = || self.permitted.iter().filter(|subtree| name.is_in(subtree).is_some());
+        let subtrees = || {
+            self.permitted
+                .iter()
+                .filter(|subtree| name.is_in(subtree).is_some())
+        };
         let mut matching = subtrees().filter(|subtree| name.is_in(subtree) == Some(true));
         let Name::Ip(address) = name else {
             return subtrees().next().is_none() || matching.next().is_some();
@@ -197,7 +217,8 @@ pub(crate) enum ConstraintError {
     Excluded(Name, Name),
 }
 
-/// Whether `name` is `domain` or a subdomain. A leading dot matches only subdomains, and an empty domain matches all.
+/// Whether `name` is `domain` or a subdomain. A leading dot matches only subdomains, and an empty
+/// domain matches all.
 fn is_in_domain(name: &str, domain: &str) -> bool {
     let Some(start) = name.len().checked_sub(domain.len()) else {
         return false;
@@ -218,7 +239,8 @@ fn is_domain(text: &str) -> bool {
 }
 
 fn has_only_alphanumerics_and(text: &str, others: &str) -> bool {
-    text.chars().all(|character| character.is_ascii_alphanumeric() || others.contains(character))
+    text.chars()
+        .all(|character| character.is_ascii_alphanumeric() || others.contains(character))
 }
 
 /// The domain of a well-formed email address. Quoted local parts are not supported.
@@ -242,7 +264,9 @@ fn uri_domain(uri: &str) -> Option<&str> {
 fn uri_host_and_port(uri: &str) -> Option<&str> {
     let has_valid_escapes = |text: &str| {
         let is_hex = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-        text.split('%').skip(1).all(|escape| escape.get(..2).is_some_and(is_hex))
+        text.split('%')
+            .skip(1)
+            .all(|escape| escape.get(..2).is_some_and(is_hex))
     };
     let (uri, fragment) = uri.split_once('#').unwrap_or((uri, ""));
     if uri.bytes().any(|byte| byte.is_ascii_control()) || !has_valid_escapes(fragment) {
@@ -261,14 +285,18 @@ fn uri_host_and_port(uri: &str) -> Option<&str> {
     if !is_opaque && !has_valid_escapes(rest) {
         return None;
     }
-    let Some(rest) = rest.strip_prefix("//") else { return Some("") };
+    let Some(rest) = rest.strip_prefix("//") else {
+        return Some("");
+    };
 
-    let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+    let authority = rest
+        .split_once('/')
+        .map_or(rest, |(authority, _)| authority);
     let (user, host_and_port) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (is_host, port) = match host_and_port.strip_prefix('[') {
-        Some(rest) => {
-            rest.split_once(']').map(|(ip, port)| (ip.parse::<Ipv6Addr>().is_ok(), port))?
-        }
+        Some(rest) => rest
+            .split_once(']')
+            .map(|(ip, port)| (ip.parse::<Ipv6Addr>().is_ok(), port))?,
         None => {
             let end = host_and_port.find(':').unwrap_or(host_and_port.len());
             let (host, port) = host_and_port.split_at(end);
@@ -313,8 +341,16 @@ mod tests {
             (dns("a.example"), dns(".example"), Some(true)),
             (dns("a.example"), dns(""), Some(true)),
             (dns("a.example"), ip(&[0; 8]), None),
-            (ip(&[10, 1, 2, 3]), ip(&[10, 1, 0, 0, 255, 255, 0, 0]), Some(true)),
-            (ip(&[10, 2, 2, 3]), ip(&[10, 1, 0, 0, 255, 255, 0, 0]), Some(false)),
+            (
+                ip(&[10, 1, 2, 3]),
+                ip(&[10, 1, 0, 0, 255, 255, 0, 0]),
+                Some(true),
+            ),
+            (
+                ip(&[10, 2, 2, 3]),
+                ip(&[10, 1, 0, 0, 255, 255, 0, 0]),
+                Some(false),
+            ),
             (ip(&[0; 16]), ip(&[0; 8]), Some(false)),
             (uri("https://u:p@a.example:1/x"), uri("example"), Some(true)),
             (uri("spiffe://cluster/x"), uri("example"), Some(false)),

@@ -1,7 +1,7 @@
 //! Certificate parsing compatible with Go's `crypto/x509`.
 //!
-//! A lenient parser could miss a restriction that Go enforces, so this one rejects all that Go does.
-//! `tests/integration/tls/x509.rs` compares the two.
+//! A lenient parser could miss a restriction that Go enforces, so this one rejects all that Go
+//! does. `tests/integration/tls/x509.rs` compares the two.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -17,7 +17,8 @@ use crate::error::{ParseError, malformed};
 use crate::names::{ConstraintSubtrees, Name, URI};
 use crate::signatures::{PublicKey, Signature, read_algorithm};
 
-/// Error messages truncate a subject or OID to this length, because the peer can make it arbitrarily long.
+/// Error messages truncate a subject or OID to this length, because the peer can make it
+/// arbitrarily long.
 const QUOTED_CHARACTERS_MAX: usize = 200;
 /// The encoded value of version 3, the only one with extensions.
 const VERSION_3: i64 = 2;
@@ -70,7 +71,9 @@ impl Certificate {
             return Err(malformed("negative serial number"));
         }
         if read_algorithm(&mut fields) != Some(algorithm) {
-            return Err(malformed("inner and outer signature algorithm identifiers don't match"));
+            return Err(malformed(
+                "inner and outer signature algorithm identifiers don't match",
+            ));
         }
         let (raw_issuer, _) = field("issuer", read_name(&mut fields))?;
         let mut validity = field("validity", fields.sequence())?;
@@ -95,7 +98,11 @@ impl Certificate {
                 algorithm: algorithm.to_vec(),
                 signed_data: signed_data.to_vec(),
                 // Such a signature is invalid, but that of a trusted CA is never checked.
-                bytes: if unused_bits == 0 { signature.to_vec() } else { Vec::new() },
+                bytes: if unused_bits == 0 {
+                    signature.to_vec()
+                } else {
+                    Vec::new()
+                },
             },
             is_pre_v3: version < VERSION_3,
             is_ca: None,
@@ -166,7 +173,8 @@ impl Certificate {
                 self.name_constraints = Some(subtrees);
                 return Some(is_supported);
             }
-            // Certificate policies are not checked, so reject any certificate that constrains or maps them.
+            // Certificate policies are not checked, so reject any certificate that constrains or
+            // maps them.
             POLICY_CONSTRAINTS | POLICY_MAPPINGS => {
                 check_syntax(oid, value)?;
                 self.unsupported_reason =
@@ -236,10 +244,16 @@ fn read_extensions(mut fields: Reader<'_>, version: i64) -> Option<Vec<Extension
         return Some(Vec::new());
     }
 
-    Reader(fields.read(CONSTRUCTED + 3)?).sequence()?.all(|extensions| {
-        let mut extension = extensions.sequence()?;
-        Some((extension.oid()?, extension.flag()?, Reader(extension.read(OCTET_STRING)?)))
-    })
+    Reader(fields.read(CONSTRUCTED + 3)?)
+        .sequence()?
+        .all(|extensions| {
+            let mut extension = extensions.sequence()?;
+            Some((
+                extension.oid()?,
+                extension.flag()?,
+                Reader(extension.read(OCTET_STRING)?),
+            ))
+        })
 }
 
 /// Reads a time in UTC, as seconds since 1970.
@@ -249,11 +263,18 @@ fn read_time(validity: &mut Reader<'_>) -> Option<i64> {
     let encoded = validity.0;
     let (tag, text) = validity.any()?;
 
-    let digits = text.strip_suffix(b"Z").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
-    if !matches!((tag, digits.len()), (UTC_TIME, 10 | 12) | (GENERALIZED_TIME, 14)) {
+    let digits = text
+        .strip_suffix(b"Z")
+        .filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
+    if !matches!(
+        (tag, digits.len()),
+        (UTC_TIME, 10 | 12) | (GENERALIZED_TIME, 14)
+    ) {
         return None;
     }
-    ASN1Time::from_der(encoded).ok().map(|(_, time)| time.timestamp())
+    ASN1Time::from_der(encoded)
+        .ok()
+        .map(|(_, time)| time.timestamp())
 }
 
 /// Reads a distinguished name. Returns its encoding, and its last common name, as Go does.
@@ -280,7 +301,10 @@ fn read_string(attribute: &mut Reader<'_>) -> Option<String> {
     const BMP: u8 = 30;
     let (tag, bytes) = attribute.any()?;
     let latin1_if = |is_allowed: fn(&u8) -> bool| {
-        bytes.iter().map(|byte| is_allowed(byte).then_some(char::from(*byte))).collect()
+        bytes
+            .iter()
+            .map(|byte| is_allowed(byte).then_some(char::from(*byte)))
+            .collect()
     };
 
     match tag {
@@ -323,7 +347,12 @@ mod tests {
     fn parse_with_extension(extension: CustomExtension) -> Result<Certificate, ParseError> {
         let mut params = CertificateParams::default();
         params.custom_extensions.push(extension);
-        Certificate::from_der(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
+        Certificate::from_der(
+            params
+                .self_signed(&KeyPair::generate().unwrap())
+                .unwrap()
+                .der(),
+        )
     }
 
     /// An unauthenticated peer must not be able to flood the log.
@@ -331,8 +360,14 @@ mod tests {
     fn an_error_quotes_only_the_start_of_a_long_oid() {
         let mut extension = CustomExtension::from_oid_content(&[1; 10_000], Vec::new());
         extension.set_criticality(true);
-        let error = parse_with_extension(extension).unwrap().unsupported_reason.unwrap();
-        assert!(error.starts_with("unhandled critical extension 1.1.1."), "{error}");
+        let error = parse_with_extension(extension)
+            .unwrap()
+            .unsupported_reason
+            .unwrap();
+        assert!(
+            error.starts_with("unhandled critical extension 1.1.1."),
+            "{error}"
+        );
         assert!(error.len() < 300, "{} bytes", error.len());
     }
 
@@ -340,6 +375,9 @@ mod tests {
     fn an_error_does_not_quote_a_malformed_address() {
         let names = [&[0x30, 102, 0x87, 100][..], &[0xff; 100]].concat();
         let error = parse_with_extension(CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
-        assert_eq!(error.unwrap_err().to_string(), "x509: invalid extension 2.5.29.17");
+        assert_eq!(
+            error.unwrap_err().to_string(),
+            "x509: invalid extension 2.5.29.17"
+        );
     }
 }

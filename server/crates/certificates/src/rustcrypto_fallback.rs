@@ -1,5 +1,5 @@
-//! RustCrypto fallback for what Go supports but ring does not: RSA below 2048 or above 4096 bits, ECDSA on P-521, and
-//! unusual digests on the other curves.
+//! RustCrypto fallback for what Go supports but ring does not: RSA below 2048 or above 4096 bits,
+//! ECDSA on P-521, and unusual digests on the other curves.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,7 +34,8 @@ pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     }
 }
 
-/// Adds the public key to a P-256 or P-384 private key. Go derives a missing public key, but ring does not.
+/// Adds the public key to a P-256 or P-384 private key. Go derives a missing public key, but ring
+/// does not.
 fn with_public_key(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
     macro_rules! load {
         ($curve:ident) => {{
@@ -155,7 +156,9 @@ impl FallbackKey {
     }
 
     fn p521(key: &p521::SecretKey) -> Option<Self> {
-        p521::ecdsa::SigningKey::from_slice(&key.to_bytes()).ok().map(Self::P521)
+        p521::ecdsa::SigningKey::from_slice(&key.to_bytes())
+            .ok()
+            .map(Self::P521)
     }
 }
 
@@ -167,7 +170,8 @@ impl fmt::Debug for FallbackKey {
 
 impl SigningKey for FallbackKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        // Prefer SHA-256, which every peer offers, because longer digests may not fit in a 1024-bit RSA signature.
+        // Prefer SHA-256, which every peer offers, because longer digests may not fit in a 1024-bit
+        // RSA signature.
         const RSA_SCHEMES: &[SignatureScheme] = &[
             SignatureScheme::RSA_PSS_SHA256,
             SignatureScheme::RSA_PKCS1_SHA256,

@@ -12,8 +12,8 @@ use crate::rustcrypto_fallback;
 pub(crate) static RING: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| rustls::crypto::ring::default_provider().signature_verification_algorithms);
 
-/// Certificate signature algorithms and their TLS equivalents. The curve in a TLS scheme's name is ignored, because a
-/// certificate's ECDSA signature algorithm specifies only the digest.
+/// Certificate signature algorithms and their TLS equivalents. The curve in a TLS scheme's name is
+/// ignored, because a certificate's ECDSA signature algorithm specifies only the digest.
 const CERTIFICATE_ALGORITHMS: [(AlgorithmIdentifier, SignatureScheme); 10] = [
     (alg_id::RSA_PKCS1_SHA256, SignatureScheme::RSA_PKCS1_SHA256),
     (alg_id::RSA_PKCS1_SHA384, SignatureScheme::RSA_PKCS1_SHA384),
@@ -103,7 +103,9 @@ impl PublicKey {
     pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let mut info = reader.sequence()?;
         let algorithm = read_algorithm(&mut info)?;
-        let (0, bits) = info.bit_string()? else { return None };
+        let (0, bits) = info.bit_string()? else {
+            return None;
+        };
 
         let mut parameters = Reader(algorithm);
         let is_valid = match parameters.oid()? {
@@ -126,10 +128,14 @@ impl PublicKey {
             ED25519 => parameters.is_empty() && bits.len() == 32,
             _ => true,
         };
-        is_valid.then(|| Self { algorithm: algorithm.to_vec(), bits: bits.to_vec() })
+        is_valid.then(|| Self {
+            algorithm: algorithm.to_vec(),
+            bits: bits.to_vec(),
+        })
     }
 
-    /// Verifies a signature over `message`. The curve comes from [`Self::algorithm`], not from the scheme.
+    /// Verifies a signature over `message`. The curve comes from [`Self::algorithm`], not from the
+    /// scheme.
     #[must_use]
     pub fn verify_signature(
         &self,
@@ -137,11 +143,18 @@ impl PublicKey {
         message: &[u8],
         signature: &[u8],
     ) -> bool {
-        let ring_algorithms = RING.mapping.iter().filter(|(offered, _)| *offered == scheme);
+        let ring_algorithms = RING
+            .mapping
+            .iter()
+            .filter(|(offered, _)| *offered == scheme);
         ring_algorithms
             .flat_map(|(_, algorithms)| *algorithms)
             .filter(|algorithm| algorithm.public_key_alg_id().as_ref() == self.algorithm)
-            .any(|algorithm| algorithm.verify_signature(&self.bits, message, signature).is_ok())
+            .any(|algorithm| {
+                algorithm
+                    .verify_signature(&self.bits, message, signature)
+                    .is_ok()
+            })
             || rustcrypto_fallback::verify_signature(
                 &self.algorithm,
                 &self.bits,

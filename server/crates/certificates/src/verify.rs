@@ -8,7 +8,8 @@ use crate::error::malformed;
 use crate::signatures::SignatureError;
 use crate::{Certificate, ParseError, Usage, VerifyError};
 
-/// Maximum candidate issuers per verification. Bounds how long a peer can block this thread. Go allows 100.
+/// Maximum candidate issuers per verification. Bounds how long a peer can block this thread. Go
+/// allows 100.
 const ISSUERS_MAX: usize = 20;
 
 /// A set of trusted CA certificates.
@@ -44,7 +45,10 @@ impl TrustStore {
     #[must_use]
     pub fn system() -> Self {
         let native = rustls_native_certs::load_native_certs().certs;
-        let certificates = native.iter().flat_map(|der| Certificate::from_der(der)).collect();
+        let certificates = native
+            .iter()
+            .flat_map(|der| Certificate::from_der(der))
+            .collect();
         Self { certificates }
     }
 
@@ -146,8 +150,9 @@ impl<'a> ChainBuilder<'a> {
 
     /// Whether each certificate of a chain is signed by the next one, which must be a valid issuer.
     ///
-    /// Signatures are checked from the root down, so a key is used only after a trusted key has signed it. Otherwise an
-    /// untrusted peer could stall this thread by sending keys that make verification slow.
+    /// Signatures are checked from the root down, so a key is used only after a trusted key has
+    /// signed it. Otherwise an untrusted peer could stall this thread by sending keys that make
+    /// verification slow.
     fn is_valid_chain(&mut self, chain: &[&Certificate]) -> bool {
         chain.windows(2).enumerate().rev().all(|(path_length, pair)| {
             let (child, issuer) = (pair[0], pair[1]);
@@ -183,7 +188,10 @@ impl<'a> ChainBuilder<'a> {
 
     fn check_validity(&self, certificate: &Certificate) -> Result<(), VerifyError> {
         if let Some(unsupported_reason) = &certificate.unsupported_reason {
-            return Err(VerifyError::Invalid(with_subject(certificate, unsupported_reason)));
+            return Err(VerifyError::Invalid(with_subject(
+                certificate,
+                unsupported_reason,
+            )));
         }
         if certificate.is_valid_at(self.now) {
             return Ok(());
@@ -197,8 +205,8 @@ impl<'a> ChainBuilder<'a> {
         Err(VerifyError::Expired(with_subject(certificate, &reason)))
     }
 
-    /// Whether the whole chain permits `self.usage`, and each CA's name constraints permit the names of the
-    /// certificates below it.
+    /// Whether the whole chain permits `self.usage`, and each CA's name constraints permit the
+    /// names of the certificates below it.
     fn satisfies_constraints(&mut self, chain: &[&Certificate]) -> bool {
         let result = chain.iter().enumerate().try_for_each(|(position, certificate)| {
             if !certificate.allows(self.usage) {
@@ -241,7 +249,8 @@ impl Certificate {
 
     /// Checks that `issuer` may sign certificates and has signed this one.
     fn check_signed_by(&self, issuer: &Self, is_trusted: bool) -> Result<(), SignatureError> {
-        // A version 1 certificate has no extensions, so it counts as a CA only if it is in the trust store.
+        // A version 1 certificate has no extensions, so it counts as a CA only if it is in the
+        // trust store.
         let is_ca = issuer.is_ca.unwrap_or(is_trusted && issuer.is_pre_v3);
         if !is_ca || !issuer.may_sign_certificates {
             return Err(SignatureError::NotCa);
@@ -276,7 +285,11 @@ mod tests {
 
     fn trust_store(certificates: &[CertificateDer<'_>]) -> TrustStore {
         let certificates = certificates.iter().map(|der| Certificate::from_der(der));
-        TrustStore { certificates: certificates.collect::<Result<_, _>>().expect("certificates") }
+        TrustStore {
+            certificates: certificates
+                .collect::<Result<_, _>>()
+                .expect("certificates"),
+        }
     }
 
     fn verify(
@@ -290,7 +303,8 @@ mod tests {
             .map_err(|error| error.to_string())
     }
 
-    /// An untrusted peer could send keys that make signature verification slow, which would stall all clients.
+    /// An untrusted peer could send keys that make signature verification slow, which would stall
+    /// all clients.
     #[test]
     fn an_untrusted_key_is_never_used_for_verification() {
         let (_, trusted) = new_ca("trusted", None);
@@ -308,7 +322,9 @@ mod tests {
 
     #[test]
     fn cas_with_the_same_name_are_distinguished_by_key() {
-        let roots: Vec<_> = (0..2 * ISSUERS_MAX).map(|_| new_ca("authority", None)).collect();
+        let roots: Vec<_> = (0..2 * ISSUERS_MAX)
+            .map(|_| new_ca("authority", None))
+            .collect();
         let certificates: Vec<_> = roots.iter().map(|(_, der)| der.clone()).collect();
         let trusted = trust_store(&certificates);
         for (issuer, _) in [&roots[0], &roots[ISSUERS_MAX], &roots[2 * ISSUERS_MAX - 1]] {

@@ -1,4 +1,5 @@
-//! Request bodies that can be replayed on another connection, and response bodies that always end with a status.
+//! Request bodies that can be replayed on another connection, and response bodies that always end
+//! with a status.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -45,7 +46,11 @@ impl ReplayBuffer {
         state.has_started = false;
         let attempt = state.attempt;
         drop(state);
-        Body::new(Replay { state: Arc::clone(&self.0), attempt, position: 0 })
+        Body::new(Replay {
+            state: Arc::clone(&self.0),
+            attempt,
+            position: 0,
+        })
     }
 
     /// Cancels the current attempt unless it has started reading. Returns whether it was cancelled.
@@ -105,7 +110,8 @@ impl HttpBody for Replay {
     }
 }
 
-/// A response body that always ends with a status. A broken connection yields `Unavailable`, as in grpc-go.
+/// A response body that always ends with a status. A broken connection yields `Unavailable`, as in
+/// grpc-go.
 pub struct ResponseFrames {
     body: Body,
     has_status: bool,
@@ -154,7 +160,10 @@ pub fn request(path: &str, headers: &HeaderMap, body: Body) -> Request<Body> {
     *request.headers_mut() = headers.clone();
     let request_headers = request.headers_mut();
     request_headers.insert(header::TE, HeaderValue::from_static("trailers"));
-    request_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    request_headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
     request
 }
 
@@ -202,7 +211,12 @@ mod tests {
         let messages = ReplayBuffer::new(body(&["a", "b", "c"]));
         let mut cancelled_attempt = messages.next_attempt();
         assert!(messages.cancel_if_unsent() && messages.cancel_if_unsent());
-        assert!(next(&mut cancelled_attempt).await.expect("an error").is_err());
+        assert!(
+            next(&mut cancelled_attempt)
+                .await
+                .expect("an error")
+                .is_err()
+        );
         assert!(messages.cancel_if_unsent(), "nothing was sent");
         let mut first = messages.next_attempt();
         assert_eq!(next(&mut first).await.expect("one").expect("a"), "a");

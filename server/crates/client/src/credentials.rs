@@ -44,13 +44,19 @@ impl Credentials {
                 (user, password.trim_end_matches(['\r', '\n']).to_owned())
             }
         };
-        Ok(Some(AuthenticateRequest { name: name.clone(), password }))
+        Ok(Some(AuthenticateRequest {
+            name: name.clone(),
+            password,
+        }))
     }
 }
 
 /// The errors of a request that lacked a valid token.
-pub const LOGIN_ERRORS: [EtcdError; 3] =
-    [EtcdError::InvalidAuthToken, EtcdError::UserEmpty, EtcdError::AuthOldRevision];
+pub const LOGIN_ERRORS: [EtcdError; 3] = [
+    EtcdError::InvalidAuthToken,
+    EtcdError::UserEmpty,
+    EtcdError::AuthOldRevision,
+];
 
 /// Whether a request was rejected because it lacked a valid token.
 pub fn needs_login(status: &Status) -> bool {

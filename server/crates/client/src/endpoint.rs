@@ -50,20 +50,24 @@ pub enum DialError {
     Connect(String, metastore_network::channel::ChannelError),
 }
 
-/// Detects a dead host. A stalled process does not trigger this timeout, because its kernel still sends ACKs.
+/// Detects a dead host. A stalled process does not trigger this timeout, because its kernel still
+/// sends ACKs.
 #[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
-/// `TCP_NOTSENT_LOWAT`. Limits kernel buffering, so that the count of sent bytes reflects real progress.
+/// `TCP_NOTSENT_LOWAT`. Limits kernel buffering, so that the count of sent bytes reflects real
+/// progress.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// How often a failed endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Transferring this many bytes within one idle timeout counts as progress. Keepalive pings alone add up to far fewer.
+/// Transferring this many bytes within one idle timeout counts as progress. Keepalive pings alone
+/// add up to far fewer.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 
-/// Awaits `response` until a full `timeout` passes without progress, as measured by `byte_count`. A fixed timeout would
-/// fire too early on a slow link, where the response may be queued behind large responses to other requests.
+/// Awaits `response` until a full `timeout` passes without progress, as measured by `byte_count`. A
+/// fixed timeout would fire too early on a slow link, where the response may be queued behind large
+/// responses to other requests.
 pub async fn with_idle_timeout<T>(
     timeout: Duration,
     byte_count: impl Fn() -> usize,
@@ -178,7 +182,10 @@ impl Endpoint {
     /// Connects if necessary, and returns whether the endpoint responds, even with an error.
     pub async fn probe(&self) -> bool {
         let probe = request(rpc::HEALTH_CHECK.path(), &HeaderMap::new(), Body::empty());
-        matches!(tokio::time::timeout(PROBE_TIMEOUT, self.connection.send(probe)).await, Ok(Ok(_)))
+        matches!(
+            tokio::time::timeout(PROBE_TIMEOUT, self.connection.send(probe)).await,
+            Ok(Ok(_))
+        )
     }
 
     /// Whether a process reacts to a new connection, if only by closing it.
@@ -186,7 +193,10 @@ impl Endpoint {
         /// The connection preface of HTTP/2, with an empty SETTINGS frame.
         const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-        let without_tls = Target { tls: None, ..self.target.clone() };
+        let without_tls = Target {
+            tls: None,
+            ..self.target.clone()
+        };
         let exchange = async {
             let mut stream = without_tls.connect().await?;
             stream.write_all(PREFACE).await?;
@@ -204,13 +214,20 @@ impl Endpoint {
     /// are refused or time out, or if the host is unknown or unreachable.
     pub async fn sign_of_life(&self) -> Option<String> {
         // A stalled process may resume, so it is enough that its kernel accepts a connection.
-        let without_tls = Target { tls: None, ..self.target.clone() };
+        let without_tls = Target {
+            tls: None,
+            ..self.target.clone()
+        };
         let by_name = tokio::time::timeout(PROBE_TIMEOUT, without_tls.connect());
         // The resolver may have failed, and not the server.
         let last_address = *self.target.last_address.lock();
         let by_address = async {
             let connect = TcpStream::connect(last_address?);
-            tokio::time::timeout(PROBE_TIMEOUT, connect).await.ok()?.ok().and(last_address)
+            tokio::time::timeout(PROBE_TIMEOUT, connect)
+                .await
+                .ok()?
+                .ok()
+                .and(last_address)
         };
 
         let name = &self.name;
@@ -230,16 +247,28 @@ impl Endpoint {
     async fn verify(&self, channel: &OpenChannel, request: &Parts) -> Result<(), Status> {
         let (path, headers) = (request.uri.path(), &request.headers);
         // The verification needs the token that a login returns.
-        let verifier = self.verifier.as_ref().filter(|_| path != rpc::AUTHENTICATE.path());
-        let Some(verifier) = verifier else { return Ok(()) };
-        let Some(expected) = verifier.expected(is_idempotent(path)) else { return Ok(()) };
+        let verifier = self
+            .verifier
+            .as_ref()
+            .filter(|_| path != rpc::AUTHENTICATE.path());
+        let Some(verifier) = verifier else {
+            return Ok(());
+        };
+        let Some(expected) = verifier.expected(is_idempotent(path)) else {
+            return Ok(());
+        };
 
         let mut verified = self.verified.lock().await;
         let is_repeated =
             *verified == Some((channel.id, expected)) && !self.is_suspect.load(Ordering::Relaxed);
         let (endpoint, connection) = (self.name.as_str(), &self.connection);
-        let connection =
-            UnverifiedConnection { endpoint, is_repeated, connection, channel, headers };
+        let connection = UnverifiedConnection {
+            endpoint,
+            is_repeated,
+            connection,
+            channel,
+            headers,
+        };
         if !is_repeated {
             let result = verifier.verify(connection, expected).await;
             self.is_suspect.store(result.is_err(), Ordering::Relaxed);
@@ -253,7 +282,12 @@ impl Endpoint {
 
         // Other requests keep using the channel, unless it proves to lead to another cluster.
         let result = verifier.verify(connection, expected).await;
-        if result.as_ref().err().and_then(wrong_cluster_reason).is_some() {
+        if result
+            .as_ref()
+            .err()
+            .and_then(wrong_cluster_reason)
+            .is_some()
+        {
             self.is_suspect.store(true, Ordering::Relaxed);
         }
         result
@@ -261,8 +295,13 @@ impl Endpoint {
 
     /// Checks the cluster ID of a response. A proxy can switch clusters without a new connection.
     pub fn verify_response(&self, message: &Bytes) -> Result<(), Status> {
-        let expected = self.verifier.as_ref().and_then(|verifier| verifier.expected(true));
-        let Some(expected) = expected else { return Ok(()) };
+        let expected = self
+            .verifier
+            .as_ref()
+            .and_then(|verifier| verifier.expected(true));
+        let Some(expected) = expected else {
+            return Ok(());
+        };
 
         // Every response starts with a header, and this one has nothing else.
         let response: AuthEnableResponse = decode(message.clone())?;
@@ -294,7 +333,10 @@ impl Endpoint {
         let (parts, body) = request.into_parts();
         self.verify(&channel, &parts).await?;
 
-        let result = self.connection.send_on(&channel, Request::from_parts(parts, body)).await;
+        let result = self
+            .connection
+            .send_on(&channel, Request::from_parts(parts, body))
+            .await;
         let response = result.map_err(|error| Status::unavailable(error.to_string()))?;
         self.has_failed.store(false, Ordering::Relaxed);
         let status = Status::from_header_map(response.headers());
@@ -323,8 +365,8 @@ impl Endpoint {
         }
     }
 
-    /// Like [`Self::send`], but gives up after `timeout` without progress if the request is still unsent or
-    /// `can_fail_over` is set.
+    /// Like [`Self::send`], but gives up after `timeout` without progress if the request is still
+    /// unsent or `can_fail_over` is set.
     pub async fn send_with_timeout(
         self: &Arc<Self>,
         timeout: Option<Duration>,
@@ -341,7 +383,8 @@ impl Endpoint {
         tokio::pin!(response);
         let bytes_before = self.received_bytes();
         let outcome = if is_lease_renewal {
-            // Use a fixed timeout: large responses could keep extending an idle timeout until the lease expires.
+            // Use a fixed timeout: large responses could keep extending an idle timeout until the
+            // lease expires.
             tokio::time::timeout(timeout, &mut response).await.ok()
         } else {
             with_idle_timeout(timeout, || self.received_bytes(), &mut response).await
@@ -354,7 +397,10 @@ impl Endpoint {
             self.mark_failed();
         }
         if messages.cancel_if_unsent() || can_fail_over {
-            Err(Status::unavailable(format!("{} does not respond", self.name)))
+            Err(Status::unavailable(format!(
+                "{} does not respond",
+                self.name
+            )))
         } else {
             response.await
         }
@@ -399,7 +445,11 @@ impl Target {
             return Err(DialError::NoPort(name.to_owned()));
         }
         Ok(Self {
-            authority: if is_unix { "localhost".to_owned() } else { address.clone() },
+            authority: if is_unix {
+                "localhost".to_owned()
+            } else {
+                address.clone()
+            },
             address,
             is_unix,
             tls,
@@ -430,7 +480,9 @@ impl Target {
             ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut => true,
             NotFound => self.is_unix,
             // The resolver's errors have no kind of their own.
-            _ => error.to_string().starts_with("failed to lookup address information"),
+            _ => error
+                .to_string()
+                .starts_with("failed to lookup address information"),
         }
     }
 
@@ -470,11 +522,16 @@ mod tests {
 
     #[tokio::test]
     async fn only_an_absent_server_is_silent() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
         let closing = listener.local_addr().expect("an address").to_string();
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
         let stalled_listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let stalled = stalled_listener.local_addr().expect("an address").to_string();
+        let stalled = stalled_listener
+            .local_addr()
+            .expect("an address")
+            .to_string();
 
         for (name, is_silent) in [
             ("127.0.0.1:1", true),
@@ -488,7 +545,9 @@ mod tests {
         }
 
         // The resolver rejects an empty label without a query.
-        let unknown_host = dial::connect_to("a..b:1").await.expect_err("an invalid name");
+        let unknown_host = dial::connect_to("a..b:1")
+            .await
+            .expect_err("an invalid name");
         let target = Target::parse("a..b:1", &DialOptions::default()).expect("an endpoint");
         assert!(target.is_absent(&unknown_host), "{unknown_host}");
 
@@ -496,7 +555,10 @@ mod tests {
         let mut endpoint = Endpoint::new(&closing, &DialOptions::default()).expect("an endpoint");
         endpoint.target.connect().await.expect("a connection");
         endpoint.target.address = "a..b:1".to_owned();
-        let sign = endpoint.sign_of_life().await.expect("the last address is tried");
+        let sign = endpoint
+            .sign_of_life()
+            .await
+            .expect("the last address is tried");
         assert!(sign.ends_with(&format!("at {closing}")), "{sign}");
     }
 

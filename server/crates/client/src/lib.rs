@@ -4,9 +4,10 @@
 //! request ─► Cluster: token, endpoint order, retries ─► endpoint: address, TLS, connection
 //! ```
 //!
-//! An unresponsive endpoint is tried last until it recovers. A request fails over to the next endpoint if it was never
-//! sent, or if a learner or leaderless member rejected it. Idempotent requests are also retried when the response is
-//! lost. As in clientv3, a write whose response is lost is never retried, because it may have been executed.
+//! An unresponsive endpoint is tried last until it recovers. A request fails over to the next
+//! endpoint if it was never sent, or if a learner or leaderless member rejected it. Idempotent
+//! requests are also retried when the response is lost. As in clientv3, a write whose response is
+//! lost is never retried, because it may have been executed.
 //!
 //! With a [`Verifier`], a request also fails over from an endpoint that belongs to another cluster.
 
@@ -67,19 +68,26 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 const ROUNDS_MAX: u32 = 100;
 /// How long a request is retried, unless it is a read that is waiting for a quorum.
 const RETRY_TIME_MAX: Duration = RETRY_BACKOFF.saturating_mul(ROUNDS_MAX);
-/// Timeout for a login. Requests that need a token wait for the login, so a hung login would block them forever if they
-/// have no deadline.
+/// Timeout for a login. Requests that need a token wait for the login, so a hung login would block
+/// them forever if they have no deadline.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries after `AuthOldRevision`.
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
-/// Header that makes a leaderless member reject the request immediately instead of waiting for an election.
+/// Header that makes a leaderless member reject the request immediately instead of waiting for an
+/// election.
 const REQUIRE_LEADER_HEADER: &str = "hasleader";
 const API_VERSION_HEADER: &str = "client-api-version";
 /// End-to-end headers, which a proxy forwards. All others are hop-by-hop.
-const FORWARDED_HEADERS: [&str; 5] =
-    ["token", "authorization", REQUIRE_LEADER_HEADER, API_VERSION_HEADER, "grpc-timeout"];
+const FORWARDED_HEADERS: [&str; 5] = [
+    "token",
+    "authorization",
+    REQUIRE_LEADER_HEADER,
+    API_VERSION_HEADER,
+    "grpc-timeout",
+];
 
-/// Request extension that records the chosen endpoint, and how many bytes it had transferred when it was chosen.
+/// Request extension that records the chosen endpoint, and how many bytes it had transferred when
+/// it was chosen.
 type ChosenEndpoint = Arc<ArcSwapOption<(Arc<Endpoint>, usize)>>;
 
 /// Request extension that allows only one attempt, on the preferred endpoint.
@@ -100,7 +108,8 @@ pub fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
 /// A response, and the endpoint that sent it.
 type RouteResult = Result<(Response<Body>, Arc<Endpoint>), Status>;
 
-/// A client for a cluster. Also usable as the transport of tonic's generated clients. Clones share connections.
+/// A client for a cluster. Also usable as the transport of tonic's generated clients. Clones share
+/// connections.
 ///
 /// ```no_run
 /// # use metastore_proto::etcdserverpb::{StatusRequest, StatusResponse};
@@ -119,7 +128,8 @@ struct Shared {
     /// The round-robin position.
     next_endpoint: AtomicUsize,
     token: Mutex<Option<HeaderValue>>,
-    /// Serializes logins, which are expensive for the cluster. The flag is true once a login has completed.
+    /// Serializes logins, which are expensive for the cluster. The flag is true once a login has
+    /// completed.
     login: tokio::sync::Mutex<bool>,
 }
 
@@ -161,7 +171,8 @@ impl Cluster {
     /// Connects to the first reachable endpoint.
     ///
     /// # Errors
-    /// [`DialError::Connect`] of the last endpoint tried, which is safe to retry, or [`DialError::NoEndpoint`].
+    /// [`DialError::Connect`] of the last endpoint tried, which is safe to retry, or
+    /// [`DialError::NoEndpoint`].
     pub async fn connect(&self) -> Result<(), DialError> {
         let mut last_error = DialError::NoEndpoint;
         for endpoint in self.endpoints_by_preference(None) {
@@ -196,7 +207,9 @@ impl Cluster {
 
             let response = self.send_unary(Some(&endpoint.name), None, request);
             let response = with_idle_timeout(timeout, || endpoint.transferred_bytes(), response);
-            let response = response.await.unwrap_or_else(|| Err(Status::unavailable("timed out")));
+            let response = response
+                .await
+                .unwrap_or_else(|| Err(Status::unavailable("timed out")));
             (endpoint.name.clone(), response.map(drop))
         });
         futures::future::join_all(checks).await
@@ -215,10 +228,15 @@ impl Cluster {
     /// connections are refused or time out, or if the host is unknown or unreachable.
     pub async fn sign_of_life(&self, name: &str) -> Option<String> {
         let endpoints = self.0.endpoints.load_full();
-        endpoints.iter().find(|endpoint| endpoint.name == name)?.sign_of_life().await
+        endpoints
+            .iter()
+            .find(|endpoint| endpoint.name == name)?
+            .sign_of_life()
+            .await
     }
 
-    /// Opens an HTTP/1.1 connection to any endpoint. Returns the connection and the endpoint's `host:port`.
+    /// Opens an HTTP/1.1 connection to any endpoint. Returns the connection and the endpoint's
+    /// `host:port`.
     ///
     /// # Errors
     /// The I/O error of the last endpoint tried, if none is reachable. Safe to retry.
@@ -271,11 +289,13 @@ impl Cluster {
         names.collect()
     }
 
-    /// Makes `name` the only deprioritized endpoint, which is tried after other healthy ones. If `name` is empty, no
-    /// endpoint is deprioritized.
+    /// Makes `name` the only deprioritized endpoint, which is tried after other healthy ones. If
+    /// `name` is empty, no endpoint is deprioritized.
     pub fn deprioritize(&self, name: &str) {
         for endpoint in self.0.endpoints.load().iter() {
-            endpoint.is_deprioritized.store(endpoint.name == name, Ordering::Relaxed);
+            endpoint
+                .is_deprioritized
+                .store(endpoint.name == name, Ordering::Relaxed);
         }
     }
 
@@ -287,16 +307,20 @@ impl Cluster {
     /// Forwards an encoded unary request.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` if no endpoint responded, or `ResourceExhausted` if a message is too large.
-    /// A write may have been executed unless [`is_unsent`] holds.
+    /// The cluster's status, `Unavailable` if no endpoint responded, or `ResourceExhausted` if a
+    /// message is too large. A write may have been executed unless [`is_unsent`] holds.
     pub async fn unary(
         &self,
         path: &str,
         headers: &HeaderMap,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let DialOptions { send_bytes_max, receive_bytes_max, failover_timeout: timeout, .. } =
-            self.0.options;
+        let DialOptions {
+            send_bytes_max,
+            receive_bytes_max,
+            failover_timeout: timeout,
+            ..
+        } = self.0.options;
         if message.len() > send_bytes_max {
             return Err(Status::resource_exhausted(format!(
                 "trying to send message larger than max ({} vs. {send_bytes_max})",
@@ -307,7 +331,10 @@ impl Cluster {
         let response = self.send_unary(None, timeout, request(path, headers, body));
         let response = response.await?;
         if response.len() > receive_bytes_max {
-            Err(metastore_grpc::call::too_large(response.len(), receive_bytes_max))
+            Err(metastore_grpc::call::too_large(
+                response.len(),
+                receive_bytes_max,
+            ))
         } else {
             Ok(response)
         }
@@ -316,8 +343,9 @@ impl Cluster {
     /// Makes a unary call.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` if no endpoint responded, or `Internal` if the response is malformed. After
-    /// `Unavailable`, a write may have been executed unless [`is_unsent`] holds.
+    /// The cluster's status, `Unavailable` if no endpoint responded, or `Internal` if the response
+    /// is malformed. After `Unavailable`, a write may have been executed unless [`is_unsent`]
+    /// holds.
     pub async fn invoke<Req, Resp>(&self, path: &str, message: &Req) -> Result<Resp, Status>
     where
         Req: Message,
@@ -329,7 +357,8 @@ impl Cluster {
     /// Like [`Self::invoke`], but tries `preferred` first, without a failover timeout.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` or `Internal`. A write may have been executed unless [`is_unsent`] holds.
+    /// The cluster's status, `Unavailable` or `Internal`. A write may have been executed unless
+    /// [`is_unsent`] holds.
     pub async fn invoke_at<Req, Resp>(
         &self,
         preferred: Option<&str>,
@@ -341,23 +370,33 @@ impl Cluster {
         Resp: Message + Default,
     {
         let request = request(path, &HeaderMap::new(), one_message(message));
-        let timeout = self.0.options.failover_timeout.filter(|_| preferred.is_none());
+        let timeout = self
+            .0
+            .options
+            .failover_timeout
+            .filter(|_| preferred.is_none());
         decode(self.send_unary(preferred, timeout, request).await?)
     }
 
-    /// Awaits `response` with an idle timeout. Returns `None` once less than 16 KiB arrives per `timeout`.
+    /// Awaits `response` with an idle timeout. Returns `None` once less than 16 KiB arrives per
+    /// `timeout`.
     pub async fn with_idle_timeout<T>(
         &self,
         timeout: Duration,
         response: impl Future<Output = T>,
     ) -> Option<T> {
         let endpoints = self.0.endpoints.load_full();
-        let received_bytes = || endpoints.iter().map(|endpoint| endpoint.received_bytes()).sum();
+        let received_bytes = || {
+            endpoints
+                .iter()
+                .map(|endpoint| endpoint.received_bytes())
+                .sum()
+        };
         with_idle_timeout(timeout, received_bytes, response).await
     }
 
-    /// Like [`Self::invoke`], for a request that cannot fail over once sent. Returns `None` if its endpoint transfers
-    /// less than 16 KiB per `timeout`.
+    /// Like [`Self::invoke`], for a request that cannot fail over once sent. Returns `None` if its
+    /// endpoint transfers less than 16 KiB per `timeout`.
     pub async fn write<Req, Resp>(
         &self,
         timeout: Duration,
@@ -372,17 +411,17 @@ impl Cluster {
         let mut request = request(path, &HeaderMap::new(), one_message(message));
         request.extensions_mut().insert(chosen.clone());
         let bytes = || {
-            chosen
-                .load()
-                .as_deref()
-                .map_or(0, |(endpoint, before)| endpoint.transferred_bytes() - before)
+            chosen.load().as_deref().map_or(0, |(endpoint, before)| {
+                endpoint.transferred_bytes() - before
+            })
         };
         let response = self.send_unary(None, self.0.options.failover_timeout, request);
         let response = with_idle_timeout(timeout, bytes, response).await?;
         Some(response.and_then(decode))
     }
 
-    /// Renews a lease, failing over after `timeout` or the configured failover timeout, whichever is shorter.
+    /// Renews a lease, failing over after `timeout` or the configured failover timeout, whichever
+    /// is shorter.
     ///
     /// # Errors
     /// The cluster's status, or `Unavailable` if no endpoint responded. Safe to retry.
@@ -393,7 +432,8 @@ impl Cluster {
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let path = rpc::LEASE_KEEP_ALIVE.path();
         let timeout = timeout.min(self.0.options.failover_timeout.unwrap_or(timeout));
-        // Keep the request stream open: etcd's gRPC proxy discards the renewal if the stream ends first.
+        // Keep the request stream open: etcd's gRPC proxy discards the renewal if the stream ends
+        // first.
         let (message, _keep_open) = open_ended_body(&LeaseKeepAliveRequest { id });
         let request = request(path, &HeaderMap::new(), message);
         decode(self.send_unary(None, Some(timeout), request).await?)
@@ -437,7 +477,8 @@ impl Cluster {
     /// Opens a server-streaming or bidirectional call.
     ///
     /// # Errors
-    /// The cluster's status, or `Unavailable` if no endpoint responded. Reopen the stream if the RPC is idempotent.
+    /// The cluster's status, or `Unavailable` if no endpoint responded. Reopen the stream if the
+    /// RPC is idempotent.
     pub async fn stream(
         &self,
         path: &str,
@@ -450,17 +491,20 @@ impl Cluster {
         Ok(response)
     }
 
-    /// Gets a token if a password is configured and authentication is enabled. Requests also do this on demand.
+    /// Gets a token if a password is configured and authentication is enabled. Requests also do
+    /// this on demand.
     ///
     /// # Errors
-    /// `InvalidArgument` for a wrong password, `Unknown` for an unreadable password file, or `Unavailable` (retry).
+    /// `InvalidArgument` for a wrong password, `Unknown` for an unreadable password file, or
+    /// `Unavailable` (retry).
     pub async fn log_in(&self) -> Result<(), Status> {
         let token = self.0.token.lock().clone();
         self.renew_token(&token).await?;
         Ok(())
     }
 
-    /// Logs in to replace the token `old`, unless it was already replaced. Returns whether there is a new token.
+    /// Logs in to replace the token `old`, unless it was already replaced. Returns whether there is
+    /// a new token.
     async fn renew_token(&self, old: &Option<HeaderValue>) -> Result<bool, Status> {
         let Some(credentials) = &self.0.options.credentials else {
             return Ok(false);
@@ -476,7 +520,13 @@ impl Cluster {
         let request = request(path, &HeaderMap::new(), one_message(&login));
         let (parts, body) = request.into_parts();
         let messages = ReplayBuffer::new(body);
-        let attempt = self.route(None, self.0.options.failover_timeout, &parts, &messages, true);
+        let attempt = self.route(
+            None,
+            self.0.options.failover_timeout,
+            &parts,
+            &messages,
+            true,
+        );
         let attempt = tokio::time::timeout(LOGIN_TIMEOUT, attempt).await;
         let attempt = attempt.unwrap_or_else(|_| Err(Status::unavailable("the login timed out")));
         let response = match attempt {
@@ -495,8 +545,9 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Sends a request with the token, retrying once if the token needs renewing. With `is_unary`, waits for the full
-    /// response and treats a truncated one as lost. Otherwise returns as soon as the stream starts.
+    /// Sends a request with the token, retrying once if the token needs renewing. With `is_unary`,
+    /// waits for the full response and treats a truncated one as lost. Otherwise returns as
+    /// soon as the stream starts.
     fn send<'a>(
         &'a self,
         preferred: Option<&'a str>,
@@ -507,7 +558,8 @@ impl Cluster {
         let (mut parts, body) = request.into_parts();
         let messages = ReplayBuffer::new(body);
         async move {
-            // Log in first: without a token, the cluster would run the request as the client certificate's user.
+            // Log in first: without a token, the cluster would run the request as the client
+            // certificate's user.
             let may_log_in = self.0.options.credentials.is_some() && self.0.token.lock().is_none();
             if may_log_in && !*self.0.login.lock().await {
                 self.renew_token(&None).await?;
@@ -573,16 +625,22 @@ impl Cluster {
             let requires_leader = path == rpc::WATCH.path() || skip_leaderless && count > 1;
             for (position, endpoint) in endpoints.into_iter().enumerate() {
                 if let Some(chosen) = parts.extensions.get::<ChosenEndpoint>() {
-                    chosen.store(Some(Arc::new((endpoint.clone(), endpoint.transferred_bytes()))));
+                    chosen.store(Some(Arc::new((
+                        endpoint.clone(),
+                        endpoint.transferred_bytes(),
+                    ))));
                 }
                 let mut request = Request::from_parts(parts.clone(), messages.next_attempt());
                 let headers = request.headers_mut();
-                headers.entry(API_VERSION_HEADER).or_insert(HeaderValue::from_static("3.7"));
+                headers
+                    .entry(API_VERSION_HEADER)
+                    .or_insert(HeaderValue::from_static("3.7"));
                 if requires_leader {
                     headers.insert(REQUIRE_LEADER_HEADER, HeaderValue::from_static("true"));
                 }
-                // On the last endpoint, a unary call keeps waiting past the failover timeout. A stream is allowed to
-                // time out even on the last endpoint, because the caller will reopen the stream.
+                // On the last endpoint, a unary call keeps waiting past the failover timeout. A
+                // stream is allowed to time out even on the last endpoint, because
+                // the caller will reopen the stream.
                 let can_fail_over = may_retry && (position + 1 < count || !is_unary);
                 let response =
                     endpoint.send_with_timeout(timeout, request, is_unary, messages, can_fail_over);
@@ -623,7 +681,8 @@ impl Cluster {
                 continue;
             }
             rounds += 1;
-            // Without a quorum, one round can outlast the deadline, so limit the number of rounds instead.
+            // Without a quorum, one round can outlast the deadline, so limit the number of rounds
+            // instead.
             let waits_for_quorum = may_retry && timeout.is_none() && any_reachable;
             if Instant::now() >= deadline && (!waits_for_quorum || rounds >= ROUNDS_MAX) {
                 return Err(last_error);
@@ -662,7 +721,8 @@ pub struct ClusterWatch {
     endpoint: Arc<Endpoint>,
     can_fail_over: bool,
     _watch_ref: Arc<()>,
-    /// Dropping this ends the request stream. Dropping only the responses would leave the watch running on the member.
+    /// Dropping this ends the request stream. Dropping only the responses would leave the watch
+    /// running on the member.
     _keep_open: oneshot::Sender<()>,
 }
 
@@ -670,7 +730,8 @@ impl ClusterWatch {
     /// The next response.
     ///
     /// # Errors
-    /// The cluster's status, or `Unavailable` if the watch ended or its endpoint is unresponsive. Open a new watch.
+    /// The cluster's status, or `Unavailable` if the watch ended or its endpoint is unresponsive.
+    /// Open a new watch.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         let message = tokio::select! {
             biased;
@@ -686,7 +747,10 @@ impl ClusterWatch {
 }
 
 fn new_endpoints(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, DialError> {
-    names.iter().map(|name| Endpoint::new(name, options).map(Arc::new)).collect()
+    names
+        .iter()
+        .map(|name| Endpoint::new(name, options).map(Arc::new))
+        .collect()
 }
 
 fn token_header(token: &str) -> Result<HeaderValue, DialError> {
@@ -721,12 +785,15 @@ mod tests {
     /// Chooses a fake member's response from the request headers. `None`: the connection breaks.
     type Behavior = fn(&Parts) -> Option<Status>;
 
-    /// Starts a fake member that reads each request and responds as `behavior` says. Returns its endpoint.
+    /// Starts a fake member that reads each request and responds as `behavior` says. Returns its
+    /// endpoint.
     async fn start_fake_member(behavior: Behavior) -> String {
         serve(move |request| async move {
             let (parts, body) = request.into_parts();
             body.collect().await.expect("a request");
-            behavior(&parts).map(response).ok_or_else(|| io::Error::other("lost"))
+            behavior(&parts)
+                .map(response)
+                .ok_or_else(|| io::Error::other("lost"))
         })
         .await
     }
@@ -752,8 +819,10 @@ mod tests {
         if status.code() != tonic::Code::Ok {
             return status.into_http();
         }
-        let message =
-            frame::encode(&AuthenticateResponse { token: "new".to_owned(), ..Default::default() });
+        let message = frame::encode(&AuthenticateResponse {
+            token: "new".to_owned(),
+            ..Default::default()
+        });
         let end = trailers(&status).expect("an encodable status");
         let frames = [Frame::data(message), Frame::trailers(end)].map(Ok::<_, Infallible>);
         Response::new(Body::new(StreamBody::new(stream::iter(frames))))
@@ -771,11 +840,14 @@ mod tests {
         };
         let endpoints: Vec<String> = members.iter().map(|name| (*name).clone()).collect();
         let cluster = Cluster::new(&endpoints, options).expect("endpoints");
-        // Connect first: on a busy machine, connecting may take longer than the request's retry deadline.
+        // Connect first: on a busy machine, connecting may take longer than the request's retry
+        // deadline.
         for endpoint in cluster.0.endpoints.load_full().iter() {
             while endpoint.name != CLOSED && endpoint.connection.open().await.is_err() {}
         }
-        cluster.unary(rpc.path(), &HeaderMap::new(), Bytes::new()).await
+        cluster
+            .unary(rpc.path(), &HeaderMap::new(), Bytes::new())
+            .await
     }
 
     #[tokio::test]
@@ -806,10 +878,17 @@ mod tests {
         assert!(response.is_ok(), "{response:?}");
         let electing = start_fake_member(|parts| {
             let is_rejected = parts.headers.contains_key(REQUIRE_LEADER_HEADER);
-            Some(if is_rejected { EtcdError::NoLeader.into() } else { Status::ok("") })
+            Some(if is_rejected {
+                EtcdError::NoLeader.into()
+            } else {
+                Status::ok("")
+            })
         });
         let response = call(&[&electing.await, &CLOSED.to_owned()], &rpc::PUT).await;
-        assert!(response.is_ok(), "must retry without `hasleader`: {response:?}");
+        assert!(
+            response.is_ok(),
+            "must retry without `hasleader`: {response:?}"
+        );
         let response = call(&[&learner], &rpc::PUT).await;
         let rejection = response.expect_err("there is no other member");
         assert!(is_rejected_by_learner(&rejection), "{rejection}");
@@ -836,21 +915,38 @@ mod tests {
                 return std::future::pending().await;
             }
             let events = || Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; 64 * 1024])));
-            Ok(Response::new(Body::new(StreamBody::new(stream::repeat_with(events)))))
+            Ok(Response::new(Body::new(StreamBody::new(
+                stream::repeat_with(events),
+            ))))
         });
         let idle = serve(|_| async {
-            let renewed = frame::encode(&LeaseKeepAliveResponse { id: 7, ..Default::default() });
+            let renewed = frame::encode(&LeaseKeepAliveResponse {
+                id: 7,
+                ..Default::default()
+            });
             Ok(Response::new(Body::new(Full::new(renewed))))
         });
-        let options = DialOptions { round_robin: false, ..DialOptions::default() };
+        let options = DialOptions {
+            round_robin: false,
+            ..DialOptions::default()
+        };
         let cluster = Cluster::new(&[busy.await, idle.await], options).expect("endpoints");
-        let watch = cluster.stream(rpc::WATCH.path(), &HeaderMap::new(), Body::empty()).await;
+        let watch = cluster
+            .stream(rpc::WATCH.path(), &HeaderMap::new(), Body::empty())
+            .await;
         let mut events = watch.expect("a watch").into_body();
         tokio::spawn(async move { while events.frame().await.is_some() {} });
         let renewal = cluster.renew_lease(LeaseId(7), Duration::from_secs(1));
         let renewed = tokio::time::timeout(Duration::from_secs(30), renewal).await;
-        assert_eq!(renewed.expect("the renewal ends").expect("it succeeds").id, 7);
-        assert!(!cluster.0.endpoints.load()[0].has_failed.load(Ordering::Relaxed));
+        assert_eq!(
+            renewed.expect("the renewal ends").expect("it succeeds").id,
+            7
+        );
+        assert!(
+            !cluster.0.endpoints.load()[0]
+                .has_failed
+                .load(Ordering::Relaxed)
+        );
     }
 
     #[tokio::test]
@@ -868,7 +964,8 @@ mod tests {
         assert!(response.is_ok(), "{response:?}");
     }
 
-    /// Without a token, a member identifies the user by the certificate, and that user may have fewer permissions.
+    /// Without a token, a member identifies the user by the certificate, and that user may have
+    /// fewer permissions.
     #[tokio::test]
     async fn a_user_with_a_password_logs_in_before_the_first_request() {
         let member = start_fake_member(|parts| {
@@ -889,7 +986,10 @@ mod tests {
         let cluster = Cluster::new(&names, DialOptions::default()).expect("endpoints");
         let order = || -> Vec<_> {
             let endpoints = cluster.endpoints_by_preference(None);
-            endpoints.iter().map(|endpoint| endpoint.name.clone()).collect()
+            endpoints
+                .iter()
+                .map(|endpoint| endpoint.name.clone())
+                .collect()
         };
         assert_eq!(order(), ["a:1", "b:1", "c:1"]);
         assert_eq!(order(), ["b:1", "c:1", "a:1"]);
@@ -916,8 +1016,10 @@ mod tests {
         for name in ["token", "te", "grpc-encoding", "user-agent", "hasleader"] {
             headers.insert(name, HeaderValue::from_static("x"));
         }
-        let mut names: Vec<_> =
-            forwarded_headers(&headers).keys().map(|name| name.to_string()).collect();
+        let mut names: Vec<_> = forwarded_headers(&headers)
+            .keys()
+            .map(|name| name.to_string())
+            .collect();
         names.sort_unstable();
         assert_eq!(names, ["hasleader", "token"]);
     }

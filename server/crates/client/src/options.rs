@@ -13,7 +13,8 @@ use crate::verifier::Verifier;
 pub struct DialOptions {
     /// TLS for all endpoints except `http://` ones. `None`: only `https://` endpoints use TLS.
     pub tls: Option<ClientTls>,
-    /// The client's credentials. The resulting token overrides any token in a request that a proxy forwards.
+    /// The client's credentials. The resulting token overrides any token in a request that a proxy
+    /// forwards.
     pub credentials: Option<Credentials>,
     /// Timeout for establishing a connection.
     pub dial_timeout: Duration,
@@ -27,10 +28,11 @@ pub struct DialOptions {
     pub send_bytes_max: usize,
     /// Maximum size of a response returned by [`crate::Cluster::unary`].
     pub receive_bytes_max: usize,
-    /// Fail over to another endpoint after this long without a response, if the request is safe to resend. `None`
-    /// disables the timeout.
+    /// Fail over to another endpoint after this long without a response, if the request is safe to
+    /// resend. `None` disables the timeout.
     pub failover_timeout: Option<Duration>,
-    /// Whether to balance requests round robin. Otherwise the first responsive endpoint gets all of them.
+    /// Whether to balance requests round robin. Otherwise the first responsive endpoint gets all
+    /// of them.
     pub round_robin: bool,
     /// Restricts the client to one cluster. `None`: every endpoint is trusted.
     pub verifier: Option<Arc<dyn Verifier>>,

@@ -1,4 +1,5 @@
-//! Drives the state machine. One OS thread applies entries, installs snapshots and notifies proposers, in order.
+//! Drives the state machine. One OS thread applies entries, installs snapshots and notifies
+//! proposers, in order.
 //!
 //! ```text
 //! openraft's worker ── chunks ──> apply thread ── StateMachine::apply ── responders
@@ -39,17 +40,19 @@ use crate::state_machine::{
     StateMachine, StateMachineError,
 };
 
-/// Maximum entries per call to [`StateMachine::apply`]. The entries of one call form a chunk. Applying delays readers
-/// and heartbeats by at most one chunk.
+/// Maximum entries per call to [`StateMachine::apply`]. The entries of one call form a chunk.
+/// Applying delays readers and heartbeats by at most one chunk.
 const CHUNK_ENTRIES_MAX: usize = 256;
 /// Payload size at which a chunk is full.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Chunks read ahead of the apply thread.
 const CHUNKS_IN_FLIGHT_MAX: usize = 4;
-/// Maximum entries applied inline on the Raft thread if the machine has more than two CPUs. Applying this many costs
-/// about as much as the two context switches needed to hand them to the apply thread.
+/// Maximum entries applied inline on the Raft thread if the machine has more than two CPUs.
+/// Applying this many costs about as much as the two context switches needed to hand them to the
+/// apply thread.
 const INLINE_ENTRIES_MAX: usize = 8;
-/// Maximum virtual time for a simulated snapshot install. It exceeds the simulation's election timeout.
+/// Maximum virtual time for a simulated snapshot install. It exceeds the simulation's election
+/// timeout.
 const SIMULATED_INSTALL_MAX: Duration = Duration::from_millis(400);
 
 /// Reports the first fatal error to the application.
@@ -60,7 +63,10 @@ pub(crate) struct FatalReporter {
 
 impl FatalReporter {
     pub(crate) fn new(handler: Arc<dyn PeerHandler>) -> Self {
-        Self { handler, reported: AtomicBool::new(false) }
+        Self {
+            handler,
+            reported: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn report(&self, message: String) {
@@ -89,7 +95,8 @@ impl FatalReporter {
     }
 }
 
-/// The term of the last applied entry. Comparing two such values can prove that a proposal was dropped.
+/// The term of the last applied entry. Comparing two such values can prove that a proposal was
+/// dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppliedTerm {
     /// Term of the last applied entry.
@@ -109,8 +116,9 @@ impl AppliedTerm {
         self.snapshot_count != earlier.snapshot_count
     }
 
-    /// Whether an entry of a later term has been applied since `earlier`, with no snapshot in between. If so, every
-    /// committed entry of the earlier term has been applied locally and its proposer notified.
+    /// Whether an entry of a later term has been applied since `earlier`, with no snapshot in
+    /// between. If so, every committed entry of the earlier term has been applied locally and
+    /// its proposer notified.
     pub fn is_after(self, earlier: Self) -> bool {
         self.term > earlier.term && !self.has_snapshot_since(earlier)
     }
@@ -132,11 +140,13 @@ pub(crate) struct AppliedWatermark {
 }
 
 impl AppliedWatermark {
-    /// Advances the applied position to `position`, never backwards, and wakes the readers that were waiting for it or
-    /// for an earlier position.
+    /// Advances the applied position to `position`, never backwards, and wakes the readers that
+    /// were waiting for it or for an earlier position.
     pub(crate) fn publish(&self, position: LogPosition) {
-        // Store the index first, so that a reader that sees the new term also sees an index from that term.
-        self.next_index.fetch_max(position.index.0 + 1, Ordering::SeqCst);
+        // Store the index first, so that a reader that sees the new term also sees an index from
+        // that term.
+        self.next_index
+            .fetch_max(position.index.0 + 1, Ordering::SeqCst);
         self.term.fetch_max(position.term.0, Ordering::SeqCst);
         if self.waiter_count.load(Ordering::SeqCst) == 0 {
             return;
@@ -157,7 +167,10 @@ impl AppliedWatermark {
     pub(crate) fn term(&self) -> AppliedTerm {
         // Load the term first: a reader that sees a snapshot's term must also see the snapshot.
         let term = Term(self.term.load(Ordering::SeqCst));
-        AppliedTerm { term, snapshot_count: self.snapshot_count.load(Ordering::SeqCst) }
+        AppliedTerm {
+            term,
+            snapshot_count: self.snapshot_count.load(Ordering::SeqCst),
+        }
     }
 
     /// Payload bytes passed to the state machine since startup.
@@ -168,7 +181,10 @@ impl AppliedWatermark {
     pub(crate) fn position(&self) -> Option<LogPosition> {
         let term = self.term.load(Ordering::SeqCst);
         let next = self.next_index.load(Ordering::SeqCst);
-        next.checked_sub(1).map(|index| LogPosition { term: Term(term), index: LogIndex(index) })
+        next.checked_sub(1).map(|index| LogPosition {
+            term: Term(term),
+            index: LogIndex(index),
+        })
     }
 
     pub(crate) fn index(&self) -> Option<u64> {
@@ -187,14 +203,18 @@ impl AppliedWatermark {
             let mut waiters = self.waiters.lock();
             waiters.insert(key, sender);
             self.waiter_count.store(waiters.len(), Ordering::SeqCst);
-            // Check again after registering: either we see the new index, or the publisher sees the waiter.
+            // Check again after registering: either we see the new index, or the publisher sees the
+            // waiter.
             if self.next_index.load(Ordering::SeqCst) > index {
                 waiters.remove(&key);
                 self.waiter_count.store(waiters.len(), Ordering::SeqCst);
                 return;
             }
         }
-        let _guard = WaiterGuard { watermark: self, key };
+        let _guard = WaiterGuard {
+            watermark: self,
+            key,
+        };
         if receiver.await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -211,14 +231,22 @@ impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         let mut waiters = self.watermark.waiters.lock();
         if waiters.remove(&self.key).is_some() {
-            self.watermark.waiter_count.store(waiters.len(), Ordering::SeqCst);
+            self.watermark
+                .waiter_count
+                .store(waiters.len(), Ordering::SeqCst);
         }
     }
 }
 
 enum Job {
-    Apply { entries: Vec<CommittedEntry>, memberships: Vec<Bytes> },
-    Install { directory: Arc<Path>, applied: AppliedState },
+    Apply {
+        entries: Vec<CommittedEntry>,
+        memberships: Vec<Bytes>,
+    },
+    Install {
+        directory: Arc<Path>,
+        applied: AppliedState,
+    },
 }
 
 type ResultSender = oneshot::Sender<Result<(), StateMachineError>>;
@@ -240,12 +268,18 @@ enum ApplyExecutor {
 }
 
 impl ApplyExecutor {
-    /// Whether to run this job in the calling task. To preserve order, never while the thread has unfinished jobs.
+    /// Whether to run this job in the calling task. To preserve order, never while the thread has
+    /// unfinished jobs.
     fn is_inline(&self, job: &Job) -> bool {
         match (self, job) {
             (Self::Inline, _) => true,
             (
-                Self::Thread { pending_jobs, single_member, inline_entries_max, .. },
+                Self::Thread {
+                    pending_jobs,
+                    single_member,
+                    inline_entries_max,
+                    ..
+                },
                 Job::Apply { entries, .. },
             ) => {
                 entries.len() <= *inline_entries_max
@@ -272,15 +306,22 @@ impl Applier {
         }
         let _reporter = PanicReporter(self.fatal.clone(), "the state machine");
         let result = match job {
-            Job::Apply { entries, memberships } => {
+            Job::Apply {
+                entries,
+                memberships,
+            } => {
                 let _batch = Batch::begin();
                 let last = entries.last().map(|entry| entry.position);
-                self.state_machine.apply(entries, memberships).map(|()| last)
+                self.state_machine
+                    .apply(entries, memberships)
+                    .map(|()| last)
             }
             Job::Install { directory, applied } => {
                 let last = applied.position;
                 self.watermark.snapshot_count.fetch_add(1, Ordering::SeqCst);
-                self.state_machine.install_snapshot(&directory, applied).map(|()| last)
+                self.state_machine
+                    .install_snapshot(&directory, applied)
+                    .map(|()| last)
             }
         };
         match result {
@@ -292,7 +333,8 @@ impl Applier {
             }
             Err(error) => {
                 self.failure.get_or_init(|| error.to_string());
-                self.fatal.report(format!("the state machine failed: {error}"));
+                self.fatal
+                    .report(format!("the state machine failed: {error}"));
                 Err(error)
             }
         }
@@ -341,7 +383,8 @@ impl StateMachineAdapter {
         let thread = std::thread::Builder::new().name("apply".into()).spawn({
             let pending_jobs = pending_jobs.clone();
             move || {
-                // This channel parks an idle thread at once. Spinning first would cost 3% of the server's CPU time.
+                // This channel parks an idle thread at once. Spinning first would cost 3% of the
+                // server's CPU time.
                 while let Some((job, done)) = receiver.blocking_recv() {
                     let result = applier.run(job);
                     pending_jobs.fetch_sub(1, Ordering::Release);
@@ -356,8 +399,9 @@ impl StateMachineAdapter {
             pending_jobs,
             single_member: adapter.single_member.clone(),
             inline_entries_max: match cores {
-                // With two CPUs, the thread that serves clients uses one CPU and the Raft thread uses the other, so
-                // handing entries to a third thread gains nothing.
+                // With two CPUs, the thread that serves clients uses one CPU and the Raft thread
+                // uses the other, so handing entries to a third thread gains
+                // nothing.
                 ..=2 => usize::MAX,
                 _ => INLINE_ENTRIES_MAX,
             },
@@ -392,8 +436,8 @@ impl StateMachineAdapter {
         }
     }
 
-    /// Set while the cluster has a single member. No follower needs heartbeats then, so the Raft thread can apply
-    /// inline, which saves two context switches per write.
+    /// Set while the cluster has a single member. No follower needs heartbeats then, so the Raft
+    /// thread can apply inline, which saves two context switches per write.
     pub(crate) fn single_member(&self) -> Arc<AtomicBool> {
         self.single_member.clone()
     }
@@ -405,7 +449,9 @@ impl StateMachineAdapter {
     async fn submit(&self, job: Job) -> oneshot::Receiver<Result<(), StateMachineError>> {
         let (done, result) = oneshot::channel();
         match &self.executor {
-            ApplyExecutor::Thread { jobs, pending_jobs, .. } if !self.executor.is_inline(&job) => {
+            ApplyExecutor::Thread {
+                jobs, pending_jobs, ..
+            } if !self.executor.is_inline(&job) => {
                 pending_jobs.fetch_add(1, Ordering::Relaxed);
                 // Fails only if the thread has exited. The caller then gets an error from `result`.
                 let _ = jobs.send((job, done)).await;
@@ -500,7 +546,9 @@ impl Chunk {
         let command = entry.payload.command();
         let bytes = command.as_ref().map_or(0, Bytes::len);
         self.bytes += bytes;
-        watermark.payload_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        watermark
+            .payload_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
         let payload = match (entry.payload.membership(), command) {
             (Some(membership), command) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
@@ -529,8 +577,15 @@ impl Chunk {
     }
 
     fn take_job(&mut self) -> Job {
-        let Self { entries, memberships, bytes: _ } = std::mem::take(self);
-        Job::Apply { entries, memberships }
+        let Self {
+            entries,
+            memberships,
+            bytes: _,
+        } = std::mem::take(self);
+        Job::Apply {
+            entries,
+            memberships,
+        }
     }
 }
 
@@ -605,9 +660,10 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         wait_for_job(self.submit(job).await).await
     }
 
-    /// Returns the latest snapshot. A follower also needs the log entries after the snapshot, so one older than
-    /// the first log entry is useless and is rebuilt. That happens if the member crashed between installing a snapshot
-    /// and saving it as its own latest snapshot, or ran an older version that did not save it.
+    /// Returns the latest snapshot. A follower also needs the log entries after the snapshot, so
+    /// one older than the first log entry is useless and is rebuilt. That happens if the member
+    /// crashed between installing a snapshot and saving it as its own latest snapshot, or ran
+    /// an older version that did not save it.
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFiles>>, io::Error> {
@@ -656,7 +712,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let state_machine = self.state_machine.clone();
         let files =
             run_blocking(move || state_machine.build_snapshot().map_err(io::Error::other)).await;
-        self.counters.snapshots_built.fetch_add(1, Ordering::Relaxed);
+        self.counters
+            .snapshots_built
+            .fetch_add(1, Ordering::Relaxed);
         to_openraft_snapshot(files?)
     }
 }

@@ -1,7 +1,8 @@
 //! Backpressure on proposals when the disk or the followers fall behind.
 //!
-//! Appending to the Raft log never blocks, and the member exits if the log's write queue grows too large. So proposals
-//! wait before they enter the Raft core. As in etcd, clients see higher latency, then `request timed out`.
+//! Appending to the Raft log never blocks, and the member exits if the log's write queue grows too
+//! large. So proposals wait before they enter the Raft core. As in etcd, clients see higher
+//! latency, then `request timed out`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +23,17 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct ProposalLimiter {
     log: Arc<dyn EntryLog>,
     bytes_max: usize,
-    /// Remaining byte budget. A proposal releases its share when it completes, not when its client cancels, because
-    /// the core still holds the command.
+    /// Remaining byte budget. A proposal releases its share when it completes, not when its client
+    /// cancels, because the core still holds the command.
     budget: Arc<Semaphore>,
-    /// Held by the first waiting proposal, so that only one polls the log. Stores the time of the last warning.
+    /// Held by the first waiting proposal, so that only one polls the log. Stores the time of the
+    /// last warning.
     head_of_line: Mutex<Option<Instant>>,
 }
 
 impl ProposalLimiter {
-    /// `bytes_max`: see [`ConsensusOptions::in_flight_bytes_max`](crate::ConsensusOptions::in_flight_bytes_max).
+    /// `bytes_max`: see
+    /// [`ConsensusOptions::in_flight_bytes_max`](crate::ConsensusOptions::in_flight_bytes_max).
     pub(crate) fn new(log: Arc<dyn EntryLog>, bytes_max: usize) -> Self {
         let bytes_max = bytes_max.clamp(1, u32::MAX as usize);
         Self {
@@ -41,9 +44,11 @@ impl ProposalLimiter {
         }
     }
 
-    /// Waits until a command of this size may enter the Raft core. Hold the permit until the command completes.
+    /// Waits until a command of this size may enter the Raft core. Hold the permit until the
+    /// command completes.
     pub(crate) async fn acquire(&self, command_bytes: usize) -> OwnedSemaphorePermit {
-        // A command that exceeds the budget takes all of it, so no other proposal runs concurrently.
+        // A command that exceeds the budget takes all of it, so no other proposal runs
+        // concurrently.
         let bytes = (command_bytes + PROPOSAL_OVERHEAD_BYTES).min(self.bytes_max) as u32;
         if !self.disk_is_behind()
             && let Ok(permit) = self.budget.clone().try_acquire_many_owned(bytes)

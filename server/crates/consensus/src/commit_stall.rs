@@ -1,8 +1,8 @@
 //! Detects a leader that can reach a quorum but cannot commit.
 //!
-//! Raft's CheckQuorum misses this case: heartbeats are small and use separate connections, so they can get through
-//! while appends fail. A slow link or disk is not treated as a stall, because it delays commits without failing
-//! replication.
+//! Raft's CheckQuorum misses this case: heartbeats are small and use separate connections, so they
+//! can get through while appends fail. A slow link or disk is not treated as a stall, because it
+//! delays commits without failing replication.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -16,8 +16,8 @@ use crate::options::ConsensusOptions;
 use crate::raft_types::{RaftVote, log_id};
 use crate::state_machine::LogPosition;
 
-/// The leader steps down after this many election timeouts without a commit. This exceeds the timeout for connecting to
-/// a peer, which is four election timeouts.
+/// The leader steps down after this many election timeouts without a commit. This exceeds the
+/// timeout for connecting to a peer, which is four election timeouts.
 const STALL_ELECTION_TIMEOUTS: u32 = 5;
 /// How many election timeouts a former leader waits before it campaigns again.
 const CAMPAIGN_DELAY_ELECTION_TIMEOUTS: u32 = 3;
@@ -28,10 +28,11 @@ const FAILURES_MIN: u64 = 2;
 struct Stall {
     term: u64,
     committed: Option<LogPosition>,
-    /// Heartbeat intervals so far. Counting ticks excludes time during which the process was paused.
+    /// Heartbeat intervals so far. Counting ticks excludes time during which the process was
+    /// paused.
     ticks: u32,
-    /// Whether the leader lease was ever valid during the stall, which shows that a quorum responded on the append
-    /// connections.
+    /// Whether the leader lease was ever valid during the stall, which shows that a quorum
+    /// responded on the append connections.
     had_lease: bool,
     /// Each voter's replication failure count at the start of the stall.
     initial_failures: BTreeMap<u64, u64>,
@@ -41,7 +42,8 @@ struct Stall {
 pub(crate) struct CommitStallDetector(Option<Stall>);
 
 impl CommitStallDetector {
-    /// Call once per heartbeat interval. Returns the current term if this leader is stalled and must step down.
+    /// Call once per heartbeat interval. Returns the current term if this leader is stalled and
+    /// must step down.
     pub(crate) fn tick(
         &mut self,
         options: &ConsensusOptions,
@@ -57,8 +59,15 @@ impl CommitStallDetector {
             return None;
         }
         let membership = leadership.membership();
-        let failures = |voter| counters.peer(voter).replication_failures.load(Ordering::Relaxed);
-        let others = membership.voter_ids().filter(|voter| *voter != options.member_id.0);
+        let failures = |voter| {
+            counters
+                .peer(voter)
+                .replication_failures
+                .load(Ordering::Relaxed)
+        };
+        let others = membership
+            .voter_ids()
+            .filter(|voter| *voter != options.member_id.0);
         let mut stall = previous
             .filter(|stall| (stall.term, stall.committed) == (role.term, committed))
             .unwrap_or_else(|| Stall {
@@ -84,7 +93,8 @@ impl CommitStallDetector {
     }
 }
 
-/// Steps down as leader of `term`. openraft has no API for this, so we vote for another member in the next term.
+/// Steps down as leader of `term`. openraft has no API for this, so we vote for another member in
+/// the next term.
 pub(crate) async fn step_down(
     term: u64,
     options: &ConsensusOptions,
@@ -93,13 +103,19 @@ pub(crate) async fn step_down(
     contact: &ContactTracker,
 ) {
     let membership = leadership.membership();
-    let Some(other) = membership.voter_ids().find(|voter| *voter != options.member_id.0) else {
+    let Some(other) = membership
+        .voter_ids()
+        .find(|voter| *voter != options.member_id.0)
+    else {
         return;
     };
-    tracing::warn!(term, "stepping down: a quorum responds to heartbeats, but appends fail");
+    tracing::warn!(
+        term,
+        "stepping down: a quorum responds to heartbeats, but appends fail"
+    );
     contact.delay_election(options.election_timeout * CAMPAIGN_DELAY_ELECTION_TIMEOUTS);
-    // Pretend that the candidate's last entry is from the next term, because openraft only votes for a candidate whose
-    // log is up to date.
+    // Pretend that the candidate's last entry is from the next term, because openraft only votes
+    // for a candidate whose log is up to date.
     let mut request = VoteRequest::new(RaftVote::new(term + 1, other), Some(log_id(term + 1, 0)));
     request.leadership_transfer_from = Some(RaftVote::new_committed(term, options.member_id.0));
     // Fails only when the core has stopped.

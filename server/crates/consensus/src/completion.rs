@@ -1,8 +1,9 @@
 //! Oneshot channels with batched cross-thread wakeups.
 //!
-//! Waking a task on another thread costs a system call and a context switch, and tasks woken one at a time also write
-//! to their sockets one at a time. So a sender does not wake the receiver directly. It puts the waker in the
-//! [`Mailbox`] of the receiver's thread. That thread is woken once per batch and then wakes its own tasks.
+//! Waking a task on another thread costs a system call and a context switch, and tasks woken one at
+//! a time also write to their sockets one at a time. So a sender does not wake the receiver
+//! directly. It puts the waker in the [`Mailbox`] of the receiver's thread. That thread is woken
+//! once per batch and then wakes its own tasks.
 //!
 //! ```text
 //! apply thread ── Batch: response, response, response ──> Mailbox ── one wake-up ──> client thread ──> tasks
@@ -44,11 +45,16 @@ struct MailboxState {
 }
 
 impl Mailbox {
-    /// Installs a mailbox on this thread. Call it inside the thread's current-thread runtime. Channels created on this
-    /// thread use the mailbox for as long as the runtime lives.
+    /// Installs a mailbox on this thread. Call it inside the thread's current-thread runtime.
+    /// Channels created on this thread use the mailbox for as long as the runtime lives.
     pub fn install() {
-        let mailbox = Arc::new(Self { state: Mutex::default() });
-        tokio::spawn(DrainTask { mailbox: mailbox.clone(), draining: Vec::new() });
+        let mailbox = Arc::new(Self {
+            state: Mutex::default(),
+        });
+        tokio::spawn(DrainTask {
+            mailbox: mailbox.clone(),
+            draining: Vec::new(),
+        });
         MAILBOX.with(|current| *current.borrow_mut() = Some(mailbox));
     }
 
@@ -163,9 +169,16 @@ pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
 pub fn channel_with_permit<T>(permit: Option<OwnedSemaphorePermit>) -> (Sender<T>, Receiver<T>) {
     let slot = Arc::new(Slot {
         mailbox: Mailbox::current(),
-        state: Mutex::new(SlotState { response: None, waker: None, abandoned: false }),
+        state: Mutex::new(SlotState {
+            response: None,
+            waker: None,
+            abandoned: false,
+        }),
     });
-    let sender = Sender { slot: Some(slot.clone()), _permit: permit };
+    let sender = Sender {
+        slot: Some(slot.clone()),
+        _permit: permit,
+    };
     (sender, Receiver { slot })
 }
 
@@ -179,7 +192,9 @@ impl<T> Sender<T> {
 
     /// Whether the receiver was dropped.
     pub fn is_abandoned(&self) -> bool {
-        self.slot.as_ref().is_none_or(|slot| slot.state.lock().abandoned)
+        self.slot
+            .as_ref()
+            .is_none_or(|slot| slot.state.lock().abandoned)
     }
 }
 

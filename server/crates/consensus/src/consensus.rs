@@ -46,7 +46,8 @@ use crate::transport::{Connector, Listener, Peers, snapshot};
 
 /// A handle to a member's Raft node. It can be cloned and used from any runtime.
 ///
-/// The core (openraft's event loop) has its own thread and runtime, so the caller's load does not delay heartbeats.
+/// The core (openraft's event loop) has its own thread and runtime, so the caller's load does not
+/// delay heartbeats.
 ///
 /// # Examples
 /// ```no_run
@@ -86,15 +87,17 @@ struct Inner {
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// A leadership transfer starts once its target lags by at most this many entries. openraft rejects writes until the
-/// target has caught up, which must not take longer than an election.
+/// A leadership transfer starts once its target lags by at most this many entries. openraft rejects
+/// writes until the target has caught up, which must not take longer than an election.
 const TRANSFER_LAG_MAX: u64 = 1000;
 
 impl Consensus {
-    /// Starts the node on a dedicated thread. `listeners` is called inside the Raft thread's runtime.
+    /// Starts the node on a dedicated thread. `listeners` is called inside the Raft thread's
+    /// runtime.
     ///
     /// # Errors
-    /// A [`StartError`] if the options or storage are invalid, or a thread or listener cannot be created. Do not retry.
+    /// A [`StartError`] if the options or storage are invalid, or a thread or listener cannot be
+    /// created. Do not retry.
     pub fn start(
         options: ConsensusOptions,
         log: impl EntryLog,
@@ -119,24 +122,26 @@ impl Consensus {
             .build()?;
         let (node_tx, node_rx) = std::sync::mpsc::sync_channel(1);
         let (stop, stopped) = oneshot::channel::<()>();
-        let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
-            runtime.block_on(async move {
-                Mailbox::install();
-                let node = match listeners() {
-                    Ok(listeners) => Node::start(dependencies, listeners).await,
-                    Err(error) => Err(error.into()),
-                };
-                let failed = node.is_err();
-                // Cannot fail: the caller is blocked on the receiver.
-                let _ = node_tx.send(node);
-                if !failed {
-                    // Resolves on shutdown, or when the last handle is dropped.
-                    let _ = stopped.await;
-                }
-            });
-            // Do not wait for blocking jobs, such as a snapshot build.
-            runtime.shutdown_background();
-        })?;
+        let thread = std::thread::Builder::new()
+            .name("raft".into())
+            .spawn(move || {
+                runtime.block_on(async move {
+                    Mailbox::install();
+                    let node = match listeners() {
+                        Ok(listeners) => Node::start(dependencies, listeners).await,
+                        Err(error) => Err(error.into()),
+                    };
+                    let failed = node.is_err();
+                    // Cannot fail: the caller is blocked on the receiver.
+                    let _ = node_tx.send(node);
+                    if !failed {
+                        // Resolves on shutdown, or when the last handle is dropped.
+                        let _ = stopped.await;
+                    }
+                });
+                // Do not wait for blocking jobs, such as a snapshot build.
+                runtime.shutdown_background();
+            })?;
         let mut node = node_rx
             .recv()
             .map_err(|_| StartError::Storage("the raft thread panicked".into()))??;
@@ -145,11 +150,12 @@ impl Consensus {
         Ok(Self::from_node(options, node, Some(stop), threads))
     }
 
-    /// Starts the node without spawning threads, for simulations. The state machine runs in tasks of the current
-    /// runtime, and everything stops with that runtime.
+    /// Starts the node without spawning threads, for simulations. The state machine runs in tasks
+    /// of the current runtime, and everything stops with that runtime.
     ///
     /// # Errors
-    /// [`StartError::Options`] or [`StartError::Storage`] if the options or the storage are invalid. Do not retry.
+    /// [`StartError::Options`] or [`StartError::Storage`] if the options or the storage are
+    /// invalid. Do not retry.
     pub async fn start_in_current_runtime(
         options: ConsensusOptions,
         log: impl EntryLog,
@@ -201,9 +207,9 @@ impl Consensus {
         }
     }
 
-    /// Requests a new snapshot, because the current snapshot may keep obsolete storage files on disk. Does not wait,
-    /// since the build is deferred while a follower receives the current snapshot. Does nothing if there is no snapshot
-    /// yet.
+    /// Requests a new snapshot, because the current snapshot may keep obsolete storage files on
+    /// disk. Does not wait, since the build is deferred while a follower receives the current
+    /// snapshot. Does nothing if there is no snapshot yet.
     pub fn replace_snapshot(&self) {
         let leadership = &self.inner.leadership;
         if leadership.snapshot_index().is_some() {
@@ -220,8 +226,8 @@ impl Consensus {
         let _ = self.inner.raft.trigger().elect(false).await;
     }
 
-    /// Campaigns immediately if this member is the only voter. No other member could win, so waiting for the election
-    /// timeout would only delay startup.
+    /// Campaigns immediately if this member is the only voter. No other member could win, so
+    /// waiting for the election timeout would only delay startup.
     pub async fn campaign_if_sole_voter(&self) {
         let inner = &*self.inner;
         let is_sole_voter = {
@@ -233,12 +239,13 @@ impl Consensus {
         }
     }
 
-    /// Proposes a command, waits until it is applied locally, and returns its log position. There is no timeout. If
-    /// the future is dropped, the command may still be committed.
+    /// Proposes a command, waits until it is applied locally, and returns its log position. There
+    /// is no timeout. If the future is dropped, the command may still be committed.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] if nothing was proposed, so it is safe to retry on the leader. After
-    /// [`ProposeError::Unknown`] or [`ProposeError::Stopped`], the command may still be committed.
+    /// [`ProposeError::NotLeader`] if nothing was proposed, so it is safe to retry on the leader.
+    /// After [`ProposeError::Unknown`] or [`ProposeError::Stopped`], the command may still be
+    /// committed.
     pub async fn propose(&self, command: Bytes) -> Result<LogPosition, ProposeError> {
         self.submit(command, None).await
     }
@@ -246,8 +253,9 @@ impl Consensus {
     /// Like [`Self::propose`], but only if this member is the leader of `term`.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] if this member is not the leader of `term`. Nothing was proposed, so a retry is
-    /// safe. After `Unknown` or `Stopped`, the command may still be committed.
+    /// [`ProposeError::NotLeader`] if this member is not the leader of `term`. Nothing was
+    /// proposed, so a retry is safe. After `Unknown` or `Stopped`, the command may still be
+    /// committed.
     pub async fn propose_in_term(
         &self,
         command: Bytes,
@@ -262,18 +270,28 @@ impl Consensus {
         term: Option<Term>,
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.wait_leader_ready(Leadership::has_lease).await.map_err(|leader| {
-            if inner.leadership.has_stopped() {
-                ProposeError::Stopped
-            } else {
-                ProposeError::NotLeader { leader }
-            }
-        })?;
+        self.wait_leader_ready(Leadership::has_lease)
+            .await
+            .map_err(|leader| {
+                if inner.leadership.has_stopped() {
+                    ProposeError::Stopped
+                } else {
+                    ProposeError::NotLeader { leader }
+                }
+            })?;
         let permit = inner.limiter.acquire(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
         let term = term.unwrap_or_else(|| self.term());
-        let proposal = Proposal { command: Command(command), term, responder };
-        inner.proposals.send(proposal).await.map_err(|_| ProposeError::Stopped)?;
+        let proposal = Proposal {
+            command: Command(command),
+            term,
+            responder,
+        };
+        inner
+            .proposals
+            .send(proposal)
+            .await
+            .map_err(|_| ProposeError::Stopped)?;
         match response.await {
             Ok(result) => self.propose_result(result.map_err(RaftError::APIError)),
             // The core is shutting down.
@@ -286,7 +304,9 @@ impl Consensus {
             Ok(response) => response.data.0.ok_or(ProposeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(ProposeError::NotLeader { leader: self.other_leader() })
+                Err(ProposeError::NotLeader {
+                    leader: self.other_leader(),
+                })
             }
             Err(RaftError::APIError(
                 ClientWriteError::LogEntryDiscarded(_)
@@ -296,11 +316,12 @@ impl Consensus {
         }
     }
 
-    /// Checks that this member is the leader, and waits until `ready` holds. On failure, returns the leader to
-    /// redirect to.
+    /// Checks that this member is the leader, and waits until `ready` holds. On failure, returns
+    /// the leader to redirect to.
     ///
-    /// openraft rejects requests on a leader without a recent quorum acknowledgement. A leader that is newly elected or
-    /// far from its followers gets that acknowledgement within a round trip, so it is worth waiting.
+    /// openraft rejects requests on a leader without a recent quorum acknowledgement. A leader that
+    /// is newly elected or far from its followers gets that acknowledgement within a round
+    /// trip, so it is worth waiting.
     async fn wait_leader_ready(
         &self,
         ready: impl Fn(&Leadership, Role) -> bool,
@@ -332,15 +353,17 @@ impl Consensus {
 
     /// The leader to redirect to. Never this member, which has just rejected the request.
     fn other_leader(&self) -> Option<MemberId> {
-        self.leader().filter(|leader| *leader != self.inner.options.member_id)
+        self.leader()
+            .filter(|leader| *leader != self.inner.options.member_id)
     }
 
-    /// Adds, promotes or removes one member. `command` reaches the state machine in the same entry. Times out after
-    /// [`ConsensusOptions::change_timeout`].
+    /// Adds, promotes or removes one member. `command` reaches the state machine in the same entry.
+    /// Times out after [`ConsensusOptions::change_timeout`].
     ///
     /// # Errors
-    /// After [`ChangeError::TimedOut`], `Unknown` or `Stopped`, the change may still be committed. After any other
-    /// error, nothing has changed. Retry `InProgress` later, and `NotLeader` on the leader.
+    /// After [`ChangeError::TimedOut`], `Unknown` or `Stopped`, the change may still be committed.
+    /// After any other error, nothing has changed. Retry `InProgress` later, and `NotLeader` on
+    /// the leader.
     pub async fn change_membership(
         &self,
         change: MembershipChange,
@@ -351,8 +374,9 @@ impl Consensus {
             .await
             .map_err(|leader| ChangeError::NotLeader { leader })?;
         let before = inner.leadership.membership();
-        // A removed leader keeps its role briefly so that its followers learn of the removal. It must not change the
-        // membership meanwhile: openraft assumes that this cannot happen.
+        // A removed leader keeps its role briefly so that its followers learn of the removal. It
+        // must not change the membership meanwhile: openraft assumes that this cannot
+        // happen.
         if !before.voter_ids().any(|id| id == inner.options.member_id.0) {
             return Err(ChangeError::NotLeader { leader: None });
         }
@@ -363,10 +387,14 @@ impl Consensus {
             return Err(ChangeError::InProgress);
         }
         let after = change.apply(&before)?;
-        let payload =
-            if command.is_empty() { Payload::blank() } else { Payload::normal(Command(command)) };
-        let precondition =
-            Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
+        let payload = if command.is_empty() {
+            Payload::blank()
+        } else {
+            Payload::normal(Command(command))
+        };
+        let precondition = Precondition::LastMembershipLogId {
+            last_membership_log_id: *before.log_id(),
+        };
         inner.has_changed_membership.store(true, Ordering::SeqCst);
         let append = inner.raft.append_membership(after, payload, [precondition]);
         match tokio::time::timeout(inner.options.effective_change_timeout(), append).await {
@@ -380,13 +408,15 @@ impl Consensus {
             Ok(response) => response.data.0.ok_or(ChangeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ChangeError::Stopped),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(ChangeError::NotLeader { leader: self.other_leader() })
+                Err(ChangeError::NotLeader {
+                    leader: self.other_leader(),
+                })
             }
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
                 Err(ChangeError::Unknown)
             }
-            // The membership has changed since we read it, or the previous change or this leader's first entry is not
-            // committed yet.
+            // The membership has changed since we read it, or the previous change or this leader's
+            // first entry is not committed yet.
             Err(RaftError::APIError(
                 ClientWriteError::PreconditionFailed(_)
                 | ClientWriteError::ChangeMembershipError(_),
@@ -394,12 +424,12 @@ impl Consensus {
         }
     }
 
-    /// Returns the read index: how far this member must apply before serving a linearizable read. Followers and
-    /// learners request it from the leader.
+    /// Returns the read index: how far this member must apply before serving a linearizable read.
+    /// Followers and learners request it from the leader.
     ///
     /// # Errors
-    /// [`ReadIndexError::NoLeader`], `LeaderChanged` or `TimedOut`: retry until the request's deadline. `Stopped`
-    /// after shutdown.
+    /// [`ReadIndexError::NoLeader`], `LeaderChanged` or `TimedOut`: retry until the request's
+    /// deadline. `Stopped` after shutdown.
     pub async fn read_index(&self) -> Result<ReadIndex, ReadIndexError> {
         if let Some(read) = self.sole_voter_read_index() {
             return Ok(read);
@@ -407,16 +437,16 @@ impl Consensus {
         self.quorum_read_index().await
     }
 
-    /// The read index fast path for a single-member cluster. Not used if there are learners, because a learner may
-    /// apply an entry before the leader does.
+    /// The read index fast path for a single-member cluster. Not used if there are learners,
+    /// because a learner may apply an entry before the leader does.
     ///
-    /// Writes are applied here before they are acknowledged, so the applied position is enough, as long as that
-    /// position is in the current term. Otherwise this member may still have to reapply entries that it acknowledged
-    /// before a restart.
+    /// Writes are applied here before they are acknowledged, so the applied position is enough, as
+    /// long as that position is in the current term. Otherwise this member may still have to
+    /// reapply entries that it acknowledged before a restart.
     ///
-    /// Any membership change disables the fast path, for two reasons. The role is cached, and a new voter could become
-    /// leader and commit before the cache is refreshed. Also, a voter that was just removed may have acknowledged
-    /// writes that this member has not applied yet.
+    /// Any membership change disables the fast path, for two reasons. The role is cached, and a new
+    /// voter could become leader and commit before the cache is refreshed. Also, a voter that
+    /// was just removed may have acknowledged writes that this member has not applied yet.
     fn sole_voter_read_index(&self) -> Option<ReadIndex> {
         let inner = &*self.inner;
         if inner.has_changed_membership.load(Ordering::SeqCst) {
@@ -425,11 +455,14 @@ impl Consensus {
         let role = inner.leadership.role();
         let applied = inner.applied.position()?;
         let is_only_member = role.sole_voter && inner.leadership.membership().nodes().count() == 1;
-        (is_only_member && applied.term == Term(role.term))
-            .then_some(ReadIndex { index: Some(applied), term: Term(role.term) })
+        (is_only_member && applied.term == Term(role.term)).then_some(ReadIndex {
+            index: Some(applied),
+            term: Term(role.term),
+        })
     }
 
-    /// Waits until `position` has been applied locally. Use a timeout: this never returns if consensus stops first.
+    /// Waits until `position` has been applied locally. Use a timeout: this never returns if
+    /// consensus stops first.
     pub async fn wait_applied(&self, position: Option<LogPosition>) {
         if let Some(position) = position {
             self.inner.applied.wait(position.index.0).await;
@@ -448,7 +481,10 @@ impl Consensus {
 
     /// The commit index, or 0.
     pub fn committed_index(&self) -> LogIndex {
-        self.inner.leadership.committed().map_or(LogIndex(0), |position| position.index)
+        self.inner
+            .leadership
+            .committed()
+            .map_or(LogIndex(0), |position| position.index)
     }
 
     /// The current term. Takes tens of nanoseconds.
@@ -466,14 +502,14 @@ impl Consensus {
         self.leader() == Some(self.inner.options.member_id)
     }
 
-    /// The current status. This copies the member lists, so hot paths should use [`Self::term`], [`Self::leader`],
-    /// [`Self::applied_index`] and [`Self::committed_index`].
+    /// The current status. This copies the member lists, so hot paths should use [`Self::term`],
+    /// [`Self::leader`], [`Self::applied_index`] and [`Self::committed_index`].
     pub fn status(&self) -> ConsensusStatus {
         self.inner.leadership.status()
     }
 
-    /// Subscribes to the status. It is updated immediately when the leader, term or membership changes, and otherwise
-    /// once per heartbeat interval.
+    /// Subscribes to the status. It is updated immediately when the leader, term or membership
+    /// changes, and otherwise once per heartbeat interval.
     pub fn watch_status(&self) -> watch::Receiver<ConsensusStatus> {
         self.inner.status.clone()
     }
@@ -483,9 +519,9 @@ impl Consensus {
         self.inner.leadership.progress()
     }
 
-    /// Whether a member can be promoted without stalling writes: it lags the leader's log by no more than one or two
-    /// election timeouts. (etcd requires 90% of the leader's index.) Returns `None` if the local member is not the
-    /// leader or is not replicating to `member`.
+    /// Whether a member can be promoted without stalling writes: it lags the leader's log by no
+    /// more than one or two election timeouts. (etcd requires 90% of the leader's index.)
+    /// Returns `None` if the local member is not the leader or is not replicating to `member`.
     pub fn has_caught_up(&self, member: MemberId) -> Option<bool> {
         if member == self.inner.options.member_id {
             return self.is_leader().then_some(true);
@@ -495,13 +531,20 @@ impl Consensus {
 
     /// The voters of the latest membership in the log, committed or not.
     pub fn voters(&self) -> BTreeSet<MemberId> {
-        self.inner.leadership.membership().voter_ids().map(MemberId).collect()
+        self.inner
+            .leadership
+            .membership()
+            .voter_ids()
+            .map(MemberId)
+            .collect()
     }
 
-    /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read. Blocks.
+    /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read.
+    /// Blocks.
     ///
     /// # Errors
-    /// `InvalidData` for corruption, which is also reported to [`ConsensusOptions::health`]. Retry other errors later.
+    /// `InvalidData` for corruption, which is also reported to [`ConsensusOptions::health`]. Retry
+    /// other errors later.
     pub fn verify_log(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         self.inner.log.verify(throttle)
     }
@@ -521,7 +564,11 @@ impl Consensus {
             return None;
         }
 
-        let last = inner.log.state().last.filter(|last| last.term == Term(role.term))?;
+        let last = inner
+            .log
+            .state()
+            .last
+            .filter(|last| last.term == Term(role.term))?;
         inner.recovery.wait_durable().await.ok()?;
         (self.term() == last.term).then_some(last)
     }
@@ -531,7 +578,8 @@ impl Consensus {
         self.inner.options.random_seed.is_some()
     }
 
-    /// State of the log, including writes that are not yet synced. Also available after [`Self::shutdown`].
+    /// State of the log, including writes that are not yet synced. Also available after
+    /// [`Self::shutdown`].
     pub fn log_state(&self) -> LogState {
         self.inner.log.state()
     }
@@ -541,8 +589,8 @@ impl Consensus {
         self.inner.counters.read()
     }
 
-    /// Waits until the voter `to` has nearly caught up, transfers leadership to it, and waits until it is elected. Does
-    /// nothing if `to` is already the leader.
+    /// Waits until the voter `to` has nearly caught up, transfers leadership to it, and waits until
+    /// it is elected. Does nothing if `to` is already the leader.
     ///
     /// # Errors
     /// [`TransferError::NotLeader`]: retry on the leader. `TargetNotVoter` or `Unreachable`: choose another voter. After
@@ -555,7 +603,9 @@ impl Consensus {
         let inner = &*self.inner;
         let started = Instant::now();
         if !inner.leadership.role().is_leader {
-            return Err(TransferError::NotLeader { leader: self.other_leader() });
+            return Err(TransferError::NotLeader {
+                leader: self.other_leader(),
+            });
         }
         if to == inner.options.member_id {
             return Ok(());
@@ -568,8 +618,15 @@ impl Consensus {
             Ok(result) => result?,
             Err(_) => return Err(TransferError::TimedOut(timeout)),
         }
-        inner.leadership.begin_transfer(inner.leadership.role().term);
-        inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| TransferError::Stopped)?;
+        inner
+            .leadership
+            .begin_transfer(inner.leadership.role().term);
+        inner
+            .raft
+            .trigger()
+            .transfer_leader(to.0)
+            .await
+            .map_err(|_| TransferError::Stopped)?;
         let remaining = timeout.saturating_sub(started.elapsed());
         match tokio::time::timeout(remaining, self.wait_for_leader(to)).await {
             Ok(result) => result,
@@ -580,8 +637,9 @@ impl Consensus {
         }
     }
 
-    /// Aborts a failed transfer. openraft rejects writes until there is a new leader, so this member steps down and
-    /// campaigns. The transfer has already cancelled the leader lease on the other members.
+    /// Aborts a failed transfer. openraft rejects writes until there is a new leader, so this
+    /// member steps down and campaigns. The transfer has already cancelled the leader lease on
+    /// the other members.
     async fn abort_transfer(&self, to: MemberId) {
         let inner = &*self.inner;
         let role = inner.leadership.role();
@@ -595,8 +653,10 @@ impl Consensus {
         let vote = RaftVote::new(role.term + 1, to.0);
         let mut request =
             VoteRequest::new(vote, inner.leadership.last_log().map(position_to_log_id));
-        request.leadership_transfer_from =
-            Some(RaftVote::new_committed(role.term, inner.options.member_id.0));
+        request.leadership_transfer_from = Some(RaftVote::new_committed(
+            role.term,
+            inner.options.member_id.0,
+        ));
         // Both fail only when the core has stopped.
         let _ = inner.raft.vote(request).await;
         // Use pre-vote, in case the transfer has just succeeded.
@@ -609,36 +669,51 @@ impl Consensus {
         let mut changes = inner.raft.data_metrics();
         loop {
             if !inner.leadership.role().is_leader {
-                return Err(TransferError::NotLeader { leader: self.other_leader() });
+                return Err(TransferError::NotLeader {
+                    leader: self.other_leader(),
+                });
             }
             let progress = self.progress().into_iter().find(|peer| peer.id == member);
             let Some(progress) = progress else {
                 return Err(TransferError::TargetNotVoter(member));
             };
-            if progress.last_contact.is_none_or(|age| age > inner.options.election_timeout) {
+            if progress
+                .last_contact
+                .is_none_or(|age| age > inner.options.election_timeout)
+            {
                 return Err(TransferError::Unreachable(member));
             }
             let last = inner.leadership.last_log().map_or(0, |last| last.index.0);
-            if progress.matched.is_some_and(|matched| matched.index.0 + TRANSFER_LAG_MAX >= last) {
+            if progress
+                .matched
+                .is_some_and(|matched| matched.index.0 + TRANSFER_LAG_MAX >= last)
+            {
                 return Ok(());
             }
-            changes.changed().await.map_err(|_| TransferError::Stopped)?;
+            changes
+                .changed()
+                .await
+                .map_err(|_| TransferError::Stopped)?;
         }
     }
 
     async fn wait_for_leader(&self, member: MemberId) -> Result<(), TransferError> {
         let mut changes = self.inner.raft.server_metrics();
         while self.inner.leadership.role().leader != Some(member.0) {
-            changes.changed().await.map_err(|_| TransferError::Stopped)?;
+            changes
+                .changed()
+                .await
+                .map_err(|_| TransferError::Stopped)?;
         }
         Ok(())
     }
 
-    /// Invokes [`PeerHandler::call`] on another member. Calls are pipelined, and large ones do not block small ones.
+    /// Invokes [`PeerHandler::call`] on another member. Calls are pipelined, and large ones do not
+    /// block small ones.
     ///
     /// # Errors
-    /// After [`PeerError::Unreachable`] or [`PeerError::Removed`], the call was not executed. After any other error it
-    /// may have been, so retry only idempotent calls.
+    /// After [`PeerError::Unreachable`] or [`PeerError::Removed`], the call was not executed. After
+    /// any other error it may have been, so retry only idempotent calls.
     pub async fn call_peer(
         &self,
         to: MemberId,
@@ -664,8 +739,8 @@ impl Consensus {
         snapshot::fetch(&self.inner.peers.link(from.0), directory, bytes_max).await
     }
 
-    /// Stops the core, the transport and the apply thread, and closes the log. Does not transfer leadership. Calls in
-    /// flight return `Stopped`.
+    /// Stops the core, the transport and the apply thread, and closes the log. Does not transfer
+    /// leadership. Calls in flight return `Stopped`.
     pub async fn shutdown(&self) {
         let inner = &*self.inner;
         inner.fatal.disarm();
@@ -697,7 +772,8 @@ impl Consensus {
     /// Like [`Self::read_index`], without the single-member fast path.
     ///
     /// # Errors
-    /// [`ReadIndexError::NoLeader`], `LeaderChanged` or `TimedOut`: retry. `Stopped` after shutdown.
+    /// [`ReadIndexError::NoLeader`], `LeaderChanged` or `TimedOut`: retry. `Stopped` after
+    /// shutdown.
     pub async fn quorum_read_index(&self) -> Result<ReadIndex, ReadIndexError> {
         self.inner.rounds.join().await
     }

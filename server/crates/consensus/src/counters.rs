@@ -9,8 +9,8 @@ use metastore_proto::MemberId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A peer is nearby if a round trip within the last [`NEARBY_WINDOW`] took at most this long. The fastest round trip
-/// measures the network, whereas the average includes syncs and queueing.
+/// A peer is nearby if a round trip within the last [`NEARBY_WINDOW`] took at most this long. The
+/// fastest round trip measures the network, whereas the average includes syncs and queueing.
 const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_micros(500);
 const NEARBY_WINDOW: Duration = Duration::from_secs(10);
 
@@ -64,7 +64,11 @@ pub(crate) struct SnapshotTransferGuard<'a> {
 impl SnapshotTransferCounters {
     pub(crate) fn start(&self) -> SnapshotTransferGuard<'_> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        SnapshotTransferGuard { transfers: self, started: Instant::now(), succeeded: false }
+        SnapshotTransferGuard {
+            transfers: self,
+            started: Instant::now(),
+            succeeded: false,
+        }
     }
 
     fn read(&self) -> SnapshotTransferStats {
@@ -87,7 +91,9 @@ impl SnapshotTransferGuard<'_> {
             .unwrap_or(SnapshotTransferStats::BOUNDS_SECONDS.len());
         self.transfers.buckets[bucket].fetch_add(1, Ordering::Relaxed);
         let micros = elapsed.as_micros().min(u128::from(u64::MAX)) as u64;
-        self.transfers.total_micros.fetch_add(micros, Ordering::Relaxed);
+        self.transfers
+            .total_micros
+            .fetch_add(micros, Ordering::Relaxed);
         self.succeeded = true;
     }
 }
@@ -106,7 +112,11 @@ impl PeerCounters {
     pub(crate) fn observe_round_trip(&self, round_trip: Duration) {
         let sample = round_trip.as_micros().min(u128::from(u64::MAX)) as u64;
         let old = self.round_trip_micros.load(Ordering::Relaxed);
-        let new = if old == 0 { sample } else { old - old / 8 + sample / 8 };
+        let new = if old == 0 {
+            sample
+        } else {
+            old - old / 8 + sample / 8
+        };
         self.round_trip_micros.store(new.max(1), Ordering::Relaxed);
         if round_trip <= NEARBY_ROUND_TRIP_MAX {
             *self.nearby_until.lock() = Some(Instant::now() + NEARBY_WINDOW);
@@ -133,7 +143,10 @@ impl Counters {
 
     pub(crate) fn has_nearby_peer(&self) -> bool {
         let now = Instant::now();
-        self.peers.lock().values().any(|peer| *peer.nearby_until.lock() > Some(now))
+        self.peers
+            .lock()
+            .values()
+            .any(|peer| *peer.nearby_until.lock() > Some(now))
     }
 
     pub(crate) fn is_sending_snapshot(&self) -> bool {
@@ -196,7 +209,8 @@ pub struct CounterValues {
     pub snapshots_sent: u64,
     /// Snapshots received completely.
     pub snapshots_received: u64,
-    /// Peer connections rejected because of a wrong cluster ID, a wrong target or a removed sender.
+    /// Peer connections rejected because of a wrong cluster ID, a wrong target or a removed
+    /// sender.
     pub connections_rejected: u64,
     /// Per-peer counters, by member ID.
     pub peers: BTreeMap<MemberId, PeerCounterValues>,
@@ -205,7 +219,8 @@ pub struct CounterValues {
 /// Counters for one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCounterValues {
-    /// Entries sent. If this exceeds `entries_appended` by more than 10%, broken streams are causing retransmissions.
+    /// Entries sent. If this exceeds `entries_appended` by more than 10%, broken streams are
+    /// causing retransmissions.
     pub entries_sent: u64,
     /// Bytes sent, in frames of all kinds.
     pub bytes_sent: u64,
@@ -232,7 +247,8 @@ pub struct SnapshotTransferStats {
     pub in_flight: u64,
     /// Failed transfers.
     pub failed: u64,
-    /// Non-cumulative histogram of successful transfers over [`Self::BOUNDS_SECONDS`], plus an overflow bucket.
+    /// Non-cumulative histogram of successful transfers over [`Self::BOUNDS_SECONDS`], plus an
+    /// overflow bucket.
     pub buckets: [u64; Self::BOUNDS_SECONDS.len() + 1],
     /// Total duration of successful transfers.
     pub total: Duration,

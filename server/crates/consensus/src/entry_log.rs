@@ -6,13 +6,15 @@ use std::path::PathBuf;
 use metastore_proto::LogIndex;
 use metastore_raft_log::{Completion, LogEntry, LogError, LogPosition, LogState, RaftLog};
 
-/// An ordered, durable log of entries and votes. [`metastore_raft_log`] is the production implementation.
+/// An ordered, durable log of entries and votes. [`metastore_raft_log`] is the production
+/// implementation.
 ///
 /// All writes, including votes, become durable in submission order.
 pub trait EntryLog: Send + Sync + 'static {
     /// State of the log, read from memory.
     fn state(&self) -> LogState;
-    /// Appends contiguous entries. They are readable when this returns, and `done` is called after the sync.
+    /// Appends contiguous entries. They are readable when this returns, and `done` is called after
+    /// the sync.
     fn append(&self, entries: Vec<LogEntry>, done: Completion);
     /// Saves a vote.
     fn save_vote(&self, vote: bytes::Bytes, done: Completion);
@@ -25,7 +27,8 @@ pub trait EntryLog: Send + Sync + 'static {
     /// Reads the entries in `[from, to)`, up to `max_bytes`. Always returns at least one entry.
     ///
     /// # Errors
-    /// `NotFound` if `from` is not in the log. `InvalidData` (corruption) and other I/O errors are fatal.
+    /// `NotFound` if `from` is not in the log. `InvalidData` (corruption) and other I/O errors are
+    /// fatal.
     fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
     /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read.
     ///
@@ -42,18 +45,21 @@ pub trait EntryLog: Send + Sync + 'static {
     fn is_only_on_disk(&self, _index: LogIndex) -> bool {
         false
     }
-    /// If enabled, writes, syncs and completion callbacks run on the calling thread. That is cheaper than handing them
-    /// to the log's writer thread, provided that the caller has nothing else to do.
+    /// If enabled, writes, syncs and completion callbacks run on the calling thread. That is
+    /// cheaper than handing them to the log's writer thread, provided that the caller has
+    /// nothing else to do.
     fn set_inline_writes(&self, _inline_writes: bool) {}
     /// Bytes queued for writing.
     fn queued_bytes(&self) -> usize {
         0
     }
-    /// The index up to which the log must be purged to fit in `max_bytes`, or `None` if it already fits.
+    /// The index up to which the log must be purged to fit in `max_bytes`, or `None` if it already
+    /// fits.
     fn purge_index_for_size(&self, _max_bytes: u64) -> Option<LogIndex> {
         None
     }
-    /// Writes the commit position last passed to [`EntryLog::save_committed`]. Called once per heartbeat interval.
+    /// Writes the commit position last passed to [`EntryLog::save_committed`]. Called once per
+    /// heartbeat interval.
     fn write_commit_hints(&self) {}
     /// Flushes the log and stops its threads.
     fn close(&self);

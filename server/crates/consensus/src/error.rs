@@ -61,8 +61,8 @@ pub enum ProposeError {
 pub enum MembershipChange {
     /// Adds a non-voting member.
     AddLearner(MemberId),
-    /// Promotes a learner to voter. Check [`crate::Consensus::has_caught_up`] first: a lagging voter can keep the
-    /// cluster from committing.
+    /// Promotes a learner to voter. Check [`crate::Consensus::has_caught_up`] first: a lagging
+    /// voter can keep the cluster from committing.
     Promote(MemberId),
     /// Removes a voter or learner.
     Remove(MemberId),

@@ -1,9 +1,9 @@
 //! Group commit on the leader.
 //!
-//! Each replication round costs every member a sync and several wakeups, however few entries it carries. With fast
-//! disks and links, rounds stay small and that overhead dominates. So under load, new proposals wait for the previous
-//! batch to be applied, as in Nagle's algorithm. On slower links proposals do not wait, because that would add up to a
-//! round trip to each write.
+//! Each replication round costs every member a sync and several wakeups, however few entries it
+//! carries. With fast disks and links, rounds stay small and that overhead dominates. So under
+//! load, new proposals wait for the previous batch to be applied, as in Nagle's algorithm. On
+//! slower links proposals do not wait, because that would add up to a round trip to each write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +21,17 @@ use crate::raft_types::{Command, CommittedLeaderId, TypeConfig};
 
 /// Proposers wait while the queue is full. The `ProposalLimiter` bounds the queue's size in bytes.
 pub(crate) const QUEUED_PROPOSALS_MAX: usize = 1 << 16;
-/// Proposals wait only while at least this many entries are in flight, so light loads see no added latency.
+/// Proposals wait only while at least this many entries are in flight, so light loads see no added
+/// latency.
 const IN_FLIGHT_ENTRIES_MIN: u64 = 4;
-/// A batch waits at most this long after the previous one was submitted, even if the disk or a command is slow.
+/// A batch waits at most this long after the previous one was submitted, even if the disk or a
+/// command is slow.
 const INTERVAL_MAX: Duration = Duration::from_millis(8);
 
 pub(crate) struct Proposal {
     pub(crate) command: Command,
-    /// The proposal is rejected unless this member is the leader of this term. Local proposals have a term too, because
-    /// openraft batches only proposals that require the same term.
+    /// The proposal is rejected unless this member is the leader of this term. Local proposals
+    /// have a term too, because openraft batches only proposals that require the same term.
     pub(crate) term: Term,
     pub(crate) responder: completion::Sender<ClientWriteResult<TypeConfig>>,
 }
@@ -53,8 +55,15 @@ pub(crate) async fn run(
             batch.extend(std::iter::from_fn(|| proposals.try_recv().ok()));
         }
         submitted_at = Instant::now();
-        for Proposal { command, term, responder } in batch.drain(..) {
-            let write = raft.write(command).with_leader(CommittedLeaderId::new(term.0));
+        for Proposal {
+            command,
+            term,
+            responder,
+        } in batch.drain(..)
+        {
+            let write = raft
+                .write(command)
+                .with_leader(CommittedLeaderId::new(term.0));
             if write.responder(responder).await.is_err() {
                 return;
             }

@@ -1,7 +1,8 @@
 //! Raft's invariants, asserted in every build.
 //!
-//! openraft checks most of them only in debug builds. [`Invariants`] sits between openraft and the storage and checks
-//! each write beforehand. A violation stops the member before it can store or serve a divergent history.
+//! openraft checks most of them only in debug builds. [`Invariants`] sits between openraft and the
+//! storage and checks each write beforehand. A violation stops the member before it can store or
+//! serve a divergent history.
 
 use std::fmt;
 use std::io;
@@ -42,7 +43,8 @@ pub struct Invariants {
     fatal: Arc<FatalReporter>,
     health: Arc<dyn StorageHealth>,
     hard_state: Mutex<HardState>,
-    /// The error of a failed append. openraft briefly assumes that the append succeeded, which can trip an invariant.
+    /// The error of a failed append. openraft briefly assumes that the append succeeded, which can
+    /// trip an invariant.
     log_failure: Arc<OnceLock<String>>,
 }
 
@@ -60,7 +62,8 @@ impl HardState {
 }
 
 impl Invariants {
-    /// Initializes from storage. The commit index is not synced, so after a crash the applied index may be ahead.
+    /// Initializes from storage. The commit index is not synced, so after a crash the applied index
+    /// may be ahead.
     pub(crate) fn new(
         log: Arc<dyn EntryLog>,
         state_machine: Arc<dyn StateMachine>,
@@ -72,16 +75,28 @@ impl Invariants {
             vote: state.vote.map(decode_vote).transpose()?,
             committed: state.committed.max(state_machine.applied().position),
         });
-        Ok(Self { log, state_machine, fatal, health, hard_state, log_failure: Arc::default() })
+        Ok(Self {
+            log,
+            state_machine,
+            fatal,
+            health,
+            hard_state,
+            log_failure: Arc::default(),
+        })
     }
 
-    /// Checks leader completeness: `entries`, from the leader of `term`, must agree with what is committed locally.
+    /// Checks leader completeness: `entries`, from the leader of `term`, must agree with what is
+    /// committed locally.
     ///
-    /// openraft itself acknowledges entries up to its commit index without comparing them with the local log.
+    /// openraft itself acknowledges entries up to its commit index without comparing them with the
+    /// local log.
     pub fn check_leader(&self, term: u64, entries: impl IntoIterator<Item = LogPosition>) {
         let state = *self.hard_state.lock();
-        // Skip a deposed leader: its entries may legitimately conflict, and openraft rejects its request.
-        let Some(committed) = state.committed.filter(|last| term >= state.term().max(last.term.0))
+        // Skip a deposed leader: its entries may legitimately conflict, and openraft rejects its
+        // request.
+        let Some(committed) = state
+            .committed
+            .filter(|last| term >= state.term().max(last.term.0))
         else {
             return;
         };
@@ -112,7 +127,9 @@ impl Invariants {
 }
 
 fn decode_vote(encoded: Bytes) -> io::Result<RaftVote> {
-    peer::Vote::decode(encoded).map(vote_from_message).map_err(io::Error::other)
+    peer::Vote::decode(encoded)
+        .map(vote_from_message)
+        .map_err(io::Error::other)
 }
 
 /// Whether both entries can be in the same log: each index has one term, and terms never decrease.
@@ -125,7 +142,10 @@ fn next_index(last: Option<LogPosition>) -> LogIndex {
     LogIndex(last.map_or(0, |last| last.index.0 + 1))
 }
 
-#[warn(clippy::missing_trait_methods, reason = "every method must delegate to the wrapped log")]
+#[warn(
+    clippy::missing_trait_methods,
+    reason = "every method must delegate to the wrapped log"
+)]
 impl EntryLog for Invariants {
     fn append(&self, entries: Vec<LogEntry>, done: Completion) {
         let term = self.hard_state.lock().term();
@@ -136,8 +156,16 @@ impl EntryLog for Invariants {
                 entry.index == next_index(last),
                 "{entry} does not continue the log, which ends at {last:?}: {BUG}"
             );
-            invariant!(self, Some(entry) > last, "{entry} has an older term than {last:?}: {BUG}");
-            invariant!(self, entry.term.0 <= term, "{entry} is ahead of the term {term}: {BUG}");
+            invariant!(
+                self,
+                Some(entry) > last,
+                "{entry} has an older term than {last:?}: {BUG}"
+            );
+            invariant!(
+                self,
+                entry.term.0 <= term,
+                "{entry} is ahead of the term {term}: {BUG}"
+            );
             last = Some(entry);
         }
         let failure = self.log_failure.clone();
@@ -162,8 +190,13 @@ impl EntryLog for Invariants {
                 vote.leader_id.term >= before.leader_id.term,
                 "the term regresses from {before} to {vote}: {BUG}"
             );
-            // By openraft's ordering of votes, a vote can change within a term only to that term's elected leader.
-            invariant!(self, vote >= before, "the vote changes from {before} to {vote}: {BUG}");
+            // By openraft's ordering of votes, a vote can change within a term only to that term's
+            // elected leader.
+            invariant!(
+                self,
+                vote >= before,
+                "the vote changes from {before} to {vote}: {BUG}"
+            );
         }
         self.hard_state.lock().vote = Some(vote);
         self.log.save_vote(encoded, done);
@@ -205,7 +238,9 @@ impl EntryLog for Invariants {
 
     fn purge(&self, up_to: LogPosition, done: Completion) {
         // A snapshot can include a batch shortly before the state machine reports it as applied.
-        let snapshot = self.current_snapshot().and_then(|files| files.applied.position);
+        let snapshot = self
+            .current_snapshot()
+            .and_then(|files| files.applied.position);
         let applied = self.applied().position.max(snapshot);
         invariant!(
             self,
@@ -220,11 +255,15 @@ impl EntryLog for Invariants {
     }
 
     fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
-        self.log.read(from, to, max_bytes).inspect_err(|error| self.report_corruption(error))
+        self.log
+            .read(from, to, max_bytes)
+            .inspect_err(|error| self.report_corruption(error))
     }
 
     fn verify(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
-        self.log.verify(throttle).inspect_err(|error| self.report_corruption(error))
+        self.log
+            .verify(throttle)
+            .inspect_err(|error| self.report_corruption(error))
     }
 
     fn abandon_lost_segments(&self) -> Option<PathBuf> {
@@ -290,14 +329,16 @@ impl StateMachine for Invariants {
             next_index(last) >= next_index(applied),
             "the snapshot at {last:?} is behind the applied entry {applied:?}: {BUG}"
         );
-        // Keep the higher commit index: at startup, the log may hold committed entries that follow the local snapshot.
+        // Keep the higher commit index: at startup, the log may hold committed entries that follow
+        // the local snapshot.
         let mut state = self.hard_state.lock();
         let committed = state.committed;
         state.committed = committed.max(last);
         drop(state);
         invariant!(
             self,
-            last.zip(committed).is_none_or(|(last, committed)| are_consistent(last, committed)),
+            last.zip(committed)
+                .is_none_or(|(last, committed)| are_consistent(last, committed)),
             "the snapshot at {last:?} contradicts the committed entry {committed:?}: {DIVERGED}"
         );
         self.state_machine.install_snapshot(directory, snapshot)

@@ -1,8 +1,9 @@
 //! Tracks the current leader based on recent contact.
 //!
-//! openraft derives the leader from the last vote, so an isolated follower would report a dead leader forever, and an
-//! isolated leader would report itself. We require contact within an election timeout: an accepted append or heartbeat
-//! on a follower, or a quorum acknowledgement on the leader.
+//! openraft derives the leader from the last vote, so an isolated follower would report a dead
+//! leader forever, and an isolated leader would report itself. We require contact within an
+//! election timeout: an accepted append or heartbeat on a follower, or a quorum acknowledgement on
+//! the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,8 +25,8 @@ use crate::status::{ConsensusStatus, PeerProgress};
 
 type MetricsReceiver<T> = WatchReceiverOf<TypeConfig, T>;
 
-/// The leader lease. For this long after the last contact, followers reject votes for other candidates, and the leader
-/// accepts proposals.
+/// The leader lease. For this long after the last contact, followers reject votes for other
+/// candidates, and the leader accepts proposals.
 pub(crate) fn lease_duration(election_timeout: Duration) -> Duration {
     election_timeout * 5 / 4
 }
@@ -41,7 +42,8 @@ struct LeaderContact {
 #[derive(Default)]
 pub(crate) struct ContactTracker {
     last_contact: Mutex<Option<LeaderContact>>,
-    /// When this member last granted a vote. That restarts the election timer, to give the candidate time to win.
+    /// When this member last granted a vote. That restarts the election timer, to give the
+    /// candidate time to win.
     voted_at: Mutex<Option<Instant>>,
 }
 
@@ -51,7 +53,11 @@ impl ContactTracker {
         let now = Instant::now();
         let mut last_contact = self.last_contact.lock();
         if last_contact.is_none_or(|before| before.term <= term) {
-            *last_contact = Some(LeaderContact { leader, term, at: now });
+            *last_contact = Some(LeaderContact {
+                leader,
+                term,
+                at: now,
+            });
         }
     }
 
@@ -90,13 +96,16 @@ struct LeaderState {
     term: u64,
     since: Option<Instant>,
     active_since: BTreeMap<u64, Instant>,
-    /// Send time of the latest early heartbeat (see `send_early_heartbeat` in `node.rs`) that a quorum acknowledged.
+    /// Send time of the latest early heartbeat (see `send_early_heartbeat` in `node.rs`) that a
+    /// quorum acknowledged.
     acked_at: Option<Instant>,
-    /// Two samples of the last log position. The first is between one and two election timeouts old.
+    /// Two samples of the last log position. The first is between one and two election timeouts
+    /// old.
     log_end_samples: [Option<LogPosition>; 2],
     /// When the second sample was taken.
     log_end_sampled_at: Option<Instant>,
-    /// Set while the local disk lags behind the commit index: the last synced entry, and the time of the last progress.
+    /// Set while the local disk lags behind the commit index: the last synced entry, and the time
+    /// of the last progress.
     disk_lag: Option<(Option<LogPosition>, Instant)>,
 }
 
@@ -148,8 +157,8 @@ impl Leadership {
         }
     }
 
-    /// Records the start of a leadership transfer. openraft then rejects writes and stops heartbeats, so the other
-    /// members elect a leader if the target does not respond.
+    /// Records the start of a leadership transfer. openraft then rejects writes and stops
+    /// heartbeats, so the other members elect a leader if the target does not respond.
     pub(crate) fn begin_transfer(&self, term: u64) {
         self.transfer_term.store(term, Ordering::Relaxed);
     }
@@ -184,17 +193,20 @@ impl Leadership {
         self.server.borrow_watched().vote
     }
 
-    /// Whether this leader's lease is valid. Without a lease, openraft rejects proposals. On a high-latency link, a
-    /// healthy leader's lease can expire while the acknowledgement that renews it is in flight.
+    /// Whether this leader's lease is valid. Without a lease, openraft rejects proposals. On a
+    /// high-latency link, a healthy leader's lease can expire while the acknowledgement that
+    /// renews it is in flight.
     pub(crate) fn has_lease(&self, role: Role) -> bool {
         let lease = lease_duration(self.election_timeout);
         let acked_at = self.data.borrow_watched().last_quorum_acked;
         role.sole_voter || acked_at.is_some_and(|at| openraft::Instant::elapsed(&*at) < lease)
     }
 
-    /// Whether this leader has committed an entry in its term. openraft rejects membership changes until then.
+    /// Whether this leader has committed an entry in its term. openraft rejects membership changes
+    /// until then.
     pub(crate) fn has_committed_in_term(&self, role: Role) -> bool {
-        self.committed().is_some_and(|committed| committed.term == Term(role.term))
+        self.committed()
+            .is_some_and(|committed| committed.term == Term(role.term))
     }
 
     pub(crate) fn committed(&self) -> Option<LogPosition> {
@@ -211,11 +223,15 @@ impl Leadership {
     }
 
     pub(crate) fn snapshot_index(&self) -> Option<LogIndex> {
-        self.data.borrow_watched().snapshot.map(|log_id| LogIndex(log_id.index))
+        self.data
+            .borrow_watched()
+            .snapshot
+            .map(|log_id| LogIndex(log_id.index))
     }
 
-    /// Entries applied since the last snapshot. Both indexes come from openraft's metrics. [`AppliedWatermark`]
-    /// advances before those metrics do, so using it would trigger a new snapshot right after one is installed.
+    /// Entries applied since the last snapshot. Both indexes come from openraft's metrics.
+    /// [`AppliedWatermark`] advances before those metrics do, so using it would trigger a new
+    /// snapshot right after one is installed.
     pub(crate) fn entries_since_snapshot(&self) -> u64 {
         let data = self.data.borrow_watched();
         let count = |last: Option<LogId>| last.map_or(0, |last| last.index + 1);
@@ -231,7 +247,8 @@ impl Leadership {
         let leader = role.leader?;
         let age = if !role.is_leader {
             if leader == self.member {
-                // The stored vote still names this member as leader, but it has since stepped down or restarted.
+                // The stored vote still names this member as leader, but it has since stepped down
+                // or restarted.
                 return None;
             }
             self.contact.age(leader, role.term)?
@@ -243,7 +260,8 @@ impl Leadership {
         (age <= self.election_timeout).then_some(leader)
     }
 
-    /// Send times of the latest heartbeats that a quorum acknowledged: (regular heartbeat, early heartbeat).
+    /// Send times of the latest heartbeats that a quorum acknowledged: (regular heartbeat, early
+    /// heartbeat).
     pub(crate) fn quorum_acked_at(&self) -> (Option<InstantOf<TypeConfig>>, Option<Instant>) {
         let regular = self.data.borrow_watched().last_quorum_acked.map(|at| *at);
         (regular, self.leader_state.lock().acked_at)
@@ -259,8 +277,11 @@ impl Leadership {
 
     /// Time since the last quorum acknowledgement, or since the election.
     pub(crate) fn quorum_ack_age(&self, term: u64) -> Option<Duration> {
-        let openraft_ack_age =
-            self.data.borrow_watched().last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
+        let openraft_ack_age = self
+            .data
+            .borrow_watched()
+            .last_quorum_acked
+            .map(|at| openraft::Instant::elapsed(&*at));
         let leader_state = self.leader_state.lock();
         let election_or_heartbeat_age = leader_state
             .since
@@ -280,8 +301,11 @@ impl Leadership {
         let leader = self.live_leader(role);
         let membership = self.membership();
         let voters: BTreeSet<MemberId> = membership.voter_ids().map(MemberId).collect();
-        let learners: BTreeSet<MemberId> =
-            membership.membership().non_write_voter_ids().map(MemberId).collect();
+        let learners: BTreeSet<MemberId> = membership
+            .membership()
+            .non_write_voter_ids()
+            .map(MemberId)
+            .collect();
         let data = self.data.borrow_watched();
         ConsensusStatus {
             term: Term(role.term),
@@ -306,8 +330,11 @@ impl Leadership {
             return;
         }
         if leader_state.since.is_none() || leader_state.term != role.term {
-            *leader_state =
-                LeaderState { term: role.term, since: Some(now), ..LeaderState::default() };
+            *leader_state = LeaderState {
+                term: role.term,
+                since: Some(now),
+                ..LeaderState::default()
+            };
         }
         let data = self.data.borrow_watched();
         if leader_state
@@ -315,13 +342,17 @@ impl Leadership {
             .is_none_or(|sampled_at| now - sampled_at >= self.election_timeout)
         {
             let end = data.last_log.map(position);
-            let before =
-                leader_state.log_end_sampled_at.map_or(end, |_| leader_state.log_end_samples[1]);
+            let before = leader_state
+                .log_end_sampled_at
+                .map_or(end, |_| leader_state.log_end_samples[1]);
             leader_state.log_end_samples = [before, end];
             leader_state.log_end_sampled_at = Some(now);
         }
         // openraft reports no match index for a leader that is removing itself.
-        let local_match = data.replication.as_ref().and_then(|all| all.get(&self.member));
+        let local_match = data
+            .replication
+            .as_ref()
+            .and_then(|all| all.get(&self.member));
         let local_match = local_match.map(|local_match| local_match.map(position));
         let lagging_match =
             local_match.filter(|local_match| *local_match < data.cluster_committed.map(position));
@@ -341,11 +372,13 @@ impl Leadership {
                 leader_state.active_since.remove(member);
             }
         }
-        leader_state.active_since.retain(|member, _| heartbeat.contains_key(member));
+        leader_state
+            .active_since
+            .retain(|member, _| heartbeat.contains_key(member));
     }
 
-    /// Whether `member` has replicated the log up to the older of the `log_end_samples`. Returns `None` if the
-    /// local member is not the leader or is not replicating to `member`.
+    /// Whether `member` has replicated the log up to the older of the `log_end_samples`. Returns
+    /// `None` if the local member is not the leader or is not replicating to `member`.
     pub(crate) fn is_caught_up(&self, member: MemberId) -> Option<bool> {
         let progress = self.progress().into_iter().find(|peer| peer.id == member)?;
         let leader_state = self.leader_state.lock();
@@ -353,7 +386,8 @@ impl Leadership {
         Some(progress.matched >= leader_state.log_end_samples[0])
     }
 
-    /// Whether the leader's disk has made no progress for an election timeout while a quorum of followers is ahead.
+    /// Whether the leader's disk has made no progress for an election timeout while a quorum of
+    /// followers is ahead.
     pub(crate) fn is_disk_stalled(&self) -> bool {
         let lag = self.leader_state.lock().disk_lag;
         lag.is_some_and(|(_, since)| since.elapsed() >= self.election_timeout)
@@ -376,7 +410,10 @@ impl Leadership {
                     .as_ref()
                     .and_then(|heartbeat| heartbeat.get(member).copied().flatten())
                     .map(|at| openraft::Instant::elapsed(&*at)),
-                active_for: leader_state.active_since.get(member).map(|since| since.elapsed()),
+                active_for: leader_state
+                    .active_since
+                    .get(member)
+                    .map(|since| since.elapsed()),
             })
             .collect()
     }

@@ -1,8 +1,8 @@
 //! Raft consensus on opaque commands.
 //!
-//! This crate handles proposals, leadership, read index, membership changes, snapshot transfer and the peer transport.
-//! It never decodes commands: [`StateMachine`] interprets them, and [`EntryLog`] makes them durable. No other crate
-//! depends on openraft.
+//! This crate handles proposals, leadership, read index, membership changes, snapshot transfer and
+//! the peer transport. It never decodes commands: [`StateMachine`] interprets them, and
+//! [`EntryLog`] makes them durable. No other crate depends on openraft.
 //!
 //! ```text
 //! propose ──> openraft core ──> log (sync) ──┐
@@ -11,9 +11,10 @@
 //!            transport <── other members ────┘                     └──> responder ──> propose
 //! ```
 //!
-//! The core and the transport share one thread and runtime. Entries are applied on a second thread. We store and
-//! send our own protobuf messages, so that an openraft upgrade changes no format. `node.rs`
-//! overrides unsuitable defaults, and `leadership.rs` corrects openraft's view of the leader.
+//! The core and the transport share one thread and runtime. Entries are applied on a second thread.
+//! We store and send our own protobuf messages, so that an openraft upgrade changes no format.
+//! `node.rs` overrides unsuitable defaults, and `leadership.rs` corrects openraft's view of the
+//! leader.
 //!
 //! [`StateMachine`]: state_machine::StateMachine
 

@@ -24,7 +24,8 @@ use crate::raft_types::{
 };
 use crate::runtime::run_blocking;
 
-/// Maximum bytes per append message and per batch of entries to apply, as in etcd. A larger entry is sent on its own.
+/// Maximum bytes per append message and per batch of entries to apply, as in etcd. A larger entry
+/// is sent on its own.
 pub(crate) const READ_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum entries to read at a time for the state machine.
 const READ_ENTRIES_MAX: u64 = 256;
@@ -39,7 +40,11 @@ pub struct LogAdapter {
 
 impl LogAdapter {
     pub(crate) fn new(log: Arc<dyn EntryLog>, counters: Arc<Counters>) -> Self {
-        Self { log, counters, has_saved_vote: Arc::default() }
+        Self {
+            log,
+            counters,
+            has_saved_vote: Arc::default(),
+        }
     }
 
     /// Reads the entries in `[from, to)`, up to `max_bytes`. Always returns at least one entry.
@@ -59,7 +64,8 @@ impl LogAdapter {
             .collect()
     }
 
-    /// Reads one batch. Disk reads run on a blocking thread, so that they do not delay the Raft thread's heartbeats.
+    /// Reads one batch. Disk reads run on a blocking thread, so that they do not delay the Raft
+    /// thread's heartbeats.
     pub(crate) async fn read_batch(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         if !self.log.is_only_on_disk(LogIndex(from)) {
             return self.read(from, to, READ_BYTES_MAX);
@@ -106,9 +112,10 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
     /// candidates for a whole leader lease, to protect lease reads, which we do not use.
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
         let is_recent = self.has_saved_vote.load(Ordering::Relaxed);
-        Ok(self
-            .stored_vote()?
-            .map(|vote| RaftVote { committed: vote.committed && is_recent, ..vote }))
+        Ok(self.stored_vote()?.map(|vote| RaftVote {
+            committed: vote.committed && is_recent,
+            ..vote
+        }))
     }
 
     async fn limited_get_log_entries(
@@ -116,13 +123,15 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        // Do not clamp the start: these entries must exist, and openraft would mistake a later start for a purge.
+        // Do not clamp the start: these entries must exist, and openraft would mistake a later
+        // start for a purge.
         let was_on_disk = self.log.is_only_on_disk(LogIndex(start));
         let is_purged =
             |log: &dyn EntryLog| log.state().purged.is_some_and(|last| start <= last.index.0);
         match self.read_batch(start, end).await {
-            // Either a new leader truncated the local log during the read, or the entries were purged and the follower
-            // needs them again because it lost its log. In both cases, openraft replaces this replication stream.
+            // Either a new leader truncated the local log during the read, or the entries were
+            // purged and the follower needs them again because it lost its log. In both
+            // cases, openraft replaces this replication stream.
             Err(error)
                 if error.kind() == io::ErrorKind::NotFound
                     && (was_on_disk || is_purged(&*self.log)) =>
@@ -192,7 +201,9 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 /// The index after a batch that was read starting at `from`.
 fn next_index_after(batch: &[Entry], from: u64) -> u64 {
     let last = batch.last();
-    last.unwrap_or_else(|| panic!("the log has entry {from} but does not return it")).log_id.index
+    last.unwrap_or_else(|| panic!("the log has entry {from} but does not return it"))
+        .log_id
+        .index
         + 1
 }
 
@@ -203,7 +214,9 @@ fn completion() -> (raft_log::Completion, impl Future<Output = io::Result<()>>) 
         let _ = sender.send(result);
     });
     (done, async move {
-        receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
     })
 }
 
@@ -225,7 +238,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         self.has_saved_vote.store(true, Ordering::Relaxed);
         let (done, saved) = completion();
-        self.log.save_vote(vote_to_message(vote).encode_to_vec().into(), done);
+        self.log
+            .save_vote(vote_to_message(vote).encode_to_vec().into(), done);
         saved.await
     }
 
@@ -238,7 +252,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let state = self.log.state();
-        // The commit position is written separately and without a sync, so it may refer to an entry lost in a crash.
+        // The commit position is written separately and without a sync, so it may refer to an entry
+        // lost in a crash.
         let last = state.last.map(|last| last.index);
         Ok(state
             .committed
@@ -263,8 +278,13 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
                 payload: entry.payload.encoded().clone(),
             })
             .collect();
-        self.counters.entries_appended.fetch_add(entries.len() as u64, Ordering::Relaxed);
-        self.log.append(entries, Box::new(move |result| callback.io_completed(result)));
+        self.counters
+            .entries_appended
+            .fetch_add(entries.len() as u64, Ordering::Relaxed);
+        self.log.append(
+            entries,
+            Box::new(move |result| callback.io_completed(result)),
+        );
         Ok(())
     }
 
@@ -275,8 +295,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        // Not awaited, so the core does not block on a sync. Purges are ordered with other writes, so if the purge
-        // fails, the next append fails too.
+        // Not awaited, so the core does not block on a sync. Purges are ordered with other writes,
+        // so if the purge fails, the next append fails too.
         self.log.purge(
             position(log_id),
             Box::new(|result| {

@@ -42,7 +42,8 @@ use crate::transport::server::PeerServer;
 use crate::transport::snapshot::SnapshotService;
 use crate::transport::{Connector, Listener, Peers};
 
-/// Minimum timeout for a peer connection that makes no progress. Allows for one fsync on a slow disk.
+/// Minimum timeout for a peer connection that makes no progress. Allows for one fsync on a slow
+/// disk.
 const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The election backoff stops growing after this many consecutive failed elections.
 const FAILED_ELECTIONS_MAX: u64 = 4;
@@ -50,14 +51,16 @@ const FAILED_ELECTIONS_MAX: u64 = 4;
 const PURGE_BATCH_MAX: u64 = 1000;
 /// Effectively infinite: followers get a snapshot only if the entries they need were purged.
 const LAG_THRESHOLD: u64 = 1 << 40;
-/// The log may grow to this multiple of [`ConsensusOptions::log_bytes_max`] while a follower is catching up.
+/// The log may grow to this multiple of [`ConsensusOptions::log_bytes_max`] while a follower is
+/// catching up.
 const CATCH_UP_LOG_BYTES_FACTOR: u64 = 4;
 /// Maximum entries per append message. The log reader limits the bytes.
 const APPEND_ENTRIES_MAX: u64 = 1024;
 /// openraft's snapshot timeout, as a last resort. The transport detects stalled transfers.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How often to replace standby connections (spare peer connections opened in advance) that were used or closed.
+/// How often to replace standby connections (spare peer connections opened in advance) that were
+/// used or closed.
 const STANDBY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Everything needed to start a node, except the runtime.
@@ -90,10 +93,10 @@ pub(crate) struct Node {
 
 /// Maps etcd's heartbeat interval and election timeout (E) to openraft's configuration.
 ///
-/// A voter must sync its vote and respond within `election_timeout_min`. We use 6/5 E, because with a shorter timeout
-/// elections would fail on slow disks and high-latency links (etcd allows E to 2E). The leader lease is
-/// `election_timeout_max` = 5/4 E. openraft's timers are disabled in favour of
-/// [`PeriodicWork::send_heartbeat`] and [`run_election_timer`].
+/// A voter must sync its vote and respond within `election_timeout_min`. We use 6/5 E, because with
+/// a shorter timeout elections would fail on slow disks and high-latency links (etcd allows E to
+/// 2E). The leader lease is `election_timeout_max` = 5/4 E. openraft's timers are disabled in
+/// favour of [`PeriodicWork::send_heartbeat`] and [`run_election_timer`].
 pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartError> {
     let heartbeat = millis(options.heartbeat_interval);
     let election = millis(options.election_timeout);
@@ -134,15 +137,18 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         api_batch_linger_ms: Some(0),
         ..Config::default()
     };
-    config.validate().map_err(|error| StartError::Options(error.to_string()))
+    config
+        .validate()
+        .map_err(|error| StartError::Options(error.to_string()))
 }
 
-/// The election timer. Campaigns after 5/4 E to 7/4 E without a leader (etcd: E to 2E). E is the configured election
-/// timeout. The first timeout after startup is shorter, unless a leader makes contact.
+/// The election timer. Campaigns after 5/4 E to 7/4 E without a leader (etcd: E to 2E). E is the
+/// configured election timeout. The first timeout after startup is shorter, unless a leader makes
+/// contact.
 ///
-/// An election takes two round trips and two syncs. Several leaderless terms suggest that elections need more time, so
-/// each such term adds a backoff of 1/2 E to E. The backoff is random because candidates that start within one message
-/// delay of each other split the vote.
+/// An election takes two round trips and two syncs. Several leaderless terms suggest that elections
+/// need more time, so each such term adds a backoff of 1/2 E to E. The backoff is random because
+/// candidates that start within one message delay of each other split the vote.
 async fn run_election_timer(
     election_timeout: Duration,
     pre_vote: bool,
@@ -171,10 +177,15 @@ async fn run_election_timer(
             if role.is_leader || contact.since_leader_contact().is_some() {
                 base = millis(lease_duration(election_timeout));
             }
-            let failures = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
+            let failures = role
+                .term
+                .saturating_sub(term_with_leader + 1)
+                .min(FAILED_ELECTIONS_MAX);
             let timeout = Duration::from_millis(base + jitter + failures * (election / 2 + jitter));
-            let contact_ages =
-                contact.since_leader_contact().into_iter().chain(contact.since_vote());
+            let contact_ages = contact
+                .since_leader_contact()
+                .into_iter()
+                .chain(contact.since_vote());
             let idle = contact_ages.fold(active_at.elapsed(), Duration::min);
             let remaining = timeout.saturating_sub(idle);
             if remaining.is_zero() {
@@ -220,8 +231,10 @@ impl Node {
             apply_thread,
         } = dependencies;
         let config = Arc::new(raft_config(&options)?);
-        let health =
-            options.health.clone().unwrap_or_else(|| Arc::new(parking_lot::Mutex::new(None)));
+        let health = options
+            .health
+            .clone()
+            .unwrap_or_else(|| Arc::new(parking_lot::Mutex::new(None)));
         check_for_gap(&*state_machine, &*log, &*health)?;
         fast_forward_log(&*log, &*state_machine, options.member_id)
             .map_err(|error| StartError::Storage(error.to_string()))?;
@@ -244,7 +257,10 @@ impl Node {
         ));
         let dialer = Arc::new(Dialer {
             health,
-            identity: Identity { cluster_id: options.cluster_id, member_id: options.member_id.0 },
+            identity: Identity {
+                cluster_id: options.cluster_id,
+                member_id: options.member_id.0,
+            },
             resolver,
             handler,
             connector,
@@ -253,7 +269,10 @@ impl Node {
             append_bytes_max: options.in_flight_bytes_max,
             standby: parking_lot::Mutex::default(),
         });
-        let peers = Arc::new(Peers::new(dialer.clone(), tokio::runtime::Handle::current()));
+        let peers = Arc::new(Peers::new(
+            dialer.clone(),
+            tokio::runtime::Handle::current(),
+        ));
         let (adapter, apply_thread) = if apply_thread {
             let (adapter, thread) = StateMachineAdapter::with_thread(
                 state_machine.clone(),
@@ -278,7 +297,9 @@ impl Node {
         let raft = RaftNode::new(
             options.member_id.0,
             config,
-            NetworkFactory { peers: peers.clone() },
+            NetworkFactory {
+                peers: peers.clone(),
+            },
             LogAdapter::new(log.clone(), counters.clone()),
             adapter,
         )
@@ -303,10 +324,18 @@ impl Node {
             counters: counters.clone(),
             timeout: options.election_timeout,
         };
-        fatal.spawn("the read index task", read_index_round::run(Arc::new(context), waiters));
+        fatal.spawn(
+            "the read index task",
+            read_index_round::run(Arc::new(context), waiters),
+        );
         let (proposals, queue) = mpsc::channel(group_commit::QUEUED_PROPOSALS_MAX);
-        let group_commit =
-            group_commit::run(queue, raft.clone(), log.clone(), applied.clone(), counters.clone());
+        let group_commit = group_commit::run(
+            queue,
+            raft.clone(),
+            log.clone(),
+            applied.clone(),
+            counters.clone(),
+        );
         fatal.spawn("the group commit task", group_commit);
         let standby = maintain_standby_connections(dialer.clone(), leadership.clone());
         fatal.spawn("the standby connections", standby);
@@ -401,8 +430,8 @@ impl Node {
     }
 }
 
-/// Fails if entries are missing between the store's last entry and the log's first. Without this check, the member
-/// would start and never apply the missing entries.
+/// Fails if entries are missing between the store's last entry and the log's first. Without this
+/// check, the member would start and never apply the missing entries.
 fn check_for_gap(
     state_machine: &dyn StateMachine,
     log: &dyn EntryLog,
@@ -431,8 +460,8 @@ fn timeouts(options: &ConsensusOptions) -> Timeouts {
     }
 }
 
-/// Periodic work: sends heartbeats, publishes the status, triggers snapshots, and detects that openraft's core task has
-/// exited or that this member was removed.
+/// Periodic work: sends heartbeats, publishes the status, triggers snapshots, and detects that
+/// openraft's core task has exited or that this member was removed.
 struct PeriodicWork {
     options: ConsensusOptions,
     raft: RaftNode,
@@ -476,7 +505,10 @@ impl PeriodicWork {
             };
 
             // A follower's metrics also change with every append, which needs no work here.
-            let state = Some((self.leadership.role(), *self.leadership.membership().log_id()));
+            let state = Some((
+                self.leadership.role(),
+                *self.leadership.membership().log_id(),
+            ));
             if std::mem::replace(&mut last_state, state) == state && !is_tick && !exited {
                 continue;
             }
@@ -510,9 +542,16 @@ impl PeriodicWork {
     }
 
     fn confirm_recoveries(&self) {
-        let Role { is_leader, term, .. } = self.leadership.role();
+        let Role {
+            is_leader, term, ..
+        } = self.leadership.role();
         let vote = RaftVote::new_committed(term, self.options.member_id.0);
-        for recovering in self.peers.take_recovering().into_iter().filter(|_| is_leader) {
+        for recovering in self
+            .peers
+            .take_recovering()
+            .into_iter()
+            .filter(|_| is_leader)
+        {
             let (raft, peers) = (self.raft.clone(), self.peers.clone());
             let timeout = self.options.election_timeout;
             tokio::spawn(confirm_recovery(raft, peers, vote, recovering, timeout));
@@ -524,7 +563,9 @@ impl PeriodicWork {
         let role = self.leadership.role();
         let late = due.elapsed() > self.options.heartbeat_interval;
         if late && role.is_leader && !role.sole_voter {
-            self.counters.late_heartbeats.fetch_add(1, Ordering::Relaxed);
+            self.counters
+                .late_heartbeats
+                .fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -533,8 +574,8 @@ impl PeriodicWork {
         self.leadership.membership().nodes().count() > 1
     }
 
-    /// A single-member cluster has no heartbeats to send, so the Raft thread syncs and applies inline. A write then
-    /// takes two context switches instead of five.
+    /// A single-member cluster has no heartbeats to send, so the Raft thread syncs and applies
+    /// inline. A write then takes two context switches instead of five.
     fn set_single_member_mode(&self, single_member: bool) {
         if self.single_member.swap(single_member, Ordering::Relaxed) != single_member {
             self.log.set_inline_writes(single_member);
@@ -543,7 +584,8 @@ impl PeriodicWork {
 
     async fn send_heartbeat(&mut self) {
         let is_leader = self.leadership.role().is_leader;
-        // A stalled disk would soon block writes. Withholding heartbeats gets another member elected, as in etcd.
+        // A stalled disk would soon block writes. Withholding heartbeats gets another member
+        // elected, as in etcd.
         if is_leader
             && self.has_peers()
             && !self.leadership.is_disk_stalled()
@@ -556,14 +598,23 @@ impl PeriodicWork {
     }
 
     async fn step_down_if_stalled(&mut self) {
-        let Self { options, raft, leadership, contact, counters, stall_detector, .. } = self;
+        let Self {
+            options,
+            raft,
+            leadership,
+            contact,
+            counters,
+            stall_detector,
+            ..
+        } = self;
         if let Some(term) = stall_detector.tick(options, leadership, counters) {
             step_down(term, options, raft, leadership, contact).await;
         }
     }
 
-    /// Sends an extra heartbeat, without waiting for the previous one, when the last acknowledgement is getting old.
-    /// Otherwise high latency or a lost packet would look like a lost quorum.
+    /// Sends an extra heartbeat, without waiting for the previous one, when the last
+    /// acknowledgement is getting old. Otherwise high latency or a lost packet would look like
+    /// a lost quorum.
     fn send_early_heartbeat(&self) {
         let leadership = self.leadership.clone();
         let term = leadership.role().term;
@@ -584,11 +635,13 @@ impl PeriodicWork {
         });
     }
 
-    /// Raft's CheckQuorum. A leader that can send but not receive would keep its followers from electing a new leader.
-    /// So after one election timeout without acknowledgements, it suspends heartbeats for three election timeouts: one
-    /// timeout for already queued heartbeats to arrive, and two more for the followers' election timers to fire.
+    /// Raft's CheckQuorum. A leader that can send but not receive would keep its followers from
+    /// electing a new leader. So after one election timeout without acknowledgements, it
+    /// suspends heartbeats for three election timeouts: one timeout for already queued
+    /// heartbeats to arrive, and two more for the followers' election timers to fire.
     ///
-    /// Returns whether to send a heartbeat. Counts heartbeats, not time, so a VM pause does not look like quorum loss.
+    /// Returns whether to send a heartbeat. Counts heartbeats, not time, so a VM pause does not
+    /// look like quorum loss.
     fn check_quorum(&mut self) -> bool {
         let acked_at = self.leadership.quorum_acked_at();
         if acked_at != self.quorum_acked_at {
@@ -634,20 +687,24 @@ impl PeriodicWork {
         let is_due = (has_enough_entries && new_bytes >= self.snapshot_threshold_bytes())
             || self.log_needs_snapshot()
             || self.leadership.snapshot_requested.load(Ordering::Relaxed);
-        // A new snapshot purges the log, but a follower receiving the previous snapshot needs the entries after it. If
-        // the store is corrupt, the previous snapshot and the log may also be the only intact copy of the data.
+        // A new snapshot purges the log, but a follower receiving the previous snapshot needs the
+        // entries after it. If the store is corrupt, the previous snapshot and the log may
+        // also be the only intact copy of the data.
         let must_defer = (self.counters.is_sending_snapshot() || self.recovery.is_store_corrupt())
             && !self.log_exceeds_catch_up_limit();
         if is_due && !must_defer && !self.building_snapshot.load(Ordering::Acquire) {
-            self.applied_bytes_at_last_snapshot.store(bytes, Ordering::Relaxed);
-            self.leadership.snapshot_requested.store(false, Ordering::Relaxed);
+            self.applied_bytes_at_last_snapshot
+                .store(bytes, Ordering::Relaxed);
+            self.leadership
+                .snapshot_requested
+                .store(false, Ordering::Relaxed);
             // Fails only when the core has stopped.
             let _ = self.raft.trigger().snapshot().await;
         }
     }
 
-    /// How many bytes of commands must be applied between two snapshots. Grows with the snapshot's size, to limit write
-    /// amplification.
+    /// How many bytes of commands must be applied between two snapshots. Grows with the snapshot's
+    /// size, to limit write amplification.
     fn snapshot_threshold_bytes(&self) -> u64 {
         match self.options.snapshot_log_bytes {
             0 => 0,
@@ -655,10 +712,13 @@ impl PeriodicWork {
         }
     }
 
-    /// Whether over half of `log_bytes_max` has been logged since the last snapshot. A few large entries can fill the
-    /// disk before the entry count triggers a snapshot. Uses the log's size, because a counter would reset on restart.
+    /// Whether over half of `log_bytes_max` has been logged since the last snapshot. A few large
+    /// entries can fill the disk before the entry count triggers a snapshot. Uses the log's
+    /// size, because a counter would reset on restart.
     fn log_needs_snapshot(&self) -> bool {
-        let purge_index = self.log.purge_index_for_size(self.options.log_bytes_max / 2);
+        let purge_index = self
+            .log
+            .purge_index_for_size(self.options.log_bytes_max / 2);
         purge_index > self.leadership.snapshot_index()
             && purge_index <= self.applied.index().map(LogIndex)
     }
@@ -680,20 +740,24 @@ impl PeriodicWork {
         let up_to = purge_index.min(snapshot).0;
         if purged < up_to {
             if self.log_exceeds_catch_up_limit() {
-                self.peers.abort_replication_before(up_to, self.leadership.role().term);
+                self.peers
+                    .abort_replication_before(up_to, self.leadership.role().term);
             }
             // Fails only when the core has stopped.
             let _ = self.raft.trigger().purge_log(up_to).await;
         }
     }
 
-    /// Pings the peers to find out whether this member was removed from the cluster. A voter also finds out when it
-    /// campaigns, but a learner never campaigns.
+    /// Pings the peers to find out whether this member was removed from the cluster. A voter also
+    /// finds out when it campaigns, but a learner never campaigns.
     fn ping_if_isolated(&mut self) {
         self.peers.prune_removed();
         let Role { is_leader, .. } = self.leadership.role();
         let interval = 2 * self.options.election_timeout;
-        let isolated = self.contact.since_leader_contact().is_none_or(|idle| idle > interval);
+        let isolated = self
+            .contact
+            .since_leader_contact()
+            .is_none_or(|idle| idle > interval);
         if is_leader || !isolated || self.last_ping.elapsed() < interval {
             return;
         }

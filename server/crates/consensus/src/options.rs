@@ -9,14 +9,14 @@ use crate::recovery::StorageHealth;
 
 /// Applied entries between snapshots (etcd's `--snapshot-count`).
 pub const SNAPSHOT_ENTRIES_DEFAULT: u64 = 10_000;
-/// Entries kept in the log despite a snapshot, so that a slightly lagging follower can catch up from the log (etcd's
-/// `SnapshotCatchUpEntries`).
+/// Entries kept in the log despite a snapshot, so that a slightly lagging follower can catch up
+/// from the log (etcd's `SnapshotCatchUpEntries`).
 pub const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
 /// Default of [`ConsensusOptions::log_bytes_max`]: eight Raft log segments.
 const LOG_BYTES_MAX_DEFAULT: u64 = 512 << 20;
 
-/// Default of [`ConsensusOptions::in_flight_bytes_max`]. It exceeds what a busy disk writes in 100 ms, but is far below
-/// the limit of the Raft log's write queue, where the member would exit.
+/// Default of [`ConsensusOptions::in_flight_bytes_max`]. It exceeds what a busy disk writes in 100
+/// ms, but is far below the limit of the Raft log's write queue, where the member would exit.
 pub const IN_FLIGHT_BYTES_MAX_DEFAULT: usize = 64 << 20;
 
 /// Options of [`crate::Consensus::start`].
@@ -28,32 +28,34 @@ pub struct ConsensusOptions {
     pub member_id: MemberId,
     /// Interval between heartbeats; default 100 ms.
     pub heartbeat_interval: Duration,
-    /// etcd's `--election-timeout` E; default 1 s. A follower campaigns between 5/4 E and 7/4 E after
-    /// it last heard from a leader. Must be at least 5 heartbeat intervals.
+    /// etcd's `--election-timeout` E; default 1 s. A follower campaigns between 5/4 E and 7/4 E
+    /// after it last heard from a leader. Must be at least 5 heartbeat intervals.
     pub election_timeout: Duration,
     /// Whether to run a pre-vote before increasing the term; default true.
     pub pre_vote: bool,
     /// Applied entries between snapshots; default 10 000.
     pub snapshot_entries: u64,
-    /// Minimum command bytes applied between snapshots; default 0. A snapshot flushes the memtables, so
-    /// small commands should not trigger snapshots often. If nonzero, the effective minimum is this value or the number
-    /// of bytes that a snapshot writes, whichever is larger.
+    /// Minimum command bytes applied between snapshots; default 0. A snapshot flushes the
+    /// memtables, so small commands should not trigger snapshots often. If nonzero, the
+    /// effective minimum is this value or the number of bytes that a snapshot writes,
+    /// whichever is larger.
     pub snapshot_log_bytes: u64,
     /// Entries retained in the log before the last snapshot; default 5 000.
     pub snapshot_catchup_entries: u64,
-    /// The log's size limit, which overrides `snapshot_catchup_entries`; default 512 MiB. Appending half this much
-    /// triggers a snapshot, regardless of the entry count. Entries after the last snapshot are never purged.
+    /// The log's size limit, which overrides `snapshot_catchup_entries`; default 512 MiB.
+    /// Appending half this much triggers a snapshot, regardless of the entry count. Entries
+    /// after the last snapshot are never purged.
     pub log_bytes_max: u64,
-    /// Backpressure limit; default 64 MiB. It applies separately to pending proposals, to the local disk queue, and to
-    /// each follower's unacknowledged entries.
+    /// Backpressure limit; default 64 MiB. It applies separately to pending proposals, to the
+    /// local disk queue, and to each follower's unacknowledged entries.
     pub in_flight_bytes_max: usize,
-    /// How long a membership change may take before its outcome is reported as unknown. The default, `None`, is 5 s
-    /// plus two election timeouts.
+    /// How long a membership change may take before its outcome is reported as unknown. The
+    /// default, `None`, is 5 s plus two election timeouts.
     pub change_timeout: Option<Duration>,
     /// Durable record of corruption and data loss. The default, `None`, keeps it in memory only.
     pub health: Option<Arc<dyn StorageHealth>>,
-    /// For simulations only: seeds the election timeouts, and runs blocking work on the Raft thread
-    /// with seeded delays. `None` (the default): random timeouts and real threads.
+    /// For simulations only: seeds the election timeouts, and runs blocking work on the Raft
+    /// thread with seeded delays. `None` (the default): random timeouts and real threads.
     pub random_seed: Option<u64>,
 }
 
@@ -78,6 +80,7 @@ impl ConsensusOptions {
     }
 
     pub(crate) fn effective_change_timeout(&self) -> Duration {
-        self.change_timeout.unwrap_or(Duration::from_secs(5) + 2 * self.election_timeout)
+        self.change_timeout
+            .unwrap_or(Duration::from_secs(5) + 2 * self.election_timeout)
     }
 }

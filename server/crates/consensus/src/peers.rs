@@ -43,12 +43,14 @@ impl std::fmt::Display for PeerAddress {
     }
 }
 
-/// Looks up peers in the application's member list. Called on every connection attempt, so it must be cheap.
+/// Looks up peers in the application's member list. Called on every connection attempt, so it must
+/// be cheap.
 pub trait PeerResolver: Send + Sync + 'static {
     /// A member's peer addresses, tried in order. Empty if unknown.
     fn addresses(&self, member: MemberId) -> Vec<PeerAddress>;
 
-    /// Whether the member was removed from the cluster. A removed member that connects is rejected and told why.
+    /// Whether the member was removed from the cluster. A removed member that connects is rejected
+    /// and told why.
     fn is_removed(&self, member: MemberId) -> bool;
 }
 
@@ -64,8 +66,8 @@ pub type BoxedStream = Box<dyn PeerStream>;
 pub trait PeerHandler: Send + Sync + 'static {
     /// Handles a peer's [`crate::Consensus::call_peer`].
     ///
-    /// Called and polled on the Raft thread, so it must never block. Spawn anything longer than a few microseconds on
-    /// another runtime.
+    /// Called and polled on the Raft thread, so it must never block. Spawn anything longer than a
+    /// few microseconds on another runtime.
     fn call(
         &self,
         from: MemberId,
@@ -73,13 +75,14 @@ pub trait PeerHandler: Send + Sync + 'static {
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, HandlerError>>;
 
-    /// Takes a connection that does not speak the peer protocol, such as HTTP for `/version` or `/members`. `prefix`
-    /// holds the bytes already read. Called on the Raft thread.
+    /// Takes a connection that does not speak the peer protocol, such as HTTP for `/version` or
+    /// `/members`. `prefix` holds the bytes already read. Called on the Raft thread.
     fn handle_non_peer_connection(&self, prefix: Bytes, stream: BoxedStream);
 
     /// A peer reported that this member was removed from the cluster. May be called more than once.
     fn on_removed(&self);
 
-    /// The log or the state machine failed, and the process must exit. Called once, from any thread.
+    /// The log or the state machine failed, and the process must exit. Called once, from any
+    /// thread.
     fn on_fatal_error(&self, message: String);
 }

@@ -88,7 +88,10 @@ pub struct Payload {
 impl Payload {
     /// A placeholder for a payload that must still be read from the log.
     pub(crate) fn omitted() -> Self {
-        Self { is_omitted: true, ..Self::blank() }
+        Self {
+            is_omitted: true,
+            ..Self::blank()
+        }
     }
 
     pub(crate) fn is_omitted(&self) -> bool {
@@ -156,7 +159,11 @@ impl RaftPayload for Payload {
     type Membership = Membership;
 
     fn blank() -> Self {
-        Self { encoded: Bytes::new(), membership: None, is_omitted: false }
+        Self {
+            encoded: Bytes::new(),
+            membership: None,
+            is_omitted: false,
+        }
     }
 
     fn with_normal(self, data: Command) -> Self {
@@ -174,8 +181,11 @@ impl RaftPayload for Payload {
 
 /// Builds a non-joint membership.
 pub fn membership(voters: BTreeSet<u64>, learners: &BTreeSet<u64>) -> Membership {
-    let nodes: BTreeMap<u64, EmptyNode> =
-        voters.iter().chain(learners).map(|member| (*member, EmptyNode {})).collect();
+    let nodes: BTreeMap<u64, EmptyNode> = voters
+        .iter()
+        .chain(learners)
+        .map(|member| (*member, EmptyNode {}))
+        .collect();
     Membership::new(vec![voters], nodes).expect("every voter is among the nodes")
 }
 
@@ -184,15 +194,20 @@ fn membership_to_message(membership: &Membership) -> peer::Membership {
         configurations: membership
             .get_joint_config()
             .iter()
-            .map(|voters| peer::VoterSet { voters: voters.iter().copied().collect() })
+            .map(|voters| peer::VoterSet {
+                voters: voters.iter().copied().collect(),
+            })
             .collect(),
         members: membership.nodes().map(|(member, _)| *member).collect(),
     }
 }
 
 fn membership_from_message(message: peer::Membership) -> Membership {
-    let configurations: Vec<BTreeSet<u64>> =
-        message.configurations.into_iter().map(|set| set.voters.into_iter().collect()).collect();
+    let configurations: Vec<BTreeSet<u64>> = message
+        .configurations
+        .into_iter()
+        .map(|set| set.voters.into_iter().collect())
+        .collect();
     Membership::new_with_defaults(configurations, message.members)
 }
 
@@ -206,7 +221,10 @@ pub(crate) fn stored_membership_to_message(stored: &StoredMembership) -> peer::S
 pub(crate) fn stored_membership_from_message(message: peer::StoredMembership) -> StoredMembership {
     StoredMembership::new(
         message.position.map(log_id_from_message),
-        message.membership.map(membership_from_message).unwrap_or_default(),
+        message
+            .membership
+            .map(membership_from_message)
+            .unwrap_or_default(),
     )
 }
 
@@ -229,7 +247,10 @@ pub fn log_id(term: u64, index: u64) -> LogId {
 }
 
 pub(crate) fn position(log_id: LogId) -> LogPosition {
-    LogPosition { term: Term(log_id.leader_id.term), index: LogIndex(log_id.index) }
+    LogPosition {
+        term: Term(log_id.leader_id.term),
+        index: LogIndex(log_id.index),
+    }
 }
 
 pub(crate) fn position_to_log_id(position: LogPosition) -> LogId {
@@ -237,7 +258,10 @@ pub(crate) fn position_to_log_id(position: LogPosition) -> LogId {
 }
 
 pub(crate) fn log_id_to_message(log_id: LogId) -> peer::LogPosition {
-    peer::LogPosition { term: log_id.leader_id.term, index: log_id.index }
+    peer::LogPosition {
+        term: log_id.leader_id.term,
+        index: log_id.index,
+    }
 }
 
 pub(crate) fn log_id_from_message(message: peer::LogPosition) -> LogId {

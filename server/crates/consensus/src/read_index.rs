@@ -27,7 +27,10 @@ impl ReadIndexRounds {
     /// Joins the next round.
     pub(crate) async fn join(&self) -> Result<ReadIndex, ReadIndexError> {
         let (sender, receiver) = completion::channel();
-        self.waiters.send(sender).await.map_err(|_| ReadIndexError::Stopped)?;
+        self.waiters
+            .send(sender)
+            .await
+            .map_err(|_| ReadIndexError::Stopped)?;
         receiver.await.unwrap_or(Err(ReadIndexError::Stopped))
     }
 }

@@ -1,5 +1,5 @@
-//! Batched read index: readers that arrive during a round share the next round. In a round, a quorum confirms that the
-//! leader is still the leader.
+//! Batched read index: readers that arrive during a round share the next round. In a round, a
+//! quorum confirms that the leader is still the leader.
 //!
 //! ```text
 //! waiters -> [round open] -> start: take all waiters, ask a quorum or the leader -> respond to all
@@ -8,8 +8,8 @@
 //!
 //! Joining a round in progress would allow a stale read, because its index may predate the request.
 //!
-//! The leader records its commit index and asks the voters whether they have voted in a later term. If a quorum has
-//! not, that index covers every write acknowledged before the round.
+//! The leader records its commit index and asks the voters whether they have voted in a later term.
+//! If a quorum has not, that index covers every write acknowledged before the round.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,8 +30,8 @@ use crate::status::ReadIndex;
 use crate::transport::Peers;
 use crate::transport::control::method;
 
-/// How long a round may take before the next one starts concurrently. Otherwise readers on a high-latency link would
-/// wait for two round trips instead of one.
+/// How long a round may take before the next one starts concurrently. Otherwise readers on a
+/// high-latency link would wait for two round trips instead of one.
 const ROUND_OVERLAP_AFTER: Duration = Duration::from_millis(5);
 
 pub(crate) struct RoundContext {
@@ -49,7 +49,9 @@ impl RoundContext {
     /// Counts a failed round. Only `LeaderChanged` counts, because that error reaches clients.
     fn count_failure(&self, outcome: Result<ReadIndex, ReadIndexError>) {
         if outcome == Err(ReadIndexError::LeaderChanged) {
-            self.counters.read_index_failures.fetch_add(1, Ordering::Relaxed);
+            self.counters
+                .read_index_failures
+                .fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -76,7 +78,10 @@ pub(crate) async fn run(context: Arc<RoundContext>, mut receiver: mpsc::Receiver
                 waiter.send(outcome);
             }
         });
-        if tokio::time::timeout(ROUND_OVERLAP_AFTER, &mut round_task).await.is_err() {
+        if tokio::time::timeout(ROUND_OVERLAP_AFTER, &mut round_task)
+            .await
+            .is_err()
+        {
             tokio::spawn(round_task);
         }
     }
@@ -84,7 +89,10 @@ pub(crate) async fn run(context: Arc<RoundContext>, mut receiver: mpsc::Receiver
 
 /// Runs one round, and checks that the leader did not change meanwhile.
 async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
-    context.counters.read_index_rounds.fetch_add(1, Ordering::Relaxed);
+    context
+        .counters
+        .read_index_rounds
+        .fetch_add(1, Ordering::Relaxed);
     let before = context.leadership.role();
     let read_index = if before.is_leader {
         tokio::time::timeout(context.timeout, confirm_with_quorum(context, before.term))
@@ -99,11 +107,13 @@ async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
         // Allow for two hops: to the leader, and from there to a quorum.
         let timeout = 2 * context.timeout;
         let read = context.peers.read_index(leader, timeout).await?;
-        // Readers wait for the index without comparing terms, so check that our committed log matches the leader's.
+        // Readers wait for the index without comparing terms, so check that our committed log
+        // matches the leader's.
         context.invariants.check_leader(read.term.0, read.index);
         read
     };
-    // The response can race with a leader change and come from the old leader (etcd #20418), so check afterwards.
+    // The response can race with a leader change and come from the old leader (etcd #20418), so
+    // check afterwards.
     let after = context.leadership.role();
     let unchanged = after.term == before.term && after.leader == before.leader;
     if !unchanged || read_index.term.0 != before.term {
@@ -112,7 +122,8 @@ async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
     Ok(read_index)
 }
 
-/// Records the commit index, and returns it once a quorum confirms this member as the leader of `term`.
+/// Records the commit index, and returns it once a quorum confirms this member as the leader of
+/// `term`.
 async fn confirm_with_quorum(
     context: &RoundContext,
     term: u64,
@@ -122,18 +133,26 @@ async fn confirm_with_quorum(
     let query = context.raft.with_raft_state(move |state| {
         let is_leader = *state.vote_ref() == vote;
         let committed = state.local_committed().copied().map(position);
-        // Until we commit an entry in our term, earlier leaders may have committed anything in the log.
+        // Until we commit an entry in our term, earlier leaders may have committed anything in the
+        // log.
         let index = committed
             .filter(|committed| committed.term == Term(term))
             .or_else(|| state.log_ids.last().copied().map(position));
         is_leader.then(|| (index, state.membership_state.effective().clone()))
     });
-    let (index, membership) =
-        query.await.map_err(|_| ReadIndexError::Stopped)?.ok_or(ReadIndexError::LeaderChanged)?;
+    let (index, membership) = query
+        .await
+        .map_err(|_| ReadIndexError::Stopped)?
+        .ok_or(ReadIndexError::LeaderChanged)?;
     let confirmed =
-        context.peers.quorum_confirms(&membership, vote, method::CONFIRM_LEADER, context.timeout);
+        context
+            .peers
+            .quorum_confirms(&membership, vote, method::CONFIRM_LEADER, context.timeout);
     if confirmed.await {
-        Ok(ReadIndex { index, term: Term(term) })
+        Ok(ReadIndex {
+            index,
+            term: Term(term),
+        })
     } else {
         Err(ReadIndexError::TimedOut)
     }

@@ -1,14 +1,17 @@
 //! Recovery of a member that has lost log entries or its vote.
 //!
-//! Raft assumes that a member remembers what it has acknowledged. After data loss, it could elect a leader that lacks
-//! a committed entry, or give a deposed leader a quorum. So the member goes through two states:
+//! Raft assumes that a member remembers what it has acknowledged. After data loss, it could elect a
+//! leader that lacks a committed entry, or give a deposed leader a quorum. So the member goes
+//! through two states:
 //!
-//! 1. [`Recovery::Unconfirmed`]: it rejects every request, and responds to appends with a nonce. The leader then
-//!    confirms its term with a quorum of the other voters, and sends its own vote and last log position to the member.
-//! 2. [`Recovery::CatchingUp`]: it accepts appends, does not campaign, and votes as if its log reached that position.
+//! 1. [`Recovery::Unconfirmed`]: it rejects every request, and responds to appends with a nonce.
+//!    The leader then confirms its term with a quorum of the other voters, and sends its own vote
+//!    and last log position to the member.
+//! 2. [`Recovery::CatchingUp`]: it accepts appends, does not campaign, and votes as if its log
+//!    reached that position.
 //!
-//! If a repair discarded an intact log, the member still knows its vote and last position, so it starts in the second
-//! state.
+//! If a repair discarded an intact log, the member still knows its vote and last position, so it
+//! starts in the second state.
 
 use std::fmt::Debug;
 use std::io;
@@ -87,8 +90,8 @@ pub(crate) struct RecoveryGate {
     health: Arc<dyn StorageHealth>,
     log: Arc<dyn EntryLog>,
     fatal: Arc<FatalReporter>,
-    /// Ties the leader's confirmation to this process, because a confirmation issued before this member restarted may
-    /// not cover all lost entries.
+    /// Ties the leader's confirmation to this process, because a confirmation issued before this
+    /// member restarted may not cover all lost entries.
     nonce: u64,
     /// By this time, any election in which this member voted before restarting is over.
     confirmable_at: Instant,
@@ -142,8 +145,9 @@ impl RecoveryGate {
         peer::append_response::Result::Recovering(self.nonce)
     }
 
-    /// Starts a recovery if this member has lost an entry that it acknowledged. `missing` is an index that its log
-    /// lacks, and `acknowledged` is the highest index that it has acknowledged to the leader.
+    /// Starts a recovery if this member has lost an entry that it acknowledged. `missing` is an
+    /// index that its log lacks, and `acknowledged` is the highest index that it has
+    /// acknowledged to the leader.
     pub(crate) async fn detect_lost_entries(&self, missing: u64, acknowledged: Option<u64>) {
         let is_already_recovering = match self.health.recovery() {
             None => false,
@@ -164,7 +168,8 @@ impl RecoveryGate {
         self.transition(Some(Recovery::Unconfirmed)).await;
     }
 
-    /// Adopts the vote of a leader whose term a quorum has confirmed, and moves on to [`Recovery::CatchingUp`].
+    /// Adopts the vote of a leader whose term a quorum has confirmed, and moves on to
+    /// [`Recovery::CatchingUp`].
     pub(crate) async fn confirm(
         &self,
         raft: &RaftNode,
@@ -179,9 +184,13 @@ impl RecoveryGate {
             entries: Vec::new(),
             leader_commit: None,
         };
-        let response = raft.append_entries(heartbeat).await.map_err(|error| Core(error.into()))?;
+        let response = raft
+            .append_entries(heartbeat)
+            .await
+            .map_err(|error| Core(error.into()))?;
         if let Err(AppendError::HigherVote(vote)) = response {
-            // Keeping the higher vote is safe. The next append response reports it, and the leader steps down.
+            // Keeping the higher vote is safe. The next append response reports it, and the leader
+            // steps down.
             tracing::info!(%vote, "this member has a newer vote than the confirmed leader");
         }
         self.wait_durable().await?;
@@ -213,7 +222,8 @@ impl RecoveryGate {
     /// Waits for all writes that the log has accepted so far.
     pub(crate) async fn wait_durable(&self) -> io::Result<()> {
         let (done, result) = oneshot::channel();
-        self.log.append(Vec::new(), Box::new(move |result| drop(done.send(result))));
+        self.log
+            .append(Vec::new(), Box::new(move |result| drop(done.send(result))));
         result.await.map_err(io::Error::other)?
     }
 
@@ -221,7 +231,8 @@ impl RecoveryGate {
         self.health.set_recovery(recovery);
         let health = self.health.clone();
         if let Err(error) = run_blocking(move || health.persist()).await {
-            self.fatal.report(format!("cannot record the state of the recovery: {error}"));
+            self.fatal
+                .report(format!("cannot record the state of the recovery: {error}"));
         }
     }
 }

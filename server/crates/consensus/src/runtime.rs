@@ -35,7 +35,8 @@ fn seeded_rng() -> Option<SmallRng> {
     Some(SmallRng::seed_from_u64(seed))
 }
 
-/// In a simulation, sleeps for up to `max` so that other events interleave with the work that follows.
+/// In a simulation, sleeps for up to `max` so that other events interleave with the work that
+/// follows.
 pub(crate) async fn simulate_latency(max: Duration) {
     if let Some(mut rng) = seeded_rng() {
         tokio::time::sleep(rng.random_range(Duration::ZERO..=max)).await;
@@ -114,7 +115,9 @@ impl AsyncRuntime for Runtime {
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
     fn new(threads: usize) -> Self {
-        Self { inner: TokioRuntime::new(threads) }
+        Self {
+            inner: TokioRuntime::new(threads),
+        }
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T

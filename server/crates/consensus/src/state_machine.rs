@@ -17,7 +17,8 @@ pub enum EntryPayload {
     Membership(Bytes),
 }
 
-/// Notifies the proposer that its entry was applied. If dropped, the proposer sees an unknown outcome.
+/// Notifies the proposer that its entry was applied. If dropped, the proposer sees an unknown
+/// outcome.
 pub type Responder = Box<dyn FnOnce() + Send>;
 
 /// One committed entry.
@@ -32,8 +33,8 @@ pub struct CommittedEntry {
 
 /// The durable position of the state machine.
 ///
-/// `membership` is the encoded membership as of `position`. The state machine must store both in one atomic write and
-/// return them unchanged.
+/// `membership` is the encoded membership as of `position`. The state machine must store both in
+/// one atomic write and return them unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppliedState {
     /// The last applied entry, if any.
@@ -47,8 +48,8 @@ pub struct AppliedState {
 pub struct SnapshotFiles {
     /// Position and membership of the snapshot.
     pub applied: AppliedState,
-    /// A directory of regular files, which are sent one by one in any order. Consensus holds a clone of this `Arc`
-    /// while reading, so keep the files until the last clone is dropped.
+    /// A directory of regular files, which are sent one by one in any order. Consensus holds a
+    /// clone of this `Arc` while reading, so keep the files until the last clone is dropped.
     pub directory: Arc<Path>,
 }
 
@@ -60,13 +61,15 @@ pub struct StateMachineError(pub String);
 /// A state machine of opaque commands.
 ///
 /// [`StateMachine::apply`] is never called concurrently. It receives every committed entry after
-/// [`StateMachine::applied`] exactly once and in order. Snapshots may be built while entries are being applied.
+/// [`StateMachine::applied`] exactly once and in order. Snapshots may be built while entries are
+/// being applied.
 pub trait StateMachine: Send + Sync + 'static {
     /// The last applied position and membership. Must not read from disk.
     fn applied(&self) -> AppliedState;
 
-    /// Applies entries in order. `memberships` holds the [`AppliedState::membership`] to store for each
-    /// `EntryPayload::Membership` among them. Call each responder only when its entry's effects are visible.
+    /// Applies entries in order. `memberships` holds the [`AppliedState::membership`] to store for
+    /// each `EntryPayload::Membership` among them. Call each responder only when its entry's
+    /// effects are visible.
     fn apply(
         &self,
         entries: Vec<CommittedEntry>,
@@ -76,7 +79,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Builds a durable snapshot of the current state. Called on a blocking thread.
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError>;
 
-    /// Roughly how many bytes building a snapshot would write; 0 if snapshots are incremental. Must not block.
+    /// Roughly how many bytes building a snapshot would write; 0 if snapshots are incremental. Must
+    /// not block.
     fn snapshot_write_bytes(&self) -> u64 {
         0
     }
@@ -87,8 +91,9 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns an empty directory for an incoming snapshot.
     fn incoming_directory(&self) -> Result<PathBuf, StateMachineError>;
 
-    /// Reads a received snapshot in full, and checks that it has the position and membership that its sender announced.
-    /// Called on a blocking thread. The default relies on the transfer's checksums.
+    /// Reads a received snapshot in full, and checks that it has the position and membership that
+    /// its sender announced. Called on a blocking thread. The default relies on the transfer's
+    /// checksums.
     ///
     /// # Errors
     /// A [`StateMachineError`] rejects the snapshot. It is not fatal.
@@ -100,10 +105,10 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Durably replaces the state with the verified and synced snapshot in `directory`, which came from
-    /// [`StateMachine::incoming_directory`]. Afterwards [`StateMachine::current_snapshot`] must be at least as recent
-    /// as the installed snapshot, because the log is purged next. Called on the apply thread, possibly while a snapshot
-    /// is being built.
+    /// Durably replaces the state with the verified and synced snapshot in `directory`, which came
+    /// from [`StateMachine::incoming_directory`]. Afterwards [`StateMachine::current_snapshot`]
+    /// must be at least as recent as the installed snapshot, because the log is purged next.
+    /// Called on the apply thread, possibly while a snapshot is being built.
     fn install_snapshot(
         &self,
         directory: &Path,

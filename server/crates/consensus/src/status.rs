@@ -10,7 +10,8 @@ use crate::state_machine::LogPosition;
 /// The response to [`crate::Consensus::read_index`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndex {
-    /// A read is linearizable once this position is applied. Pass it to [`crate::Consensus::wait_applied`].
+    /// A read is linearizable once this position is applied. Pass it to
+    /// [`crate::Consensus::wait_applied`].
     pub index: Option<LogPosition>,
     /// The term in which the leader responded.
     pub term: Term,
@@ -21,8 +22,8 @@ pub struct ReadIndex {
 pub struct ConsensusStatus {
     /// The current term.
     pub term: Term,
-    /// The leader, or `None` if it is unknown or has been silent for an election timeout. A leader reports `None` if it
-    /// has had no contact with a quorum for that long.
+    /// The leader, or `None` if it is unknown or has been silent for an election timeout. A leader
+    /// reports `None` if it has had no contact with a quorum for that long.
     pub leader: Option<MemberId>,
     /// Whether this member is the leader. False whenever `leader` is `None`.
     pub is_leader: bool,

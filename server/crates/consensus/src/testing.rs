@@ -1,4 +1,5 @@
-//! Internals exported for the integration tests. Unit tests would require compiling this crate a second time.
+//! Internals exported for the integration tests. Unit tests would require compiling this crate a
+//! second time.
 
 use std::io;
 use std::sync::Arc;
@@ -52,5 +53,10 @@ pub fn invariants(
 ) -> io::Result<Invariants> {
     crate::fast_forward_log(&*log, &*state_machine, MemberId(0))?;
     let health = Arc::new(parking_lot::Mutex::new(None));
-    Invariants::new(log, state_machine, Arc::new(FatalReporter::new(handler)), health)
+    Invariants::new(
+        log,
+        state_machine,
+        Arc::new(FatalReporter::new(handler)),
+        health,
+    )
 }

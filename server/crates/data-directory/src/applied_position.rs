@@ -22,10 +22,18 @@ struct StoredPosition {
 
 /// Encodes the applied state. The result is empty if nothing has been applied.
 pub fn encode(applied: &AppliedState) -> Bytes {
-    let Some(LogPosition { term: Term(term), index: LogIndex(index) }) = applied.position else {
+    let Some(LogPosition {
+        term: Term(term),
+        index: LogIndex(index),
+    }) = applied.position
+    else {
         return Bytes::new();
     };
-    let stored = StoredPosition { term, index, membership: applied.membership.clone() };
+    let stored = StoredPosition {
+        term,
+        index,
+        membership: applied.membership.clone(),
+    };
     stored.encode_to_vec().into()
 }
 
@@ -39,7 +47,10 @@ pub fn decode(stored: Bytes) -> Result<AppliedState, prost::DecodeError> {
     }
     let stored = StoredPosition::decode(stored)?;
     Ok(AppliedState {
-        position: Some(LogPosition { term: Term(stored.term), index: LogIndex(stored.index) }),
+        position: Some(LogPosition {
+            term: Term(stored.term),
+            index: LogIndex(stored.index),
+        }),
         membership: stored.membership,
     })
 }

@@ -18,7 +18,12 @@ use crate::metadata_file;
 /// An I/O error if a directory exists but cannot be listed.
 pub fn list(root: &Path) -> io::Result<Vec<PathBuf>> {
     let replacement = subdirectories(root, |name| name == crate::replacement::DIRECTORY_NAME)?;
-    Ok([numbered(&root.join("store"))?, numbered(&root.join("snapshot"))?, replacement].concat())
+    Ok([
+        numbered(&root.join("store"))?,
+        numbered(&root.join("snapshot"))?,
+        replacement,
+    ]
+    .concat())
 }
 
 /// The copy that a member starts from.
@@ -39,7 +44,9 @@ pub enum Live {
 pub fn live(root: &Path) -> io::Result<Live> {
     let store = root.join("store");
     if numbered(&store)?.is_empty() {
-        return Ok(numbered(&root.join("snapshot"))?.pop().map_or(Live::Empty, Live::Copy));
+        return Ok(numbered(&root.join("snapshot"))?
+            .pop()
+            .map_or(Live::Empty, Live::Copy));
     }
 
     let current = store.join("CURRENT");
@@ -78,9 +85,13 @@ fn subdirectories(parent: &Path, is_included: impl Fn(&str) -> bool) -> io::Resu
         }
     };
 
-    let included =
-        entries.iter().filter(|entry| entry.file_name().to_str().is_some_and(&is_included));
-    let mut paths: Vec<_> = included.map(fs::DirEntry::path).filter(|path| path.is_dir()).collect();
+    let included = entries
+        .iter()
+        .filter(|entry| entry.file_name().to_str().is_some_and(&is_included));
+    let mut paths: Vec<_> = included
+        .map(fs::DirEntry::path)
+        .filter(|path| path.is_dir())
+        .collect();
     paths.sort();
     Ok(paths)
 }

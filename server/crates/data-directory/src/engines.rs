@@ -1,4 +1,5 @@
-//! The on-disk layout of the engine and its snapshots. A generation is a numbered directory with one RocksDB database.
+//! The on-disk layout of the engine and its snapshots. A generation is a numbered directory with
+//! one RocksDB database.
 //!
 //! ```text
 //! <data-dir>/member/store/CURRENT      the live generation <n>; installing a snapshot starts a new one
@@ -8,8 +9,9 @@
 //! <data-dir>/member/incoming/          a snapshot that is being received
 //! ```
 //!
-//! The log may purge the entries that the newest snapshot covers. So an old snapshot is deleted only when the new one
-//! is durable, and a received snapshot is retained in case this member has to send a snapshot to a follower.
+//! The log may purge the entries that the newest snapshot covers. So an old snapshot is deleted
+//! only when the new one is durable, and a received snapshot is retained in case this member has to
+//! send a snapshot to a follower.
 
 use std::fs;
 use std::io;
@@ -77,7 +79,8 @@ pub struct EngineDirectory {
     kind: EngineKind,
     pub(crate) root: PathBuf,
     rocksdb: RocksDbOptions,
-    /// Gives unfinished snapshots unique names, since one may be built while another is being installed.
+    /// Gives unfinished snapshots unique names, since one may be built while another is being
+    /// installed.
     next_snapshot_number: AtomicU64,
     health: Arc<Health>,
 }
@@ -103,16 +106,21 @@ fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
     fs::rename(from, to).map_err(io_error(context))
 }
 
-/// Whether a rename failed because the target directory exists. The error code depends on the file system.
+/// Whether a rename failed because the target directory exists. The error code depends on the file
+/// system.
 fn target_exists(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists)
+    matches!(
+        error.kind(),
+        io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists
+    )
 }
 
 pub(crate) fn remove_directory(path: &Path) -> Result<(), EngineError> {
     match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(EngineError::Io { context: format!("remove {}", path.display()), source: error })
-        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(EngineError::Io {
+            context: format!("remove {}", path.display()),
+            source: error,
+        }),
         _ => Ok(()),
     }
 }
@@ -168,8 +176,11 @@ impl EngineDirectory {
     }
 
     fn set_generation(&self, generation: u64) -> Result<(), EngineError> {
-        metadata_file::write(&self.store().join("CURRENT"), &CurrentGeneration { generation })
-            .map_err(io_error("switch to a new store".into()))
+        metadata_file::write(
+            &self.store().join("CURRENT"),
+            &CurrentGeneration { generation },
+        )
+        .map_err(io_error("switch to a new store".into()))
     }
 
     /// Removes generations left over from a crash, and returns the live one.
@@ -177,8 +188,9 @@ impl EngineDirectory {
         let store = self.store();
         let entries =
             fs::read_dir(&store).map_err(io_error(format!("list {}", store.display())))?;
-        let numbers =
-            entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let numbers = entries
+            .flatten()
+            .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let generations: Vec<u64> = numbers.collect();
         let live = self.generation()?.unwrap_or(0);
         if !generations.is_empty() && !generations.contains(&live) {
@@ -197,15 +209,17 @@ impl EngineDirectory {
         let path = self.store().join(generation.to_string());
         let health = Arc::clone(&self.health);
         let engine = RocksDbEngine::open(&path, &self.rocksdb)?;
-        Ok(Arc::new(engine.on_corruption(move |error| health.report_if_corruption(error))))
+        Ok(Arc::new(engine.on_corruption(move |error| {
+            health.report_if_corruption(error)
+        })))
     }
 
-    /// Verifies every checksum of the snapshot in `directory`, and its derived tables. Returns its applied state. Calls
-    /// `throttle` with the size of each read.
+    /// Verifies every checksum of the snapshot in `directory`, and its derived tables. Returns its
+    /// applied state. Calls `throttle` with the size of each read.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if a file is damaged or missing: discard the snapshot. [`EngineError::Io`] may be
-    /// transient.
+    /// [`EngineError::Corrupt`] if a file is damaged or missing: discard the snapshot.
+    /// [`EngineError::Io`] may be transient.
     pub fn verify(
         &self,
         directory: &Path,
@@ -228,10 +242,12 @@ impl EngineDirectory {
         Ok(applied)
     }
 
-    /// Verifies the files of the live `engine`. Reads a checkpoint of it, to bypass the engine's caches.
+    /// Verifies the files of the live `engine`. Reads a checkpoint of it, to bypass the engine's
+    /// caches.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if a file is damaged or missing, which needs a repair. After other errors, retry later.
+    /// [`EngineError::Corrupt`] if a file is damaged or missing, which needs a repair. After other
+    /// errors, retry later.
     pub fn verify_live(
         &self,
         engine: &dyn Engine,
@@ -252,7 +268,8 @@ impl EngineDirectory {
         self.root.join(format!("snapshot/unfinished-{number}"))
     }
 
-    /// Rejects data written with a different `--engine`. Without this check, the error would be about missing files.
+    /// Rejects data written with a different `--engine`. Without this check, the error would be
+    /// about missing files.
     fn check_engine_kind(&self, directory: &Path) -> Result<(), EngineError> {
         let (other, file) = match self.kind {
             EngineKind::RocksDb => ("memory", "memory-engine.snapshot"),
@@ -267,10 +284,14 @@ impl EngineDirectory {
         )))
     }
 
-    /// Reads the applied state from a snapshot's `COMPLETE` file. Rebuilds that file if it is damaged.
+    /// Reads the applied state from a snapshot's `COMPLETE` file. Rebuilds that file if it is
+    /// damaged.
     fn read_marker(&self, directory: &Path) -> Result<AppliedState, EngineError> {
         let marker = directory.join(COMPLETE_MARKER);
-        if let Some(applied) = fs::read(&marker).ok().and_then(|bytes| decode_marker(&bytes)) {
+        if let Some(applied) = fs::read(&marker)
+            .ok()
+            .and_then(|bytes| decode_marker(&bytes))
+        {
             return Ok(applied);
         }
         tracing::warn!(file = %marker.display(), "rebuilding a snapshot's damaged COMPLETE file");
@@ -301,25 +322,32 @@ impl EngineDirectory {
     /// Returns the newest complete snapshot and deletes all others. Call this only at startup.
     ///
     /// # Errors
-    /// [`EngineError::Io`] if the disk fails, [`EngineError::Corrupt`] if both a snapshot and its marker are damaged, or
-    /// [`EngineError::Storage`] if a snapshot belongs to the other engine. Do not start the member.
+    /// [`EngineError::Io`] if the disk fails, [`EngineError::Corrupt`] if both a snapshot and its
+    /// marker are damaged, or [`EngineError::Storage`] if a snapshot belongs to the other
+    /// engine. Do not start the member.
     pub fn newest_snapshot(&self) -> Result<Option<SnapshotFiles>, EngineError> {
         let root = self.root.join("snapshot");
         let mut newest: Option<SnapshotFiles> = None;
-        for entry in
-            fs::read_dir(&root).map_err(io_error(format!("list {}", root.display())))?.flatten()
+        for entry in fs::read_dir(&root)
+            .map_err(io_error(format!("list {}", root.display())))?
+            .flatten()
         {
             let directory = entry.path();
             let marker = directory.join(COMPLETE_MARKER);
             let name = entry.file_name();
-            let has_index = name.to_str().is_some_and(|name| name.parse::<u64>().is_ok());
+            let has_index = name
+                .to_str()
+                .is_some_and(|name| name.parse::<u64>().is_ok());
             if !has_index || !marker.exists() {
                 remove_directory(&directory)?;
                 continue;
             }
             self.check_engine_kind(&directory)?;
             let applied = self.read_marker(&directory)?;
-            let candidate = SnapshotFiles { applied, directory: directory.into() };
+            let candidate = SnapshotFiles {
+                applied,
+                directory: directory.into(),
+            };
             let older = match &newest {
                 Some(newest) if newest.applied.position > candidate.applied.position => {
                     Some(candidate)
@@ -333,18 +361,23 @@ impl EngineDirectory {
         Ok(newest)
     }
 
-    /// Builds a durable snapshot of `engine`. Writes may continue meanwhile, because the snapshot records its own
-    /// applied position.
+    /// Builds a durable snapshot of `engine`. Writes may continue meanwhile, because the snapshot
+    /// records its own applied position.
     ///
     /// # Errors
-    /// An [`EngineError`] if the checkpoint or a file operation fails. The previous snapshot stays valid.
+    /// An [`EngineError`] if the checkpoint or a file operation fails. The previous snapshot stays
+    /// valid.
     pub fn build_snapshot(&self, engine: &dyn Engine) -> Result<SnapshotFiles, EngineError> {
         let started = Instant::now();
         let unfinished = self.unfinished_directory();
         let applied_row = engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY)?;
-        METRICS.snapshot_flush.observe(started.elapsed().as_secs_f64());
+        METRICS
+            .snapshot_flush
+            .observe(started.elapsed().as_secs_f64());
         let snapshot = self.complete_snapshot(&unfinished, decode_row(applied_row)?)?;
-        METRICS.snapshot_save.observe(started.elapsed().as_secs_f64());
+        METRICS
+            .snapshot_save
+            .observe(started.elapsed().as_secs_f64());
         Ok(snapshot)
     }
 
@@ -379,14 +412,17 @@ impl EngineDirectory {
             let target = snapshots.join(index.to_string());
             match rename(directory, &target) {
                 Ok(()) => break target,
-                // A defragmentation builds a second snapshot at the same index. The first must stay until the second
-                // is durable, so use the next free name.
+                // A defragmentation builds a second snapshot at the same index. The first must stay
+                // until the second is durable, so use the next free name.
                 Err(EngineError::Io { source, .. }) if target_exists(&source) => index += 1,
                 Err(error) => return Err(error),
             }
         };
         sync_directory(&snapshots)?;
-        Ok(SnapshotFiles { applied, directory: target.into() })
+        Ok(SnapshotFiles {
+            applied,
+            directory: target.into(),
+        })
     }
 
     /// Removes a superseded snapshot once it is no longer being sent.
@@ -403,7 +439,8 @@ impl EngineDirectory {
         Ok(path)
     }
 
-    /// Replaces the engine with a received snapshot, and retains a copy for followers. Atomic with respect to crashes.
+    /// Replaces the engine with a received snapshot, and retains a copy for followers. Atomic with
+    /// respect to crashes.
     pub fn install(
         &self,
         incoming: &Path,
@@ -453,7 +490,9 @@ fn copy_snapshot(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
         let (source, target) = (from.join(&name), to.join(&name));
-        let is_immutable = source.extension().is_some_and(|kind| kind == "sst" || kind == "blob");
+        let is_immutable = source
+            .extension()
+            .is_some_and(|kind| kind == "sst" || kind == "blob");
         let is_linked = is_immutable && fs::hard_link(&source, &target).is_ok();
         if !is_linked {
             fs::copy(&source, &target)?;
@@ -466,7 +505,12 @@ fn copy_snapshot(from: &Path, to: &Path) -> io::Result<()> {
 /// Encodes the applied state, followed by its CRC32C as protobuf field 15 (fixed32).
 fn encode_marker(applied: &AppliedState) -> Vec<u8> {
     let position = applied_position::encode(applied);
-    [&position[..], &[15 << 3 | 5], &crc32c::crc32c(&position).to_le_bytes()].concat()
+    [
+        &position[..],
+        &[15 << 3 | 5],
+        &crc32c::crc32c(&position).to_le_bytes(),
+    ]
+    .concat()
 }
 
 /// Returns `None` if the marker is damaged.
@@ -483,8 +527,8 @@ pub(crate) fn write_marker(directory: &Path, applied: &AppliedState) -> Result<(
 
 /// Drops `replaced` and removes its directory once all other references are gone.
 ///
-/// This runs on its own thread: a reader may take minutes, and closing a database or deleting large files is slow too.
-/// Anything left over from a crash is removed at the next startup.
+/// This runs on its own thread: a reader may take minutes, and closing a database or deleting large
+/// files is slow too. Anything left over from a crash is removed at the next startup.
 fn remove_when_unused<T: ?Sized + Send + Sync + 'static>(
     replaced: Arc<T>,
     directory: Option<PathBuf>,
@@ -495,7 +539,8 @@ fn remove_when_unused<T: ?Sized + Send + Sync + 'static>(
         }
         drop(replaced);
         let Some(directory) = directory else { return };
-        // Remove the marker first, so that a half-deleted snapshot is not mistaken for a complete one.
+        // Remove the marker first, so that a half-deleted snapshot is not mistaken for a complete
+        // one.
         let _ = fs::remove_file(directory.join(COMPLETE_MARKER));
         if let Err(error) = remove_directory(&directory) {
             tracing::warn!(

@@ -17,8 +17,13 @@ const PROBE: &str = ".probe";
 const RENAMED_PROBE: &str = ".probe-renamed";
 
 /// How file systems say that they lack an operation.
-const UNSUPPORTED: [Errno; 5] =
-    [Errno::NOSYS, Errno::NOTSUP, Errno::INVAL, Errno::PERM, Errno::NOLCK];
+const UNSUPPORTED: [Errno; 5] = [
+    Errno::NOSYS,
+    Errno::NOTSUP,
+    Errno::INVAL,
+    Errno::PERM,
+    Errno::NOLCK,
+];
 
 /// Tries each operation in `<data-dir>/member`, and in `--wal-dir` if that exists.
 ///
@@ -69,8 +74,13 @@ fn probe(directory: &Path, has_rocksdb: bool) -> Result<(), (&'static str, io::E
 
     let lock = FlockOperation::NonBlockingLockExclusive;
     attempt("file locks", flock(&file, lock).map_err(Into::into))?;
-    attempt("file locks", flock(&file, FlockOperation::Unlock).map_err(Into::into))?;
-    let overwrite = file.write_all_at(b"ab", 0).and_then(|()| file.write_all_at(b"c", 0));
+    attempt(
+        "file locks",
+        flock(&file, FlockOperation::Unlock).map_err(Into::into),
+    )?;
+    let overwrite = file
+        .write_all_at(b"ab", 0)
+        .and_then(|()| file.write_all_at(b"c", 0));
     attempt("writing in place", overwrite)?;
     if has_rocksdb {
         attempt("file locks", fcntl_lock(&file, lock).map_err(Into::into))?;
@@ -84,6 +94,12 @@ fn probe(directory: &Path, has_rocksdb: bool) -> Result<(), (&'static str, io::E
     }
     drop(file);
 
-    attempt("syncing directories", File::open(&probe).and_then(|probe| probe.sync_all()))?;
-    attempt("renaming directories", fs::rename(&probe, directory.join(RENAMED_PROBE)))
+    attempt(
+        "syncing directories",
+        File::open(&probe).and_then(|probe| probe.sync_all()),
+    )?;
+    attempt(
+        "renaming directories",
+        fs::rename(&probe, directory.join(RENAMED_PROBE)),
+    )
 }

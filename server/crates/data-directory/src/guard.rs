@@ -66,12 +66,14 @@ impl DirectoryGuard {
         });
 
         let watched = Arc::clone(&guard);
-        thread::Builder::new().name("directory-guard".to_owned()).spawn(move || {
-            loop {
-                thread::sleep(INTERVAL);
-                watched.check();
-            }
-        })?;
+        thread::Builder::new()
+            .name("directory-guard".to_owned())
+            .spawn(move || {
+                loop {
+                    thread::sleep(INTERVAL);
+                    watched.check();
+                }
+            })?;
         Ok(guard)
     }
 

@@ -75,7 +75,8 @@ pub enum Restart {
     ForRepair,
 }
 
-/// The steps of a repair. Each is persisted before it starts, and is idempotent, so it can be rerun after a crash.
+/// The steps of a repair. Each is persisted before it starts, and is idempotent, so it can be rerun
+/// after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RepairStep {
@@ -151,7 +152,9 @@ pub struct Health {
 
 /// The current Unix time, in seconds.
 pub fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs())
 }
 
 impl HealthRecord {
@@ -168,10 +171,12 @@ impl HealthRecord {
 }
 
 impl Health {
-    /// Reads the record in `<data-dir>/member`. `peers` is the fallback for a member that has no record yet.
+    /// Reads the record in `<data-dir>/member`. `peers` is the fallback for a member that has no
+    /// record yet.
     ///
     /// # Errors
-    /// An I/O error if both the file and its copy are corrupt or unreadable. The member must not start.
+    /// An I/O error if both the file and its copy are corrupt or unreadable. The member must not
+    /// start.
     pub fn open(member_directory: &Path, peers: Vec<SeedMember>) -> io::Result<Self> {
         let path = member_directory.join(FILE_NAME);
         let stored = metadata_file::read::<HealthRecord>(&path).map_err(|error| {
@@ -181,7 +186,10 @@ impl Health {
         })?;
         let record = stored.clone().unwrap_or_else(|| HealthRecord {
             peers,
-            totals: HealthStats { created_at: now(), ..HealthStats::default() },
+            totals: HealthStats {
+                created_at: now(),
+                ..HealthStats::default()
+            },
             ..HealthRecord::default()
         });
         Ok(Self {
@@ -206,7 +214,8 @@ impl Health {
         self.persist()
     }
 
-    /// Like [`Health::update`], but best effort: if the write fails, the change is only kept in memory.
+    /// Like [`Health::update`], but best effort: if the write fails, the change is only kept in
+    /// memory.
     pub(crate) fn update_best_effort(&self, change: impl FnOnce(&mut HealthRecord)) {
         if let Err(error) = self.update(change) {
             tracing::warn!(%error, "cannot record the state of the storage");
@@ -215,9 +224,16 @@ impl Health {
 
     /// Records a failed read, or a hash mismatch.
     pub fn report(&self, kind: CorruptionKind, reason: &str) {
-        // Strip the generic advice from log and engine errors. `Health::problem` adds more specific advice.
-        let reason = reason.split(metastore_raft_log::CORRUPTION_ADVICE).next().unwrap_or(reason);
-        let reason = reason.split(engine::CORRUPTION_ADVICE).next().unwrap_or(reason);
+        // Strip the generic advice from log and engine errors. `Health::problem` adds more specific
+        // advice.
+        let reason = reason
+            .split(metastore_raft_log::CORRUPTION_ADVICE)
+            .next()
+            .unwrap_or(reason);
+        let reason = reason
+            .split(engine::CORRUPTION_ADVICE)
+            .next()
+            .unwrap_or(reason);
         let observation = match kind {
             CorruptionKind::Hash => Observation::HashDiffers,
             _ => Observation::ReadFailed,
@@ -248,7 +264,10 @@ impl Health {
         });
         if is_new {
             tracing::error!(?kind, reason, "detected storage corruption");
-            event(Level::Error, format!("Storage corruption detected: {reason}"));
+            event(
+                Level::Error,
+                format!("Storage corruption detected: {reason}"),
+            );
         }
     }
 
@@ -286,7 +305,11 @@ impl Health {
 
     /// The state of the storage, apart from any repair in progress.
     pub fn state(&self) -> State {
-        self.record.lock().corruption.as_ref().map_or(State::Intact, |known| known.state)
+        self.record
+            .lock()
+            .corruption
+            .as_ref()
+            .map_or(State::Intact, |known| known.state)
     }
 
     /// What the member knows about the entries that it has acknowledged, if its log ends at `last`.
@@ -304,7 +327,10 @@ impl Health {
         Situation {
             kind,
             log,
-            has_wrong_values: record.corruption.as_ref().is_some_and(Corruption::has_wrong_values),
+            has_wrong_values: record
+                .corruption
+                .as_ref()
+                .is_some_and(Corruption::has_wrong_values),
             is_running: false,
             is_needed: false,
             has_peers: !record.peers.is_empty(),
@@ -319,7 +345,9 @@ impl Health {
     /// Records that a verification of `suspected` ended in the latest failed read.
     pub fn record_failed_verification(&self, suspected: Option<&Corruption>) {
         if let Some((kind, reason)) = self.last_failure.lock().clone() {
-            let observation = Observation::VerificationFailed { is_io_error: is_io_error(&reason) };
+            let observation = Observation::VerificationFailed {
+                is_io_error: is_io_error(&reason),
+            };
             if suspected.is_some_and(|suspected| suspected.kind == kind) {
                 self.observe(suspected, observation, Some(reason));
             }
@@ -393,7 +421,10 @@ impl Health {
     pub fn take_restart(&self) -> Option<Restart> {
         let mut restart = None;
         self.update_best_effort(|record| {
-            restart = record.corruption.as_mut().and_then(|corruption| corruption.restart.take());
+            restart = record
+                .corruption
+                .as_mut()
+                .and_then(|corruption| corruption.restart.take());
         });
         restart
     }
@@ -408,7 +439,8 @@ impl Health {
         self.update_best_effort(|record| record.peers = peers);
     }
 
-    /// Records that `--force-new-cluster` has durably made this member the only one. Its log is now authoritative.
+    /// Records that `--force-new-cluster` has durably made this member the only one. Its log is now
+    /// authoritative.
     ///
     /// # Errors
     /// An I/O error if the record cannot be written. Do not start the member.
@@ -416,7 +448,9 @@ impl Health {
         self.update(|record| {
             record.repair = None;
             record.peers.clear();
-            record.corruption.take_if(|corruption| corruption.kind == CorruptionKind::Log);
+            record
+                .corruption
+                .take_if(|corruption| corruption.kind == CorruptionKind::Log);
         })
     }
 
@@ -435,8 +469,8 @@ impl Health {
         self.record.lock().totals
     }
 
-    /// The entry for `Status.errors`, or `None` if no corruption is known and no repair is in progress.
-    /// This alone decides whether a member's storage counts as healthy.
+    /// The entry for `Status.errors`, or `None` if no corruption is known and no repair is in
+    /// progress. This alone decides whether a member's storage counts as healthy.
     pub fn problem(&self) -> Option<String> {
         let record = self.record.lock();
         if let Some(Corruption { reason, state, .. }) = &record.corruption {
@@ -459,7 +493,10 @@ impl Health {
             RepairStep::CatchUp => "waiting to catch up with a leader",
             _ => "waiting for a quorum of the other members to confirm the leader",
         };
-        Some(format!("{REPAIRING}: {advice}; the cause: {}", repair.reason))
+        Some(format!(
+            "{REPAIRING}: {advice}; the cause: {}",
+            repair.reason
+        ))
     }
 }
 
@@ -467,9 +504,10 @@ impl StorageHealth for Health {
     fn recovery(&self) -> Option<Recovery> {
         let record = self.record.lock();
         let repair = record.repair.as_ref()?;
-        let acknowledged = repair
-            .acknowledged
-            .map(|(term, index)| LogPosition { term: Term(term), index: LogIndex(index) });
+        let acknowledged = repair.acknowledged.map(|(term, index)| LogPosition {
+            term: Term(term),
+            index: LogIndex(index),
+        });
         Some(match repair.step {
             RepairStep::CatchUp => Recovery::CatchingUp(acknowledged),
             _ => Recovery::Unconfirmed,

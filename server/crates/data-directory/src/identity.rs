@@ -41,10 +41,12 @@ pub struct Identity {
     /// Whether this is an initial member, which bootstraps the cluster from `seeds`.
     #[serde(rename = "forms_cluster")]
     pub should_bootstrap: bool,
-    /// Whether the log has been created. If so, missing log files mean that acknowledged entries were lost.
+    /// Whether the log has been created. If so, missing log files mean that acknowledged entries
+    /// were lost.
     #[serde(default)]
     pub log_exists: bool,
-    /// The members known at first startup. Used to reach peers until the member list has been replicated.
+    /// The members known at first startup. Used to reach peers until the member list has been
+    /// replicated.
     pub seeds: Vec<SeedMember>,
 }
 
@@ -60,7 +62,8 @@ pub fn exists(member_directory: &Path) -> bool {
 /// Reads the identity, or returns `None` for a new data directory.
 ///
 /// # Errors
-/// `InvalidData` if both copies are damaged, in which case the member must be replaced. Otherwise an I/O error.
+/// `InvalidData` if both copies are damaged, in which case the member must be replaced. Otherwise
+/// an I/O error.
 pub fn read(member_directory: &Path) -> io::Result<Option<Identity>> {
     metadata_file::read(&path(member_directory)).map_err(|error| {
         if error.kind() != io::ErrorKind::InvalidData {

@@ -1,7 +1,7 @@
 //! Member and cluster IDs, computed as in etcd.
 //!
-//! All members of a new cluster derive the same IDs from the same flags, so no coordination is needed. We use etcd's
-//! algorithm because tools and snapshot restores compute the IDs too.
+//! All members of a new cluster derive the same IDs from the same flags, so no coordination is
+//! needed. We use etcd's algorithm because tools and snapshot restores compute the IDs too.
 
 use metastore_proto::MemberId;
 use sha1::{Digest, Sha1};
@@ -73,7 +73,10 @@ mod tests {
             member_id(&urls("http://a:1,http://b:1"), "t"),
             member_id(&urls("http://b:1,http://a:1"), "t")
         );
-        assert_eq!(cluster_id([1, 2, 3].map(MemberId)), cluster_id([3, 2, 1].map(MemberId)));
+        assert_eq!(
+            cluster_id([1, 2, 3].map(MemberId)),
+            cluster_id([3, 2, 1].map(MemberId))
+        );
     }
 
     #[test]
@@ -81,6 +84,9 @@ mod tests {
         let url = ["http://localhost:2380".to_owned()];
         let first = added_member_id(&url, "etcd-cluster", 1_700_000_000);
         assert_ne!(first, added_member_id(&url, "etcd-cluster", 1_700_000_001));
-        assert_ne!(first, member_id(&urls("http://localhost:2380"), "etcd-cluster"));
+        assert_ne!(
+            first,
+            member_id(&urls("http://localhost:2380"), "etcd-cluster")
+        );
     }
 }

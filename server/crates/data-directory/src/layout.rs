@@ -19,13 +19,21 @@ pub fn log_directory(member_directory: &Path, wal_directory: Option<&Path>) -> P
 /// An I/O error with advice for the administrator. Do not use the directory.
 pub fn check_format(member_directory: &Path, wal_directory: Option<&Path>) -> io::Result<()> {
     let is_old_segment = |path: &PathBuf| {
-        let sequence = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log"));
+        let sequence = path
+            .file_name()
+            .and_then(|name| name.to_str()?.strip_suffix(".log"));
         sequence.is_some_and(|digits| digits.len() == 16 && u64::from_str_radix(digits, 16).is_ok())
     };
 
-    let directories =
-        [member_directory.join("log"), log_directory(member_directory, wal_directory)];
-    let entries = directories.iter().flat_map(fs::read_dir).flatten().flatten();
+    let directories = [
+        member_directory.join("log"),
+        log_directory(member_directory, wal_directory),
+    ];
+    let entries = directories
+        .iter()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten();
     match entries.map(|entry| entry.path()).find(is_old_segment) {
         None => Ok(()),
         Some(segment) => Err(io::Error::other(format!(

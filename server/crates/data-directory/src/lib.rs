@@ -12,8 +12,8 @@
 //! rows of the engine                applied index, member list    applied_position, members
 //! ```
 //!
-//! The last column names the modules. A generation is a numbered directory with one RocksDB database. This crate
-//! defines the formats, and the `member` crate applies Raft commands.
+//! The last column names the modules. A generation is a numbered directory with one RocksDB
+//! database. This crate defines the formats, and the `member` crate applies Raft commands.
 
 pub mod applied_position;
 pub mod copies;

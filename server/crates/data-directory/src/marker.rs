@@ -1,9 +1,9 @@
 //! Detects a data directory that was copied over another one.
 //!
-//! Such a copy overwrites files with the same name and keeps the rest, so the member could serve either store, or a
-//! mix. Member and cluster IDs cannot tell the two directories apart, because a restore with the same flags has the
-//! same IDs. So each directory has one empty marker file that is renamed at every startup. After one directory is
-//! copied over another, there are two markers.
+//! Such a copy overwrites files with the same name and keeps the rest, so the member could serve
+//! either store, or a mix. Member and cluster IDs cannot tell the two directories apart, because a
+//! restore with the same flags has the same IDs. So each directory has one empty marker file that
+//! is renamed at every startup. After one directory is copied over another, there are two markers.
 
 use std::fs::{self, File};
 use std::io;
@@ -51,7 +51,8 @@ pub fn contains_log(directory: &Path) -> bool {
 /// Rejects a directory with files from two stores. `wal_directory` is `--wal-dir`.
 ///
 /// # Errors
-/// An I/O error if the files conflict or cannot be listed. Show it to the administrator, and do not start.
+/// An I/O error if the files conflict or cannot be listed. Show it to the administrator, and do not
+/// start.
 pub fn check_single_store(member_directory: &Path, wal_directory: Option<&Path>) -> io::Result<()> {
     if let [first, .., last] = &markers(member_directory)?[..] {
         return Err(io::Error::other(format!(

@@ -25,7 +25,8 @@ pub struct MemberList {
     pub members: BTreeMap<MemberId, MemberRecord>,
     /// Tombstones for removed IDs. Reusing an ID could lose acknowledged data.
     pub removed: BTreeSet<MemberId>,
-    /// The lowest version among the members, as `major.minor.0`. `None` until the leader has decided it.
+    /// The lowest version among the members, as `major.minor.0`. `None` until the leader has
+    /// decided it.
     pub cluster_version: Option<String>,
     /// The target version, if a downgrade is in progress.
     pub downgrade_target: Option<String>,
@@ -39,7 +40,9 @@ impl MemberList {
 
     /// Whether `id` is a learner of this cluster.
     pub fn is_learner(&self, id: MemberId) -> bool {
-        self.members.get(&id).is_some_and(|member| member.is_learner)
+        self.members
+            .get(&id)
+            .is_some_and(|member| member.is_learner)
     }
 
     /// Reads the member list from the store.
@@ -78,8 +81,9 @@ impl MemberList {
 /// Encodes the member list as rows, to seed a new store.
 pub fn rows(member_list: &MemberList) -> Vec<(Bytes, Bytes)> {
     let members = member_list.members.values();
-    let mut rows: Vec<(Bytes, Bytes)> =
-        members.map(|member| (member_key(member.id()), member.encode_to_vec().into())).collect();
+    let mut rows: Vec<(Bytes, Bytes)> = members
+        .map(|member| (member_key(member.id()), member.encode_to_vec().into()))
+        .collect();
     let removed = member_list.removed.iter();
     rows.extend(removed.map(|id| (removed_key(*id), Bytes::new())));
     if let Some(version) = &member_list.cluster_version {
@@ -103,15 +107,19 @@ impl MemberList {
         self.downgrade_target.as_deref()?.parse().ok()
     }
 
-    /// The storage version, which follows the cluster version. Tools poll it to see when a member can be downgraded.
+    /// The storage version, which follows the cluster version. Tools poll it to see when a member
+    /// can be downgraded.
     pub fn storage_version(&self) -> Option<Version> {
         self.version().filter(|version| *version != Version::OLDEST)
     }
 
-    /// The storage version to write into a snapshot. etcd's tools require one, so it defaults to this binary's.
+    /// The storage version to write into a snapshot. etcd's tools require one, so it defaults to
+    /// this binary's.
     pub fn snapshot_storage_version(&self) -> String {
-        self.storage_version()
-            .map_or_else(|| version::STORAGE_VERSION.to_owned(), |version| version.to_string())
+        self.storage_version().map_or_else(
+            || version::STORAGE_VERSION.to_owned(),
+            |version| version.to_string(),
+        )
     }
 
     /// Returns an error message if this binary is older than the cluster version.
@@ -134,9 +142,10 @@ impl MemberList {
         match change {
             Change::Add(member) => self.members.contains_key(&member.id()),
             Change::Remove(id) => !self.members.contains_key(&MemberId(*id)),
-            Change::Promote(id) => {
-                self.members.get(&MemberId(*id)).is_some_and(|member| !member.is_learner)
-            }
+            Change::Promote(id) => self
+                .members
+                .get(&MemberId(*id))
+                .is_some_and(|member| !member.is_learner),
             Change::ForceSingle(id) => self.members.keys().eq([&MemberId(*id)]),
         }
     }

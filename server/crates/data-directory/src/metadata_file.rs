@@ -1,6 +1,7 @@
 //! Small metadata files: a JSON object with a `checksum` field, stored twice.
 //!
-//! The second file is `<name>.copy`. It is written last, so it is never newer than the primary file.
+//! The second file is `<name>.copy`. It is written last, so it is never newer than the primary
+//! file.
 
 use std::fs;
 use std::io::{self, Write};
@@ -32,7 +33,9 @@ fn checksum(object: &Value) -> u32 {
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
     let mut object: Value = serde_json::from_slice(bytes)?;
-    let stored = object.as_object_mut().and_then(|fields| fields.remove(CHECKSUM));
+    let stored = object
+        .as_object_mut()
+        .and_then(|fields| fields.remove(CHECKSUM));
     if stored != Some(checksum(&object).into()) {
         return Err(serde::de::Error::custom("checksum mismatch"));
     }
@@ -46,22 +49,29 @@ pub(crate) fn exists(path: &Path) -> bool {
 
 /// Reads the file or its copy without repairing either. Returns `None` if neither is intact.
 pub(crate) fn peek<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    [path, &copy_path(path)].into_iter().find_map(|file| decode(&fs::read(file).ok()?).ok())
+    [path, &copy_path(path)]
+        .into_iter()
+        .find_map(|file| decode(&fs::read(file).ok()?).ok())
 }
 
-/// Reads the file, falling back to its copy, and repairs whichever is damaged. Returns `None` if neither exists.
+/// Reads the file, falling back to its copy, and repairs whichever is damaged. Returns `None` if
+/// neither exists.
 ///
 /// Must not run concurrently with a write.
 ///
 /// # Errors
-/// `InvalidData` if neither is intact, or `PermissionDenied` if the file is not readable. Do not treat it as missing.
+/// `InvalidData` if neither is intact, or `PermissionDenied` if the file is not readable. Do not
+/// treat it as missing.
 pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let (primary, copy) = (fs::read(path), fs::read(copy_path(path)));
     let is_missing = |file: &io::Result<Vec<u8>>| {
-        file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        file.as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     };
     let decode_file = |file: &io::Result<Vec<u8>>| {
-        file.as_deref().map_err(serde::de::Error::custom).and_then(decode::<T>)
+        file.as_deref()
+            .map_err(serde::de::Error::custom)
+            .and_then(decode::<T>)
     };
     let value = match (decode_file(&primary), decode_file(&copy)) {
         (Ok(value), Ok(_)) if primary.as_ref().ok() == copy.as_ref().ok() => {
@@ -80,7 +90,10 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> io::Result<O
                 }
                 _ => io::Error::new(
                     io::ErrorKind::InvalidData,
-                    format!("{} is damaged ({reason}), and has no intact copy", path.display()),
+                    format!(
+                        "{} is damaged ({reason}), and has no intact copy",
+                        path.display()
+                    ),
                 ),
             });
         }
@@ -107,7 +120,12 @@ pub(crate) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = with_suffix(path, ".tmp");
     let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    let mut file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
@@ -136,7 +154,12 @@ mod tests {
         for bit in 0..intact.len() * 8 {
             let mut bytes = intact.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode::<Numbers>(&bytes).ok().is_none_or(|read| read == value), "bit {bit}");
+            assert!(
+                decode::<Numbers>(&bytes)
+                    .ok()
+                    .is_none_or(|read| read == value),
+                "bit {bit}"
+            );
         }
     }
 

@@ -108,14 +108,20 @@ impl Storage {
     /// [`RepairError::DamagedLog`]: restart. Any other error needs the administrator.
     pub fn open(&self) -> Result<RaftLog, RepairError> {
         let record = self.health.record();
-        let under_repair =
-            record.repair.as_ref().filter(|repair| repair.kind != CorruptionKind::Log);
+        let under_repair = record
+            .repair
+            .as_ref()
+            .filter(|repair| repair.kind != CorruptionKind::Log);
         let damaged = (record.corruption.as_ref())
             .filter(|known| known.kind != CorruptionKind::Log && known.state == State::Damaged);
-        let reason =
-            under_repair.map(|repair| &repair.reason).or(damaged.map(|known| &known.reason));
+        let reason = under_repair
+            .map(|repair| &repair.reason)
+            .or(damaged.map(|known| &known.reason));
         if let Some(reason) = reason.filter(|_| self.force_new_cluster).cloned() {
-            return Err(RepairError::Unrepairable { reason, advice: FORCE_NEW_CLUSTER_ADVICE });
+            return Err(RepairError::Unrepairable {
+                reason,
+                advice: FORCE_NEW_CLUSTER_ADVICE,
+            });
         }
 
         let log = match self.inspect_log()? {
@@ -129,7 +135,10 @@ impl Storage {
                 self.open_log()?
             }
             LogFiles::Unreadable(reason) if self.force_new_cluster => {
-                return Err(RepairError::Unrepairable { reason, advice: FORCE_NEW_CLUSTER_ADVICE });
+                return Err(RepairError::Unrepairable {
+                    reason,
+                    advice: FORCE_NEW_CLUSTER_ADVICE,
+                });
             }
             LogFiles::LostTail(_, reason)
             | LogFiles::Missing(reason)
@@ -170,7 +179,10 @@ impl Storage {
             let may_be_unmounted = (self.has_dedicated_wal_dir || record.has_dedicated_wal_dir)
                 && self.disk.open(&self.log_directory.join("lock")).is_err();
             if may_be_unmounted && !self.force_new_cluster {
-                return Err(RepairError::Unrepairable { reason, advice: WAL_DIRECTORY_ADVICE });
+                return Err(RepairError::Unrepairable {
+                    reason,
+                    advice: WAL_DIRECTORY_ADVICE,
+                });
             }
             if !is_being_replaced {
                 return Ok(LogFiles::Missing(reason));
@@ -208,7 +220,12 @@ impl Storage {
         engines: &EngineDirectory,
         corruption: Corruption,
     ) -> Result<Option<PendingRepair>, RepairError> {
-        let Corruption { kind, state, reason, .. } = corruption.clone();
+        let Corruption {
+            kind,
+            state,
+            reason,
+            ..
+        } = corruption.clone();
         // RocksDB repeats a background error until it is reopened, so verify in this process too.
         let needs_verification = !corruption.has_failed_after_restart || corruption.is_inconsistent;
         // A switch to a replacement loses nothing, and must not outlast the liveness probe.
@@ -235,7 +252,10 @@ impl Storage {
         };
 
         let mut situation = self.health.situation(kind, condition);
-        if replacement.zip(log.as_ref()).is_some_and(|(new, log)| new.position >= log.purged) {
+        if replacement
+            .zip(log.as_ref())
+            .is_some_and(|(new, log)| new.position >= log.purged)
+        {
             situation.replacement = Replacement::Verified;
         }
         let is_repaired = match decide(state, &situation) {
@@ -246,8 +266,11 @@ impl Storage {
             Action::PurgeLog => self.purge_unreadable_log(engines, &reason)?,
             Action::RebuildStore => self.rebuild_store(engines, log.as_ref(), &reason)?,
             Action::RefillLog => {
-                let step =
-                    if is_missing { RepairStep::CreateLog } else { RepairStep::AwaitConfirmation };
+                let step = if is_missing {
+                    RepairStep::CreateLog
+                } else {
+                    RepairStep::AwaitConfirmation
+                };
                 self.record_lost_entries(reason, step)?;
                 true
             }
@@ -259,7 +282,11 @@ impl Storage {
             | Action::Wait(_) => false,
         };
         situation.lacks_local_copy = true;
-        Ok((!is_repaired).then_some(PendingRepair { situation, corruption, log }))
+        Ok((!is_repaired).then_some(PendingRepair {
+            situation,
+            corruption,
+            log,
+        }))
     }
 
     /// Verifies a suspect log after consensus has stopped, and purges any damage. Unlike the next
@@ -274,13 +301,17 @@ impl Storage {
         engine: &dyn Engine,
     ) -> Result<(), RepairError> {
         let suspected = self.health.corruption();
-        if suspected.as_ref().is_none_or(|suspected| suspected.kind != CorruptionKind::Log) {
+        if suspected
+            .as_ref()
+            .is_none_or(|suspected| suspected.kind != CorruptionKind::Log)
+        {
             return Ok(());
         }
         log.close();
         match log.verify(&mut |_| {}) {
             Err(error) if error.is_corruption() => {
-                self.health.report(CorruptionKind::Log, &error.full_message());
+                self.health
+                    .report(CorruptionKind::Log, &error.full_message());
                 self.health.record_failed_verification(suspected.as_ref());
             }
             result => return Ok(result?),
@@ -327,18 +358,27 @@ impl Storage {
 
     /// Replaces the log with `tail`. A verified snapshot must cover the entries before it.
     fn purge_log(&self, tail: &Tail, reason: &str) -> Result<(), RepairError> {
-        tracing::warn!(reason, "starting storage repair; purging the applied part of the log");
+        tracing::warn!(
+            reason,
+            "starting storage repair; purging the applied part of the log"
+        );
         // A single member's vote cannot conflict with another.
         let needs_vote = tail.may_lack_vote() && !self.health.peers().is_empty();
         if needs_vote {
             self.record_lost_entries(reason.to_owned(), RepairStep::AwaitConfirmation)?;
         }
 
-        tail.replace_log(Arc::clone(&self.disk), &self.log_directory, self.log_identity)?;
+        tail.replace_log(
+            Arc::clone(&self.disk),
+            &self.log_directory,
+            self.log_identity,
+        )?;
         if !needs_vote {
             self.health.update(|record| {
                 record.count_repair();
-                record.corruption.take_if(|corruption| corruption.kind == CorruptionKind::Log);
+                record
+                    .corruption
+                    .take_if(|corruption| corruption.kind == CorruptionKind::Log);
             })?;
             tracing::info!("finished storage repair; a snapshot replaces the damaged entries");
         }
@@ -348,16 +388,30 @@ impl Storage {
     /// Records that log entries or the vote were lost, so that the member does not vote. Must
     /// precede any write to the log.
     fn record_lost_entries(&self, reason: String, step: RepairStep) -> io::Result<()> {
-        tracing::error!(reason, "detected storage corruption: acknowledged entries may be lost");
+        tracing::error!(
+            reason,
+            "detected storage corruption: acknowledged entries may be lost"
+        );
         // Retrying a step that was interrupted is not another repair.
         let is_retry = self.health.recovery() == Some(Recovery::Unconfirmed);
         self.health.update(|record| {
             if !is_retry {
                 record.count_repair();
             }
-            record.corruption.take_if(|corruption| corruption.kind == CorruptionKind::Log);
-            let kind = record.repair.as_ref().map_or(CorruptionKind::Log, |repair| repair.kind);
-            record.repair = Some(Repair { kind, reason, step, vote: None, acknowledged: None });
+            record
+                .corruption
+                .take_if(|corruption| corruption.kind == CorruptionKind::Log);
+            let kind = record
+                .repair
+                .as_ref()
+                .map_or(CorruptionKind::Log, |repair| repair.kind);
+            record.repair = Some(Repair {
+                kind,
+                reason,
+                step,
+                vote: None,
+                acknowledged: None,
+            });
         })
     }
 
@@ -372,7 +426,13 @@ impl Storage {
             record.count_repair();
             record.corruption = None;
             let (kind, step) = (CorruptionKind::Store, RepairStep::SwitchStore);
-            record.repair = Some(Repair { kind, reason, step, vote: None, acknowledged });
+            record.repair = Some(Repair {
+                kind,
+                reason,
+                step,
+                vote: None,
+                acknowledged,
+            });
         })
     }
 
@@ -389,7 +449,10 @@ impl Storage {
             self.quarantine_store(&["snapshot", "store"])?;
             replacement::move_into_place(&self.member_directory)?;
         }
-        let repair = Repair { step: RepairStep::CatchUp, ..repair };
+        let repair = Repair {
+            step: RepairStep::CatchUp,
+            ..repair
+        };
         self.health.update(|record| record.repair = Some(repair))
     }
 
@@ -411,18 +474,36 @@ impl Storage {
             record.count_repair();
             record.corruption = None;
             // An unfinished repair of the store has left it incomplete.
-            let kind = record.repair.as_ref().map_or(kind, |repair| repair.kind.max(kind));
+            let kind = record
+                .repair
+                .as_ref()
+                .map_or(kind, |repair| repair.kind.max(kind));
             let step = RepairStep::Quarantine;
-            record.repair = Some(Repair { kind, reason, step, vote, acknowledged });
+            record.repair = Some(Repair {
+                kind,
+                reason,
+                step,
+                vote,
+                acknowledged,
+            });
         })
     }
 
     /// Quarantines the damaged files, and starts a new log with the vote of the old one.
     fn replace_log(&self) -> Result<RaftLog, RepairError> {
         let health = &self.health;
-        let repair = health.record().repair.expect("the caller has recorded a repair");
-        let advance =
-            |step| health.update(|record| record.repair = Some(Repair { step, ..repair.clone() }));
+        let repair = health
+            .record()
+            .repair
+            .expect("the caller has recorded a repair");
+        let advance = |step| {
+            health.update(|record| {
+                record.repair = Some(Repair {
+                    step,
+                    ..repair.clone()
+                })
+            })
+        };
         if repair.step == RepairStep::Quarantine {
             log_repair_start(&repair.reason, &self.quarantine_name());
             if repair.kind != CorruptionKind::Log {
@@ -442,7 +523,10 @@ impl Storage {
         };
         if !vote.is_empty() {
             let (done, saved) = mpsc::sync_channel(1);
-            log.save_vote(vote.clone().into(), Box::new(move |result| drop(done.send(result))));
+            log.save_vote(
+                vote.clone().into(),
+                Box::new(move |result| drop(done.send(result))),
+            );
             // In a simulation, the log has no writer thread and writes only when `step` is called.
             log.step();
             saved.recv().map_err(io::Error::other)??;
@@ -459,10 +543,14 @@ impl Storage {
         reason: &str,
     ) -> Result<bool, RepairError> {
         let has_intact_snapshot = |purged| {
-            engines.newest_snapshot().ok().flatten().is_some_and(|snapshot| {
-                snapshot.applied.position >= purged
-                    && engines.verify(&snapshot.directory, &mut |_| {}).is_ok()
-            })
+            engines
+                .newest_snapshot()
+                .ok()
+                .flatten()
+                .is_some_and(|snapshot| {
+                    snapshot.applied.position >= purged
+                        && engines.verify(&snapshot.directory, &mut |_| {}).is_ok()
+                })
         };
         let to_quarantine: &[&str] = match log.map(|log| log.purged) {
             Some(None) => &["snapshot", "store"],
@@ -506,18 +594,26 @@ impl Storage {
 
 /// Whether the store opens and passes its verification.
 fn is_intact(engines: &EngineDirectory) -> Result<bool, EngineError> {
-    match engines.open().and_then(|engine| engines.verify_live(&*engine, &mut |_| {})) {
+    match engines
+        .open()
+        .and_then(|engine| engines.verify_live(&*engine, &mut |_| {}))
+    {
         Err(error) if error.is_corruption() => Ok(false),
         result => result.map(|()| true),
     }
 }
 
 fn log_repair_start(reason: &str, directory: &str) {
-    tracing::warn!(reason, directory, "starting storage repair; quarantining the damaged files");
+    tracing::warn!(
+        reason,
+        directory,
+        "starting storage repair; quarantining the damaged files"
+    );
     event(Level::Warn, "Storage repair started".to_owned());
 }
 
-/// Lists the quarantine directories under `parent`. `include_latest` adds the directory of the latest repair.
+/// Lists the quarantine directories under `parent`. `include_latest` adds the directory of the
+/// latest repair.
 pub fn quarantine_directories(
     health: &Health,
     parent: &Path,
@@ -525,8 +621,9 @@ pub fn quarantine_directories(
 ) -> Vec<PathBuf> {
     let latest_repair = health.totals().repairs;
     let is_included = |name: &str| {
-        let number =
-            name.strip_prefix(QUARANTINE_PREFIX).and_then(|number| number.parse::<u64>().ok());
+        let number = name
+            .strip_prefix(QUARANTINE_PREFIX)
+            .and_then(|number| number.parse::<u64>().ok());
         number.is_some_and(|number| include_latest || number != latest_repair)
     };
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();

@@ -240,7 +240,14 @@ impl Obstacle {
 
 /// Chooses the least destructive action that repairs the storage.
 pub fn decide(state: State, situation: &Situation) -> Action {
-    let Situation { kind, log, is_running, has_peers, lacks_local_copy, .. } = *situation;
+    let Situation {
+        kind,
+        log,
+        is_running,
+        has_peers,
+        lacks_local_copy,
+        ..
+    } = *situation;
     match state {
         State::Intact => return Action::Run,
         State::Suspect(_) => return Action::Verify,
@@ -248,7 +255,11 @@ pub fn decide(state: State, situation: &Situation) -> Action {
     }
 
     let can_keep_log = kind == CorruptionKind::Store && matches!(log, LogCondition::EndsAt(_));
-    let replacement = if can_keep_log { situation.replacement } else { Replacement::Unavailable };
+    let replacement = if can_keep_log {
+        situation.replacement
+    } else {
+        Replacement::Unavailable
+    };
     match (kind, log) {
         _ if situation.has_wrong_values && is_running => Action::Stop,
         _ if situation.is_rate_limited => Action::Wait(Obstacle::FailingDisk),
@@ -299,8 +310,15 @@ mod tests {
     use super::State::{Damaged, Intact, Suspect};
     use super::*;
 
-    const LOG: LogCondition = EndsAt(Some(LogPosition { term: Term(5), index: LogIndex(100) }));
-    const LEADER: Leader = Leader { has_quorum: true, last: (5, 100), is_verified: true };
+    const LOG: LogCondition = EndsAt(Some(LogPosition {
+        term: Term(5),
+        index: LogIndex(100),
+    }));
+    const LEADER: Leader = Leader {
+        has_quorum: true,
+        last: (5, 100),
+        is_verified: true,
+    };
     /// A stopped member with a damaged store, in a cluster without a leader.
     const BASE: Situation = Situation {
         kind: Store,
@@ -334,14 +352,22 @@ mod tests {
             (Damaged, io_error, Damaged),
             (Damaged, VerificationPassed, Intact),
         ] {
-            assert_eq!(before.after(observation), after, "{before:?}, {observation:?}");
+            assert_eq!(
+                before.after(observation),
+                after,
+                "{before:?}, {observation:?}"
+            );
         }
     }
 
     #[test]
     fn unconfirmed_damage_is_never_repaired() {
         for kind in [Log, Store] {
-            let situation = Situation { kind, leader: Some(LEADER), ..BASE };
+            let situation = Situation {
+                kind,
+                leader: Some(LEADER),
+                ..BASE
+            };
             assert_eq!(decide(Intact, &situation), Run);
             assert_eq!(decide(Suspect(0), &situation), Verify);
         }
@@ -349,21 +375,58 @@ mod tests {
 
     #[test]
     fn files_are_replaced_only_from_a_verified_leader_that_has_all_entries() {
-        let isolated = Leader { has_quorum: false, ..LEADER };
+        let isolated = Leader {
+            has_quorum: false,
+            ..LEADER
+        };
         for (log, leader, action) in [
             (LOG, None, Wait(NoLeader)),
             (LOG, Some(LEADER), Replace),
             (LOG, Some(isolated), Replace),
-            (LOG, Some(Leader { last: (6, 90), ..LEADER }), Replace),
-            (LOG, Some(Leader { last: (5, 99), ..LEADER }), Wait(NoLeader)),
-            (LOG, Some(Leader { last: (4, 200), ..LEADER }), Wait(NoLeader)),
-            (LOG, Some(Leader { is_verified: false, ..LEADER }), Wait(UnverifiedLeader)),
+            (
+                LOG,
+                Some(Leader {
+                    last: (6, 90),
+                    ..LEADER
+                }),
+                Replace,
+            ),
+            (
+                LOG,
+                Some(Leader {
+                    last: (5, 99),
+                    ..LEADER
+                }),
+                Wait(NoLeader),
+            ),
+            (
+                LOG,
+                Some(Leader {
+                    last: (4, 200),
+                    ..LEADER
+                }),
+                Wait(NoLeader),
+            ),
+            (
+                LOG,
+                Some(Leader {
+                    is_verified: false,
+                    ..LEADER
+                }),
+                Wait(UnverifiedLeader),
+            ),
             (Unknown, None, Wait(NoLeader)),
             (Unknown, Some(LEADER), Replace),
             (Unknown, Some(isolated), Wait(NoLeader)),
         ] {
             for kind in [Log, Store, Hash] {
-                let situation = Situation { kind, log, leader, lacks_local_copy: true, ..BASE };
+                let situation = Situation {
+                    kind,
+                    log,
+                    leader,
+                    lacks_local_copy: true,
+                    ..BASE
+                };
                 assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
             }
         }
@@ -371,26 +434,138 @@ mod tests {
 
     #[test]
     fn the_least_destructive_repair_is_chosen() {
-        let led = Situation { leader: Some(LEADER), ..BASE };
-        let single = Situation { has_peers: false, ..BASE };
+        let led = Situation {
+            leader: Some(LEADER),
+            ..BASE
+        };
+        let single = Situation {
+            has_peers: false,
+            ..BASE
+        };
         for (situation, action) in [
-            (Situation { kind: Log, is_running: true, ..BASE }, PurgeLog),
-            (Situation { kind: Log, is_running: true, lacks_space: true, ..led }, Wait(NoSpace)),
-            (Situation { kind: Log, log: Unknown, ..led }, PurgeLog),
-            (Situation { kind: Log, log: Unknown, ..single }, PurgeLog),
-            (Situation { kind: Log, log: Incomplete, ..BASE }, RefillLog),
-            (Situation { kind: Log, log: Incomplete, ..single }, Wait(NoPeers)),
-            (Situation { kind: Log, lacks_local_copy: true, ..single }, Wait(NoPeers)),
-            (Situation { log: Incomplete, ..BASE }, Wait(NoLeader)),
-            (Situation { is_needed: true, ..led }, Wait(Needed)),
-            (Situation { is_needed: true, has_wrong_values: true, ..led }, Replace),
-            (Situation { is_needed: true, kind: Log, ..led }, PurgeLog),
+            (
+                Situation {
+                    kind: Log,
+                    is_running: true,
+                    ..BASE
+                },
+                PurgeLog,
+            ),
+            (
+                Situation {
+                    kind: Log,
+                    is_running: true,
+                    lacks_space: true,
+                    ..led
+                },
+                Wait(NoSpace),
+            ),
+            (
+                Situation {
+                    kind: Log,
+                    log: Unknown,
+                    ..led
+                },
+                PurgeLog,
+            ),
+            (
+                Situation {
+                    kind: Log,
+                    log: Unknown,
+                    ..single
+                },
+                PurgeLog,
+            ),
+            (
+                Situation {
+                    kind: Log,
+                    log: Incomplete,
+                    ..BASE
+                },
+                RefillLog,
+            ),
+            (
+                Situation {
+                    kind: Log,
+                    log: Incomplete,
+                    ..single
+                },
+                Wait(NoPeers),
+            ),
+            (
+                Situation {
+                    kind: Log,
+                    lacks_local_copy: true,
+                    ..single
+                },
+                Wait(NoPeers),
+            ),
+            (
+                Situation {
+                    log: Incomplete,
+                    ..BASE
+                },
+                Wait(NoLeader),
+            ),
+            (
+                Situation {
+                    is_needed: true,
+                    ..led
+                },
+                Wait(Needed),
+            ),
+            (
+                Situation {
+                    is_needed: true,
+                    has_wrong_values: true,
+                    ..led
+                },
+                Replace,
+            ),
+            (
+                Situation {
+                    is_needed: true,
+                    kind: Log,
+                    ..led
+                },
+                PurgeLog,
+            ),
             (single, RebuildStore),
-            (Situation { is_running: true, ..single }, Wait(NoPeers)),
-            (Situation { lacks_local_copy: true, ..single }, Wait(NoPeers)),
-            (Situation { log: Unknown, ..single }, Wait(NoPeers)),
-            (Situation { kind: Hash, ..single }, Wait(NoPeers)),
-            (Situation { is_rate_limited: true, ..led }, Wait(FailingDisk)),
+            (
+                Situation {
+                    is_running: true,
+                    ..single
+                },
+                Wait(NoPeers),
+            ),
+            (
+                Situation {
+                    lacks_local_copy: true,
+                    ..single
+                },
+                Wait(NoPeers),
+            ),
+            (
+                Situation {
+                    log: Unknown,
+                    ..single
+                },
+                Wait(NoPeers),
+            ),
+            (
+                Situation {
+                    kind: Hash,
+                    ..single
+                },
+                Wait(NoPeers),
+            ),
+            (
+                Situation {
+                    is_rate_limited: true,
+                    ..led
+                },
+                Wait(FailingDisk),
+            ),
         ] {
             assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
         }
@@ -398,20 +573,64 @@ mod tests {
 
     #[test]
     fn a_running_member_gets_its_replacement_before_it_gives_up_its_store() {
-        let running = Situation { is_running: true, leader: Some(LEADER), ..BASE };
-        let missing = Situation { replacement: Replacement::Missing, ..running };
-        let verified = Situation { replacement: Replacement::Verified, ..running };
-        let stopped = Situation { is_running: false, leader: None, ..verified };
+        let running = Situation {
+            is_running: true,
+            leader: Some(LEADER),
+            ..BASE
+        };
+        let missing = Situation {
+            replacement: Replacement::Missing,
+            ..running
+        };
+        let verified = Situation {
+            replacement: Replacement::Verified,
+            ..running
+        };
+        let stopped = Situation {
+            is_running: false,
+            leader: None,
+            ..verified
+        };
         for (situation, action) in [
             (missing, FetchStore),
-            (Situation { leader: None, ..missing }, Wait(NoLeader)),
-            (Situation { log: Unknown, ..missing }, Replace),
+            (
+                Situation {
+                    leader: None,
+                    ..missing
+                },
+                Wait(NoLeader),
+            ),
+            (
+                Situation {
+                    log: Unknown,
+                    ..missing
+                },
+                Replace,
+            ),
             (running, Replace),
             (verified, SwitchStore),
-            (Situation { is_needed: true, ..verified }, Wait(Needed)),
+            (
+                Situation {
+                    is_needed: true,
+                    ..verified
+                },
+                Wait(Needed),
+            ),
             (stopped, SwitchStore),
-            (Situation { log: Incomplete, ..stopped }, Wait(NoLeader)),
-            (Situation { kind: Hash, ..stopped }, Wait(NoLeader)),
+            (
+                Situation {
+                    log: Incomplete,
+                    ..stopped
+                },
+                Wait(NoLeader),
+            ),
+            (
+                Situation {
+                    kind: Hash,
+                    ..stopped
+                },
+                Wait(NoLeader),
+            ),
         ] {
             assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
         }
@@ -436,12 +655,25 @@ mod tests {
 
     #[test]
     fn wrong_values_are_not_served_even_if_no_repair_is_possible() {
-        let wrong = Situation { has_wrong_values: true, is_running: true, ..BASE };
+        let wrong = Situation {
+            has_wrong_values: true,
+            is_running: true,
+            ..BASE
+        };
         for situation in [
             wrong,
-            Situation { kind: Hash, ..wrong },
-            Situation { has_peers: false, ..wrong },
-            Situation { is_rate_limited: true, ..wrong },
+            Situation {
+                kind: Hash,
+                ..wrong
+            },
+            Situation {
+                has_peers: false,
+                ..wrong
+            },
+            Situation {
+                is_rate_limited: true,
+                ..wrong
+            },
         ] {
             assert_eq!(decide(Damaged, &situation), Stop, "{situation:?}");
         }

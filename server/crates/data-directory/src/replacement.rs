@@ -1,8 +1,8 @@
 //! The snapshot that a running member fetches from the leader to replace its damaged store.
 //!
-//! It is received in `<data-dir>/member/unfinished-replacement/`, and renamed to `replacement/` once
-//! it is verified. At the next start it becomes the member's own snapshot, from which the store is
-//! rebuilt.
+//! It is received in `<data-dir>/member/unfinished-replacement/`, and renamed to `replacement/`
+//! once it is verified. At the next start it becomes the member's own snapshot, from which the
+//! store is rebuilt.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -52,7 +52,9 @@ impl EngineDirectory {
         }
 
         let marker = fs::read(self.root.join(DIRECTORY_NAME).join(COMPLETE_MARKER))?;
-        decode_marker(&marker).map(Some).ok_or_else(|| io::Error::other("its marker is damaged"))
+        decode_marker(&marker)
+            .map(Some)
+            .ok_or_else(|| io::Error::other("its marker is damaged"))
     }
 }
 

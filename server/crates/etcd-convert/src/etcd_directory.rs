@@ -1,7 +1,8 @@
 //! Imports an etcd data directory in place.
 //!
-//! The directory comes from `etcdutl snapshot restore` or a stopped etcd member. Its database, unapplied log entries
-//! and identity are imported, so the member keeps its ID, cluster ID and log position.
+//! The directory comes from `etcdutl snapshot restore` or a stopped etcd member. Its database,
+//! unapplied log entries and identity are imported, so the member keeps its ID, cluster ID and log
+//! position.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -44,7 +45,10 @@ impl EtcdDirectory {
             Some(directory) => directory.join(BACKUP_LOG_DIR),
             None => member_directory.join(LOG_DIR),
         };
-        Self { member_directory, log_directory }
+        Self {
+            member_directory,
+            log_directory,
+        }
     }
 
     /// etcd's database.
@@ -52,11 +56,12 @@ impl EtcdDirectory {
         self.snapshot_directory().join(DATABASE)
     }
 
-    /// Locks the database until the returned file is closed. A running etcd holds an exclusive `flock` on it, and an
-    /// import would lose the writes that etcd acknowledges afterwards.
+    /// Locks the database until the returned file is closed. A running etcd holds an exclusive
+    /// `flock` on it, and an import would lose the writes that etcd acknowledges afterwards.
     ///
     /// # Errors
-    /// [`ImportError::Rejected`] if etcd is running, or [`ImportError::Io`] if the database cannot be opened.
+    /// [`ImportError::Rejected`] if etcd is running, or [`ImportError::Io`] if the database cannot
+    /// be opened.
     pub fn lock(&self) -> Result<File, ImportError> {
         let path = self.database();
         let file = File::open(&path).map_err(io_error("read", &path))?;
@@ -65,7 +70,8 @@ impl EtcdDirectory {
                 "{} is locked by another process: stop etcd first",
                 path.display()
             ))),
-            // If the file system does not support locks, etcd cannot be running on it, so it is safe to continue.
+            // If the file system does not support locks, etcd cannot be running on it, so it is
+            // safe to continue.
             Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
         }
     }
@@ -73,7 +79,8 @@ impl EtcdDirectory {
     /// Reads the identity of the member and its position in the log.
     ///
     /// # Errors
-    /// [`ImportError::File`] for unreadable files, or [`ImportError::Rejected`] if the log and database do not match.
+    /// [`ImportError::File`] for unreadable files, or [`ImportError::Rejected`] if the log and
+    /// database do not match.
     pub fn read(&self, lease_ttl_min: i64) -> Result<(BoltFile, NewMember), ImportError> {
         let database = self.open_database()?;
         let index = consistent_index(&database)?;
@@ -100,7 +107,8 @@ impl EtcdDirectory {
         Ok((database, member))
     }
 
-    /// Whether etcd was killed so soon after its first start that it has persisted neither a log entry nor a vote.
+    /// Whether etcd was killed so soon after its first start that it has persisted neither a log
+    /// entry nor a vote.
     fn is_pristine(&self) -> Result<bool, ImportError> {
         if consistent_index(&BoltFile::open(&self.database())?)? > 0 {
             return Ok(false);
@@ -112,15 +120,16 @@ impl EtcdDirectory {
         Ok(log.last_index == 0 && log.snapshot_index == 0 && log.state.term.unwrap_or(0) == 0)
     }
 
-    /// Fails if there is etcd data next to MetaStore's, since only the administrator knows which is wanted.
+    /// Fails if there is etcd data next to MetaStore's, since only the administrator knows which is
+    /// wanted.
     fn check_no_second_store(&self, wal_directory: Option<&Path>) -> Result<(), ImportError> {
         let default_wal = self.member_directory.join(LOG_DIR);
         let logs = [&*default_wal].into_iter().chain(wal_directory);
         let mut files: Vec<_> = logs.flat_map(etcd_log_files).collect();
         let database = self.database();
         if database.is_file() {
-            // If etcd is started on a MetaStore directory, it can create an empty database before the placeholder WAL
-            // file (see `placeholders`) makes it exit.
+            // If etcd is started on a MetaStore directory, it can create an empty database before
+            // the placeholder WAL file (see `placeholders`) makes it exit.
             let is_empty = fs::metadata(&database).is_ok_and(|file| file.len() == 0)
                 || BoltFile::open(&database)
                     .is_ok_and(|file| matches!(consistent_index(&file), Ok(0)));
@@ -132,7 +141,10 @@ impl EtcdDirectory {
         if files.is_empty() {
             return Ok(());
         }
-        let files: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
+        let files: Vec<_> = files
+            .iter()
+            .map(|file| file.display().to_string())
+            .collect();
         Err(ImportError::Rejected(format!(
             "there are two stores, MetaStore's in {} and etcd's in {}. To continue with MetaStore's data, move those \
              etcd files away. To start from a restore, move {} away and put the restored directory in its place",
@@ -142,11 +154,14 @@ impl EtcdDirectory {
         )))
     }
 
-    /// Opens the database, or a newer snapshot from the leader (`*.snap.db`) if etcd crashed before installing it.
+    /// Opens the database, or a newer snapshot from the leader (`*.snap.db`) if etcd crashed before
+    /// installing it.
     fn open_database(&self) -> Result<BoltFile, ImportError> {
         let database = BoltFile::open(&self.database())?;
         let index = consistent_index(&database)?;
-        let files = fs::read_dir(self.snapshot_directory()).into_iter().flatten();
+        let files = fs::read_dir(self.snapshot_directory())
+            .into_iter()
+            .flatten();
         let newer_snapshots = files.flatten().filter_map(|file| {
             let name = file.file_name();
             let snapshot_index =
@@ -194,26 +209,33 @@ fn consistent_index(database: &BoltFile) -> Result<u64, ImportError> {
     }
 }
 
-/// `(index, term)` is the last entry applied to the database, and `member_list` the membership at that entry.
+/// `(index, term)` is the last entry applied to the database, and `member_list` the membership at
+/// that entry.
 fn new_member(
     log: &EtcdLog,
     (index, term): (u64, u64),
     mut member_list: MemberList,
     lease_ttl_min: i64,
 ) -> Result<NewMember, ImportError> {
-    // Advance the applied index past the committed membership changes that follow it. Every log starts with such
-    // entries, so even a member that was killed right after bootstrap gets an applied position.
+    // Advance the applied index past the committed membership changes that follow it. Every log
+    // starts with such entries, so even a member that was killed right after bootstrap gets an
+    // applied position.
     let commit_index = log.state.commit.unwrap_or_default();
     let is_committed_conf_change =
         |entry: &&EtcdEntry| entry.kind == Some(CONF_CHANGE) && entry.index <= Some(commit_index);
-    let change_count = log.entries.iter().take_while(is_committed_conf_change).count();
+    let change_count = log
+        .entries
+        .iter()
+        .take_while(is_committed_conf_change)
+        .count();
     let (changes, entries) = log.entries.split_at(change_count);
     let changes = translate(changes, &mut member_list, lease_ttl_min)?;
     let position = match changes.last() {
         Some(last) => last.position(),
-        None if index > 0 && term > 0 => {
-            LogPosition { term: Term(term), index: LogIndex(index - 1) }
-        }
+        None if index > 0 && term > 0 => LogPosition {
+            term: Term(term),
+            index: LogIndex(index - 1),
+        },
         None => {
             return Err(ImportError::Rejected(match index {
                 0 => "etcd's log and database are empty: delete the data directory and start again"
@@ -227,7 +249,10 @@ fn new_member(
     };
     let mut latest_members = member_list.clone();
     let entries = translate(entries, &mut latest_members, lease_ttl_min)?;
-    if !latest_members.members.contains_key(&MemberId(log.member_id)) {
+    if !latest_members
+        .members
+        .contains_key(&MemberId(log.member_id))
+    {
         return Err(ImportError::Rejected(format!(
             "the log belongs to member {:x}, which was removed from the etcd cluster",
             log.member_id
@@ -236,11 +261,17 @@ fn new_member(
     let committed = entries
         .iter()
         .rfind(|entry| entry.index.0 < commit_index)
-        .map_or(position, |entry| LogPosition { term: entry.term, index: entry.index });
+        .map_or(position, |entry| LogPosition {
+            term: entry.term,
+            index: entry.index,
+        });
     let term = log.state.term.unwrap_or_default();
     let last_term = entries.last().map_or(position.term, |entry| entry.term).0;
-    let (term, voted_for) =
-        if term >= last_term { (term, log.state.vote.unwrap_or_default()) } else { (last_term, 0) };
+    let (term, voted_for) = if term >= last_term {
+        (term, log.state.vote.unwrap_or_default())
+    } else {
+        (last_term, 0)
+    };
     Ok(NewMember {
         identity: Identity {
             cluster_id: log.cluster_id,
@@ -286,17 +317,28 @@ pub struct StartupImportOptions<'a> {
     pub lease_ttl_min: i64,
 }
 
-/// Imports the data directory if etcd wrote it. `is_new` means that the directory has no MetaStore identity yet.
+/// Imports the data directory if etcd wrote it. `is_new` means that the directory has no MetaStore
+/// identity yet.
 ///
 /// # Errors
-/// [`ImportError::Rejected`] says what the administrator must do. After other errors, the next start retries.
+/// [`ImportError::Rejected`] says what the administrator must do. After other errors, the next
+/// start retries.
 pub fn import_at_start(
     options: &StartupImportOptions<'_>,
     is_new: bool,
 ) -> Result<(), ImportError> {
-    let &StartupImportOptions { data_directory, wal_directory, engine, lease_ttl_min } = options;
+    let &StartupImportOptions {
+        data_directory,
+        wal_directory,
+        engine,
+        lease_ttl_min,
+    } = options;
     let source = EtcdDirectory::new(data_directory, wal_directory);
-    let target = ImportTarget { member_directory: &source.member_directory, wal_directory, engine };
+    let target = ImportTarget {
+        member_directory: &source.member_directory,
+        wal_directory,
+        engine,
+    };
     if !is_new {
         if is_unfinished(&source.member_directory) {
             return finish(&target);

@@ -1,7 +1,7 @@
 //! Translates etcd's log entries into MetaStore's.
 //!
-//! Entries that etcd had logged but not yet applied may have been acknowledged. They are copied to our log in order,
-//! with their terms, and Raft decides whether they are committed.
+//! Entries that etcd had logged but not yet applied may have been acknowledged. They are copied to
+//! our log in order, with their terms, and Raft decides whether they are committed.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -56,7 +56,8 @@ pub fn is_cluster_request(entry: &EtcdEntry) -> bool {
     }
 }
 
-/// Translates `entries`, and applies their membership changes to `member_list`. `lease_ttl_min` is in seconds.
+/// Translates `entries`, and applies their membership changes to `member_list`. `lease_ttl_min` is
+/// in seconds.
 ///
 /// # Errors
 /// [`ImportError::Rejected`] for an entry that is corrupt or has no MetaStore equivalent.
@@ -105,7 +106,10 @@ fn command_payload(command: Command, member_list: &mut MemberList) -> peer::Entr
         }
         _ => {}
     }
-    peer::EntryPayload { command: Some(command.encode_to_vec().into()), membership: None }
+    peer::EntryPayload {
+        command: Some(command.encode_to_vec().into()),
+        membership: None,
+    }
 }
 
 fn unsupported_entry(index: u64, what: &str) -> ImportError {
@@ -140,7 +144,10 @@ fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Comm
         grant.ttl = grant.ttl.max(lease_ttl_min);
         Some(Request::LeaseGrant(grant))
     } else if let Some(revoke) = request.lease_revoke {
-        Some(Request::LeaseRevoke(LeaseRevokeCommand { id: revoke.id, expired_in_term: 0 }))
+        Some(Request::LeaseRevoke(LeaseRevokeCommand {
+            id: revoke.id,
+            expired_in_term: 0,
+        }))
     } else if let Some(checkpoint) = request.lease_checkpoint {
         Some(Request::LeaseCheckpoint(checkpoint))
     } else if let Some(alarm) = request.alarm {
@@ -158,7 +165,11 @@ fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Comm
     } else if let Some(set) = request.downgrade_info_set {
         Some(Request::DowngradeInfoSet(DowngradeInfoSet {
             enabled: set.enabled,
-            target_version: if set.enabled { set.version } else { String::new() },
+            target_version: if set.enabled {
+                set.version
+            } else {
+                String::new()
+            },
         }))
     } else if has_no_effect {
         None
@@ -188,7 +199,9 @@ fn translate_v2_request(
     }
     if path == "version" {
         let version = request.value.clone();
-        return Ok(Some(Request::ClusterVersionSet(ClusterVersionSet { version })));
+        return Ok(Some(Request::ClusterVersionSet(ClusterVersionSet {
+            version,
+        })));
     }
     let member = path.strip_prefix("members/");
     let Some(id) = member.and_then(|member| member.strip_suffix("/attributes")) else {
@@ -209,7 +222,8 @@ fn translate_auth_request(
     index: u64,
 ) -> Result<Option<Request>, ImportError> {
     let request_id = request.header.as_ref().map_or(0, |header| header.id);
-    // Since etcd 3.5, the entry holds the base64-encoded password hash. In 3.4 it holds the plaintext password.
+    // Since etcd 3.5, the entry holds the base64-encoded password hash. In 3.4 it holds the
+    // plaintext password.
     let password_hash = |user: &str, hash: &str, password: &str| {
         if hash.is_empty() && !password.is_empty() {
             let salt = Sha256::digest(format!("{index}/{request_id}/{user}"));
@@ -217,7 +231,10 @@ fn translate_auth_request(
             password::hash_legacy_plaintext(password, salt)
                 .map_err(|error| damaged_entry(index, error))
         } else {
-            BASE64.decode(hash).map(Bytes::from).map_err(|error| damaged_entry(index, error))
+            BASE64
+                .decode(hash)
+                .map(Bytes::from)
+                .map_err(|error| damaged_entry(index, error))
         }
     };
     Ok(if let Some(enable) = request.auth_enable {
@@ -248,7 +265,10 @@ fn translate_auth_request(
     } else if let Some(grant) = request.auth_role_grant_permission.clone() {
         Some(Request::AuthRoleGrantPermission(grant))
     } else {
-        request.auth_role_revoke_permission.clone().map(Request::AuthRoleRevokePermission)
+        request
+            .auth_role_revoke_permission
+            .clone()
+            .map(Request::AuthRoleRevokePermission)
     })
 }
 
@@ -265,21 +285,35 @@ fn translate_conf_change(
     } else {
         serde_json::from_slice(&context).map_err(|error| damaged_entry(index, error))?
     };
-    let member = MemberRecord { id, ..MemberRecord::from(context.member) };
+    let member = MemberRecord {
+        id,
+        ..MemberRecord::from(context.member)
+    };
     let kind = change.kind.unwrap_or_default();
     let change = match kind {
         UPDATE => {
-            let update = MemberUpdate { id, peer_urls: member.peer_urls };
-            let update =
-                Command { request: Some(Request::MemberUpdate(update)), ..Command::default() };
+            let update = MemberUpdate {
+                id,
+                peer_urls: member.peer_urls,
+            };
+            let update = Command {
+                request: Some(Request::MemberUpdate(update)),
+                ..Command::default()
+            };
             return Ok(command_payload(update, member_list));
         }
         ADD_VOTER if context.is_promote => Change::Promote(id),
-        ADD_VOTER | ADD_LEARNER => {
-            Change::Add(MemberRecord { is_learner: kind == ADD_LEARNER, ..member })
-        }
+        ADD_VOTER | ADD_LEARNER => Change::Add(MemberRecord {
+            is_learner: kind == ADD_LEARNER,
+            ..member
+        }),
         REMOVE => Change::Remove(id),
-        _ => return Err(unsupported_entry(index, "a membership change of an unknown kind")),
+        _ => {
+            return Err(unsupported_entry(
+                index,
+                "a membership change of an unknown kind",
+            ));
+        }
     };
     // etcd validates a change again when applying it, and a rejected one is a no-op.
     if member_list.check_change(&change, usize::MAX).is_err() {
@@ -297,8 +331,11 @@ fn translate_conf_change(
             member_list.removed.insert(MemberId(id));
         }
     }
-    let membership_command =
-        MembershipCommand { origin_member: 0, request_id: 0, change: Some(change) };
+    let membership_command = MembershipCommand {
+        origin_member: 0,
+        request_id: 0,
+        change: Some(change),
+    };
     Ok(peer::EntryPayload {
         command: Some(membership_command.encode_to_vec().into()),
         membership: Some(raft_membership(member_list)),

@@ -1,9 +1,9 @@
 //! Reads the membership of an etcd cluster.
 //!
 //! The membership in etcd's bbolt database cannot be trusted: etcd 3.5.1 to 3.5.19 never update a
-//! member's row there (etcd #19557). The rows do not reflect learner promotions, member names or URL changes, and after
-//! a restore by etcd 3.4 they list another cluster's members. So this module recovers the membership as etcd 3.4 and
-//! 3.5 do at startup:
+//! member's row there (etcd #19557). The rows do not reflect learner promotions, member names or
+//! URL changes, and after a restore by etcd 3.4 they list another cluster's members. So this module
+//! recovers the membership as etcd 3.4 and 3.5 do at startup:
 //!
 //! ```text
 //! newest .snap file (members in the v2 store)  +  the log entries after it
@@ -26,7 +26,8 @@ use crate::format::etcd_log::{EtcdLog, EtcdSnapshot};
 /// The members as of `index`, the last entry applied to the database.
 ///
 /// # Errors
-/// [`ImportError::Rejected`] for corrupt member data, or [`ImportError::File`] for unreadable files.
+/// [`ImportError::Rejected`] for corrupt member data, or [`ImportError::File`] for unreadable
+/// files.
 pub fn members_at(
     index: u64,
     log: &EtcdLog,
@@ -39,28 +40,34 @@ pub fn members_at(
         _ => read_v2_store(&snapshot)?,
     };
     let replay_from = snapshot.index + 1;
-    let skipped = log.applied_entries.partition_point(|entry| entry.index < Some(replay_from));
+    let skipped = log
+        .applied_entries
+        .partition_point(|entry| entry.index < Some(replay_from));
     translate(&log.applied_entries[skipped..], &mut from_log, 0)?;
     let log_range = log.first_index..=log.last_index;
     if replay_from > index || (log_range.contains(&replay_from) && log_range.contains(&index)) {
         return Ok(from_log);
     }
-    // The database came from another member and is ahead of the log. Take the membership from the database, and the
-    // newer names and URLs from the log.
+    // The database came from another member and is ahead of the log. Take the membership from the
+    // database, and the newer names and URLs from the log.
     let mut member_list = read_members(database)?;
     for member in member_list.members.values_mut() {
         if let Some(from_log) = from_log.members.remove(&member.id()) {
-            *member = MemberRecord { is_learner: member.is_learner, ..from_log };
+            *member = MemberRecord {
+                is_learner: member.is_learner,
+                ..from_log
+            };
         }
     }
     Ok(member_list)
 }
 
-/// The members according to the database alone, as in a saved snapshot. Since etcd 3.5, `confState` lists the voters
-/// correctly even where the member rows are stale.
+/// The members according to the database alone, as in a saved snapshot. Since etcd 3.5, `confState`
+/// lists the voters correctly even where the member rows are stale.
 ///
 /// # Errors
-/// [`ImportError::Rejected`] for corrupt member rows, or [`ImportError::File`] for unreadable pages.
+/// [`ImportError::Rejected`] for corrupt member rows, or [`ImportError::File`] for unreadable
+/// pages.
 pub fn read_members(database: &BoltFile) -> Result<MemberList, ImportError> {
     let mut member_list = MemberList::default();
     let damaged =
@@ -88,7 +95,11 @@ pub fn read_members(database: &BoltFile) -> Result<MemberList, ImportError> {
         let member_ids: BTreeSet<u64> = voters.iter().copied().chain(stored.learners).collect();
         let members = &mut member_list.members;
         // After a restore by etcd 3.5, `confState` still lists the members of the old cluster.
-        if !voters.is_empty() && member_ids.iter().all(|id| members.contains_key(&MemberId(*id))) {
+        if !voters.is_empty()
+            && member_ids
+                .iter()
+                .all(|id| members.contains_key(&MemberId(*id)))
+        {
             members.retain(|id, _| member_ids.contains(&id.0));
             for (id, member) in members {
                 member.is_learner = !voters.contains(&id.0);
@@ -109,7 +120,10 @@ impl V2Node {
     /// The children of a directory. Empty if it does not exist.
     fn list(&self, path: &[&str]) -> impl Iterator<Item = (&String, &Self)> {
         let found = path.iter().try_fold(self, |node, name| node.get(name));
-        found.and_then(|node| node.children.as_ref()).into_iter().flatten()
+        found
+            .and_then(|node| node.children.as_ref())
+            .into_iter()
+            .flatten()
     }
 
     fn get(&self, name: &str) -> Option<&Self> {
@@ -127,7 +141,9 @@ struct V2Store {
 fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<MemberList, ImportError> {
     let damaged = |what: &dyn std::fmt::Display| {
         let index = snapshot.index;
-        ImportError::Rejected(format!("etcd's snapshot of entry {index} is damaged ({what})"))
+        ImportError::Rejected(format!(
+            "etcd's snapshot of entry {index} is damaged ({what})"
+        ))
     };
     let store: V2Store =
         serde_json::from_slice(&snapshot.v2_store).map_err(|error| damaged(&error))?;
@@ -147,7 +163,9 @@ fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<MemberList, ImportError> {
             client_urls: attributes.client_urls,
             ..raft_attributes
         };
-        member_list.members.insert(MemberId(member.id), member.into());
+        member_list
+            .members
+            .insert(MemberId(member.id), member.into());
     }
     for (id, _) in root.list(&["0", "removed_members"]) {
         member_list.removed.insert(MemberId(read_id(id)?));

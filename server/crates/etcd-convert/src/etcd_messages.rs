@@ -1,6 +1,7 @@
 //! The subset of etcd's stored messages that MetaStore reads and writes.
 //!
-//! Members are JSON in etcd's database; everything else is protobuf. Field numbers and JSON names match etcd's.
+//! Members are JSON in etcd's database; everything else is protobuf. Field numbers and JSON names
+//! match etcd's.
 
 use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
@@ -78,15 +79,39 @@ fn nullable<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<Str
 
 impl From<&MemberRecord> for StoredMember {
     fn from(record: &MemberRecord) -> Self {
-        let MemberRecord { id, name, peer_urls, client_urls, is_learner } = record.clone();
-        Self { id, peer_urls, is_learner, name, client_urls }
+        let MemberRecord {
+            id,
+            name,
+            peer_urls,
+            client_urls,
+            is_learner,
+        } = record.clone();
+        Self {
+            id,
+            peer_urls,
+            is_learner,
+            name,
+            client_urls,
+        }
     }
 }
 
 impl From<StoredMember> for MemberRecord {
     fn from(member: StoredMember) -> Self {
-        let StoredMember { id, peer_urls, is_learner, name, client_urls } = member;
-        Self { id, name, peer_urls, client_urls, is_learner }
+        let StoredMember {
+            id,
+            peer_urls,
+            is_learner,
+            name,
+            client_urls,
+        } = member;
+        Self {
+            id,
+            name,
+            peer_urls,
+            client_urls,
+            is_learner,
+        }
     }
 }
 
@@ -95,7 +120,8 @@ pub fn member_key(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// `etcdserverpb.Request`, a v2 request. etcd 3.4 and 3.5 use it to publish member attributes and the cluster version.
+/// `etcdserverpb.Request`, a v2 request. etcd 3.4 and 3.5 use it to publish member attributes and
+/// the cluster version.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct EtcdV2Request {
     /// `PUT`, `POST`, `DELETE`, `QGET` or `SYNC`.
@@ -108,8 +134,8 @@ pub(crate) struct EtcdV2Request {
     pub value: String,
 }
 
-/// The importable subset of `etcdserverpb.InternalRaftRequest`. At most one request is set. If none is, the request is
-/// of an unknown kind.
+/// The importable subset of `etcdserverpb.InternalRaftRequest`. At most one request is set. If none
+/// is, the request is of an unknown kind.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct EtcdRequest {
     #[prost(message, optional, tag = "100")]
@@ -199,9 +225,10 @@ impl EtcdRequest {
     /// [`DecodeError`] if the data is neither kind of request. Treat the entry as corrupt.
     pub fn from_entry_data(data: Bytes) -> Result<Self, DecodeError> {
         Self::decode(data.clone()).or_else(|error| match EtcdV2Request::decode(data) {
-            Ok(request) if request.path.starts_with('/') || request.method == "SYNC" => {
-                Ok(Self { v2: Some(request), ..Self::default() })
-            }
+            Ok(request) if request.path.starts_with('/') || request.method == "SYNC" => Ok(Self {
+                v2: Some(request),
+                ..Self::default()
+            }),
             _ => Err(error),
         })
     }

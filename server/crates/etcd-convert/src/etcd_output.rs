@@ -1,7 +1,7 @@
 //! Restores a snapshot into a data directory for etcd.
 //!
-//! As with `etcdutl snapshot restore`, the directory contains a database with the new membership, a WAL with one
-//! ConfChange per member, and a `.snap` file.
+//! As with `etcdutl snapshot restore`, the directory contains a database with the new membership, a
+//! WAL with one ConfChange per member, and a `.snap` file.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -17,7 +17,8 @@ use super::import::last_revision;
 use crate::format::etcd_log::NewEtcdLog;
 use crate::format::{BoltBuilder, BoltFile, BuildError, Layout, PageSink};
 
-/// The capacity of etcd's v2 event history. etcd expects the serialized queue to have this many slots.
+/// The capacity of etcd's v2 event history. etcd expects the serialized queue to have this many
+/// slots.
 const EVENT_HISTORY_CAPACITY: usize = 1000;
 
 /// The identity and members of the restored etcd.
@@ -29,16 +30,18 @@ pub struct EtcdRestore {
     pub cluster_id: u64,
     /// All members, sorted by id.
     pub members: Vec<StoredMember>,
-    /// How much to bump the revision. Unless this is 0, the new revision is also marked as compacted.
+    /// How much to bump the revision. Unless this is 0, the new revision is also marked as
+    /// compacted.
     pub revision_bump: i64,
 }
 
 impl EtcdRestore {
-    /// Writes the database to `snapshot_directory` and the WAL to `wal_directory`. Both must exist and be empty.
+    /// Writes the database to `snapshot_directory` and the WAL to `wal_directory`. Both must exist
+    /// and be empty.
     ///
     /// # Errors
-    /// [`ImportError::File`] or [`ImportError::Io`] if a file cannot be read or written, or [`ImportError::Rejected`]
-    /// if the database cannot be built.
+    /// [`ImportError::File`] or [`ImportError::Io`] if a file cannot be read or written, or
+    /// [`ImportError::Rejected`] if the database cannot be built.
     pub fn write(
         &self,
         database: &BoltFile,
@@ -50,7 +53,11 @@ impl EtcdRestore {
         let log = NewEtcdLog {
             member_id: self.member_id.0,
             cluster_id: self.cluster_id,
-            members: self.members.iter().map(|member| (member.id, to_json(member))).collect(),
+            members: self
+                .members
+                .iter()
+                .map(|member| (member.id, to_json(member)))
+                .collect(),
             v2_store: self.v2_store(),
         };
         log.write(wal_directory, snapshot_directory)?;
@@ -58,14 +65,21 @@ impl EtcdRestore {
     }
 
     fn write_database(&self, database: &BoltFile, path: &Path) -> Result<(), ImportError> {
-        let io_error = |source| ImportError::Io { verb: "write", path: path.to_owned(), source };
+        let io_error = |source| ImportError::Io {
+            verb: "write",
+            path: path.to_owned(),
+            source,
+        };
         let bumped_revision = match self.revision_bump {
             0 => None,
             bump => Some(Revision::new(last_revision(database)? + bump, 0)),
         };
         let layout = self.fill_buckets(BoltBuilder::measure(), database, bumped_revision)?;
-        let file =
-            fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(io_error)?;
+        let file = fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .open(path)
+            .map_err(io_error)?;
         let mut out = BufWriter::new(file);
         let sink = |pages: &[u8]| out.write_all(pages);
         let builder = BoltBuilder::write(layout, sink).map_err(build_error)?;
@@ -87,7 +101,8 @@ impl EtcdRestore {
                 "members" => self.fill_members(&mut builder)?,
                 // As in etcdutl: the restored cluster has no removed members.
                 "members_removed" => {}
-                // Drop the old cluster's version, which an older etcd would reject. etcd negotiates a new one.
+                // Drop the old cluster's version, which an older etcd would reject. etcd negotiates
+                // a new one.
                 "cluster" => {}
                 "meta" => self.fill_meta(&mut builder, database, bumped_revision)?,
                 _ => database.try_for_each(bucket, |key, value| {
@@ -103,8 +118,11 @@ impl EtcdRestore {
     }
 
     fn fill_members<S: PageSink>(&self, builder: &mut BoltBuilder<S>) -> Result<(), ImportError> {
-        let mut rows: Vec<(String, Vec<u8>)> =
-            self.members.iter().map(|member| (member_key(member.id), to_json(member))).collect();
+        let mut rows: Vec<(String, Vec<u8>)> = self
+            .members
+            .iter()
+            .map(|member| (member_key(member.id), to_json(member)))
+            .collect();
         rows.sort();
         for (key, value) in rows {
             builder.row(key.as_bytes(), &value).map_err(build_error)?;
@@ -207,5 +225,9 @@ pub fn create_directory(path: &Path) -> Result<(), ImportError> {
             Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),
             _ => Ok(()),
         })
-        .map_err(|source| ImportError::Io { verb: "create", path: path.to_owned(), source })
+        .map_err(|source| ImportError::Io {
+            verb: "create",
+            path: path.to_owned(),
+            source,
+        })
 }

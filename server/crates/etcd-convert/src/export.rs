@@ -1,7 +1,7 @@
 //! Exports the store as an etcd database.
 //!
-//! All buckets are filled from one view of the engine, so keys, leases, users, members and the log position are
-//! consistent with each other.
+//! All buckets are filled from one view of the engine, so keys, leases, users, members and the log
+//! position are consistent with each other.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -67,11 +67,12 @@ pub trait FileReceiver {
     fn bytes(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
-/// Exports the engine's current state. The first pass computes the file's layout, and the second writes the file.
-/// Only a few pages, the members, the users and the roles are held in memory.
+/// Exports the engine's current state. The first pass computes the file's layout, and the second
+/// writes the file. Only a few pages, the members, the users and the roles are held in memory.
 ///
 /// # Errors
-/// [`ExportError::Engine`] if a read fails, or [`ExportError::Build`] if the receiver returns an error.
+/// [`ExportError::Engine`] if a read fails, or [`ExportError::Build`] if the receiver returns an
+/// error.
 pub fn export(engine: &SharedEngine, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
     let mut result = Ok(());
     engine.with_view(&mut |view| {
@@ -84,7 +85,9 @@ pub fn export(engine: &SharedEngine, receiver: &mut dyn FileReceiver) -> Result<
 fn export_view(view: &dyn ReadView, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
     let small_buckets = SmallBuckets::read(view)?;
     let layout = write(BoltBuilder::measure(), &small_buckets, view)?;
-    receiver.begin(layout.file_bytes()).map_err(BuildError::Sink)?;
+    receiver
+        .begin(layout.file_bytes())
+        .map_err(BuildError::Sink)?;
     let mut sink = |pages: &[u8]| receiver.bytes(pages);
     write(BoltBuilder::write(layout, &mut sink)?, &small_buckets, view)?;
     Ok(())
@@ -97,7 +100,9 @@ struct SmallBuckets {
 
 impl SmallBuckets {
     fn read(view: &dyn ReadView) -> Result<Self, ExportError> {
-        let mut buckets = Self { rows: BTreeMap::new() };
+        let mut buckets = Self {
+            rows: BTreeMap::new(),
+        };
         for name in [
             "alarm",
             "auth",
@@ -127,7 +132,10 @@ impl SmallBuckets {
     }
 
     fn put(&mut self, bucket: &'static str, key: &[u8], value: Vec<u8>) {
-        self.rows.entry(bucket).or_default().insert(key.to_vec(), value);
+        self.rows
+            .entry(bucket)
+            .or_default()
+            .insert(key.to_vec(), value);
     }
 
     fn add_members(&mut self, member_list: &MemberList) {
@@ -137,7 +145,11 @@ impl SmallBuckets {
             self.put("members", member_key(member.id).as_bytes(), stored);
         }
         for id in &member_list.removed {
-            self.put("members_removed", member_key(id.0).as_bytes(), REMOVED.to_vec());
+            self.put(
+                "members_removed",
+                member_key(id.0).as_bytes(),
+                REMOVED.to_vec(),
+            );
         }
         if let Some(version) = &member_list.cluster_version {
             self.put("cluster", b"clusterVersion", version.clone().into_bytes());
@@ -145,7 +157,10 @@ impl SmallBuckets {
     }
 
     fn add_downgrade(&mut self, target: &str) {
-        let stored = StoredDowngrade { target_version: target.to_owned(), enabled: true };
+        let stored = StoredDowngrade {
+            target_version: target.to_owned(),
+            enabled: true,
+        };
         let stored = serde_json::to_vec(&stored).expect("serialization cannot fail");
         self.put("cluster", b"downgrade", stored);
     }
@@ -182,8 +197,11 @@ impl SmallBuckets {
                 .map(|member| member.id)
                 .collect()
         };
-        let conf_state =
-            StoredConfState { voters: ids(false), learners: ids(true), auto_leave: false };
+        let conf_state = StoredConfState {
+            voters: ids(false),
+            learners: ids(true),
+            auto_leave: false,
+        };
         let conf_state = serde_json::to_vec(&conf_state).expect("serialization cannot fail");
         self.put("meta", b"confState", conf_state);
         let version = member_list.snapshot_storage_version().into_bytes();

@@ -6,8 +6,9 @@
 //!                  identity.json            written last; it commits the import
 //! ```
 //!
-//! After a crash before the identity is written, the import restarts from scratch. `importing` remains until etcd's
-//! files are moved aside, so that a restart does not mistake those files for a second, conflicting store.
+//! After a crash before the identity is written, the import restarts from scratch. `importing`
+//! remains until etcd's files are moved aside, so that a restart does not mistake those files for a
+//! second, conflicting store.
 
 use std::fs::{self, File};
 use std::io;
@@ -61,12 +62,13 @@ pub struct NewMember {
     pub entries: Vec<LogEntry>,
     /// The last committed entry that the member has recorded.
     pub committed: LogPosition,
-    /// How much to bump the revision. Unless this is 0, the new revision is also marked as compacted.
+    /// How much to bump the revision. Unless this is 0, the new revision is also marked as
+    /// compacted.
     pub revision_bump: i64,
     /// What to do with authentication.
     pub auth: RestoredAuth,
-    /// The `meta` row with the mirror state, if the member is to mirror the source etcd cluster for a live migration.
-    /// In that case, alarms are not imported.
+    /// The `meta` row with the mirror state, if the member is to mirror the source etcd cluster
+    /// for a live migration. In that case, alarms are not imported.
     pub mirror_state: Option<(Bytes, Bytes)>,
 }
 
@@ -96,7 +98,8 @@ pub struct ImportTarget<'a> {
     pub engine: EngineKind,
 }
 
-/// Builds the member's directory from the database. `progress` receives the bytes copied since its last call.
+/// Builds the member's directory from the database. `progress` receives the bytes copied since its
+/// last call.
 ///
 /// ```no_run
 /// # use metastore_etcd_convert::{ImportError, etcd_directory::EtcdDirectory, import::{ImportTarget, import}};
@@ -107,7 +110,8 @@ pub struct ImportTarget<'a> {
 /// ```
 ///
 /// # Errors
-/// [`ImportError::Rejected`] if the target has data or the database is invalid. Retrying after an I/O error is safe.
+/// [`ImportError::Rejected`] if the target has data or the database is invalid. Retrying after an
+/// I/O error is safe.
 pub fn import(
     database: &BoltFile,
     member: &NewMember,
@@ -132,7 +136,10 @@ pub fn import(
         Some(directory) => create_log_in_wal_directory(member, directory)?,
         None => {
             create_log(member, &staging.join(LOG_DIRECTORY))?;
-            rename(&staging.join(LOG_DIRECTORY), &target.member_directory.join(LOG_DIRECTORY))?;
+            rename(
+                &staging.join(LOG_DIRECTORY),
+                &target.member_directory.join(LOG_DIRECTORY),
+            )?;
         }
     }
     for name in SUBDIRECTORIES {
@@ -155,8 +162,14 @@ fn check_no_existing_store(
         .iter()
         .chain([&LOG_DIRECTORY])
         .map(|name| target.member_directory.join(name));
-    let log = target.wal_directory.filter(|directory| marker::contains_log(directory));
-    match paths.filter(has_files).chain(log.map(Path::to_owned)).next() {
+    let log = target
+        .wal_directory
+        .filter(|directory| marker::contains_log(directory));
+    match paths
+        .filter(has_files)
+        .chain(log.map(Path::to_owned))
+        .next()
+    {
         None => Ok(()),
         Some(existing) => Err(ImportError::Rejected(format!(
             "there are two stores, {} and {}: a restore needs empty directories",
@@ -173,7 +186,11 @@ pub(super) fn is_unfinished(member_directory: &Path) -> bool {
 
 /// Completes an import whose `identity.json` has been written. Idempotent.
 pub(super) fn finish(target: &ImportTarget<'_>) -> Result<(), ImportError> {
-    let &ImportTarget { member_directory, wal_directory, .. } = target;
+    let &ImportTarget {
+        member_directory,
+        wal_directory,
+        ..
+    } = target;
     move_etcd_files_aside(member_directory, wal_directory)?;
     placeholders::create(member_directory, wal_directory)?;
     marker::renew(member_directory).map_err(io_error("write a marker in", member_directory))?;
@@ -195,8 +212,8 @@ fn rename(from: &Path, to: &Path) -> Result<(), ImportError> {
     fs::rename(from, to).map_err(io_error("move", from))
 }
 
-/// Creates the Raft log in `--wal-dir`. That directory may be a mount point and cannot be renamed, so etcd's WAL files
-/// are moved aside one by one before the new files are moved in.
+/// Creates the Raft log in `--wal-dir`. That directory may be a mount point and cannot be renamed,
+/// so etcd's WAL files are moved aside one by one before the new files are moved in.
 fn create_log_in_wal_directory(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let staging = directory.join(STAGING);
     remove(&staging)?;
@@ -226,7 +243,9 @@ fn remove_partial_log(directory: &Path) -> Result<(), ImportError> {
 }
 
 fn sync_directory(path: &Path) -> Result<(), ImportError> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(io_error("sync", path))
+    File::open(path)
+        .and_then(|directory| directory.sync_all())
+        .map_err(io_error("sync", path))
 }
 
 fn fill_engine(
@@ -281,12 +300,18 @@ fn copy_buckets(
 }
 
 fn applied_state(member: &NewMember) -> AppliedState {
-    let LogPosition { term: Term(term), index: LogIndex(index) } = member.position;
+    let LogPosition {
+        term: Term(term),
+        index: LogIndex(index),
+    } = member.position;
     let stored = peer::StoredMembership {
         position: Some(peer::LogPosition { term, index }),
         membership: Some(raft_membership(&member.member_list)),
     };
-    AppliedState { position: Some(member.position), membership: stored.encode_to_vec().into() }
+    AppliedState {
+        position: Some(member.position),
+        membership: stored.encode_to_vec().into(),
+    }
 }
 
 /// The compaction revisions in the `meta` bucket, or -1 if the store was never compacted.
@@ -303,7 +328,10 @@ impl CompactRevisions {
             };
             match Revision::from_key(&stored) {
                 Some((revision, _)) => Ok(revision.main),
-                None => Err(invalid_database(database, &format!("{name} is not a revision"))),
+                None => Err(invalid_database(
+                    database,
+                    &format!("{name} is not a revision"),
+                )),
             }
         };
         Ok(Self {
@@ -341,7 +369,9 @@ fn for_each_row(
     bucket: &str,
     visit: impl FnMut(&[u8], &[u8]) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
-    database.bucket(bucket).map_or(Ok(()), |bucket| database.try_for_each(bucket, visit))
+    database
+        .bucket(bucket)
+        .map_or(Ok(()), |bucket| database.try_for_each(bucket, visit))
 }
 
 fn copy_leases(
@@ -394,7 +424,8 @@ fn copy_alarms_auth_and_downgrade(
 /// Reads the auth state as rows of the auth table.
 ///
 /// # Errors
-/// [`ImportError::Rejected`] for a corrupt user or role, or [`ImportError::File`] for unreadable pages.
+/// [`ImportError::Rejected`] for a corrupt user or role, or [`ImportError::File`] for unreadable
+/// pages.
 pub fn auth_rows(
     database: &BoltFile,
     auth: &RestoredAuth,
@@ -436,14 +467,20 @@ pub fn auth_rows(
         if !user.roles.iter().any(|role| role == ROOT) {
             user.roles.push(ROOT.to_owned());
         }
-        add([AUTH_USER_PREFIX, ROOT.as_bytes()].concat(), user.encode_to_vec().into());
+        add(
+            [AUTH_USER_PREFIX, ROOT.as_bytes()].concat(),
+            user.encode_to_vec().into(),
+        );
     }
     // Reject undecodable rows now, because they would make the member exit at startup.
     let is_damaged = |row: &&(Bytes, Bytes)| AuthState::load([Clone::clone(*row)]).is_err();
     match rows.iter().find(is_damaged) {
         Some((key, _)) => Err(invalid_database(
             database,
-            &format!("cannot decode the auth row {:?}", String::from_utf8_lossy(key)),
+            &format!(
+                "cannot decode the auth row {:?}",
+                String::from_utf8_lossy(key)
+            ),
         )),
         None => Ok(rows),
     }
@@ -462,17 +499,24 @@ fn copy_history(
     })
 }
 
-/// Creates a Raft log that starts after `member.position`, with the member's entries, vote and commit index.
+/// Creates a Raft log that starts after `member.position`, with the member's entries, vote and
+/// commit index.
 fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let identity = LogIdentity {
         cluster_id: member.identity.cluster_id,
         member_id: member.identity.member_id,
     };
-    let log = RaftLog::open(Arc::new(RealDisk), directory, identity, LogOptions::default())?;
+    let log = RaftLog::open(
+        Arc::new(RealDisk),
+        directory,
+        identity,
+        LogOptions::default(),
+    )?;
     let (Term(term), MemberId(voted_for)) = member.vote;
     let vote = peer::Vote {
         term,
-        // Store "no vote" as a self-vote. This is safe: it only stops the member from voting for others in this term.
+        // Store "no vote" as a self-vote. This is safe: it only stops the member from voting for
+        // others in this term.
         member: match voted_for {
             0 => member.identity.member_id.0,
             voted_for => voted_for,

@@ -1,7 +1,7 @@
 //! Placeholders for etcd's files in a MetaStore data directory.
 //!
-//! They make etcd refuse to start rather than form an empty cluster, and make tools treat the member as initialized.
-//! docs/decisions/2026-12-26-placeholders-for-etcd.md explains their form.
+//! They make etcd refuse to start rather than form an empty cluster, and make tools treat the
+//! member as initialized. docs/decisions/2026-12-26-placeholders-for-etcd.md explains their form.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,8 @@ pub(crate) const DATABASE: &str = "db";
 /// Where etcd's WAL is kept after an import.
 pub(crate) const BACKUP_LOG_DIR: &str = "etcd-wal";
 const BACKUP_SNAPSHOT_DIR: &str = "etcd-snap";
-/// Given any `*.wal` file, etcd assumes that a WAL exists and then fails to open it. MetaStore ignores dotfiles.
+/// Given any `*.wal` file, etcd assumes that a WAL exists and then fails to open it. MetaStore
+/// ignores dotfiles.
 const LOG_PLACEHOLDER: &str = ".this-directory-belongs-to-metastore.wal";
 
 /// Creates the placeholders that are missing. `wal_directory` is `--wal-dir`.
@@ -27,10 +28,16 @@ const LOG_PLACEHOLDER: &str = ".this-directory-belongs-to-metastore.wal";
 /// [`ImportError::Io`] if a placeholder cannot be created.
 pub fn create(member_directory: &Path, wal_directory: Option<&Path>) -> Result<(), ImportError> {
     // etcd deletes a WAL directory that contains no `*.wal` file.
-    for directory in [&*member_directory.join(LOG_DIR)].into_iter().chain(wal_directory) {
-        create_if_missing(directory, LOG_PLACEHOLDER, |path| File::create(path).map(drop))?;
+    for directory in [&*member_directory.join(LOG_DIR)]
+        .into_iter()
+        .chain(wal_directory)
+    {
+        create_if_missing(directory, LOG_PLACEHOLDER, |path| {
+            File::create(path).map(drop)
+        })?;
     }
-    // Use a socket file: tools see an existing non-directory, but etcd cannot open it, even as root.
+    // Use a socket file: tools see an existing non-directory, but etcd cannot open it, even as
+    // root.
     create_if_missing(&member_directory.join(SNAPSHOT_DIR), DATABASE, |path| {
         mknodat(CWD, path, FileType::Socket, Mode::RUSR | Mode::WUSR, 0)
             // Some file systems do not support socket files.
@@ -62,7 +69,10 @@ pub(crate) fn is_etcd_log(path: &Path) -> bool {
 /// The segments of etcd's log in a directory.
 pub(crate) fn etcd_log_files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).filter(|path| is_etcd_log(path)).collect()
+    entries
+        .map(|entry| entry.path())
+        .filter(|path| is_etcd_log(path))
+        .collect()
 }
 
 /// Moves etcd's files, if any, to where etcd will not find them.
@@ -92,7 +102,9 @@ pub(crate) fn move_etcd_files_aside(
 pub(crate) fn move_etcd_log_aside(directory: &Path) -> Result<(), ImportError> {
     let backup = directory.join(BACKUP_LOG_DIR);
     for path in etcd_log_files(directory) {
-        RealDisk.create_directory(&backup).map_err(io_error("create", &backup))?;
+        RealDisk
+            .create_directory(&backup)
+            .map_err(io_error("create", &backup))?;
         let target = backup.join(path.file_name().unwrap_or_default());
         fs::rename(&path, target).map_err(io_error("move", &path))?;
     }

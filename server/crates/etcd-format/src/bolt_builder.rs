@@ -1,7 +1,8 @@
 //! Writes a bbolt file sequentially, page by page.
 //!
-//! The meta pages come first but refer to the root, which is known last. So a file is built twice from the same rows:
-//! once to measure it and once to write it. The builder holds at most two pages per tree level.
+//! The meta pages come first but refer to the root, which is known last. So a file is built twice
+//! from the same rows: once to measure it and once to write it. The builder holds at most two pages
+//! per tree level.
 
 use std::io;
 
@@ -10,8 +11,9 @@ use crate::bolt_page::{
     KIND_FREE_LIST, KIND_LEAF, KIND_META, Meta, PAGE_BYTES,
 };
 
-/// A leaf grows by overflow pages until at most 1/N of it is padding, where N is this number. Otherwise each 4 KiB
-/// value would get its own two-page leaf, which would double the size of the file.
+/// A leaf grows by overflow pages until at most 1/N of it is padding, where N is this number.
+/// Otherwise each 4 KiB value would get its own two-page leaf, which would double the size of the
+/// file.
 const LEAF_PADDING_DIVISOR: usize = 8;
 /// Minimum elements per branch page, whatever their size. bbolt's rebalancing relies on it.
 const BRANCH_ELEMENTS_MIN: usize = 2;
@@ -93,8 +95,8 @@ impl<F: FnMut(&[u8]) -> io::Result<()>> PageSink for F {
 
 /// Builds a file bucket by bucket and row by row.
 ///
-/// Buckets may come in any order, but their rows must be in key order. [`BoltBuilder::measure`] and [`BoltBuilder::write`] must
-/// be given the same rows.
+/// Buckets may come in any order, but their rows must be in key order. [`BoltBuilder::measure`] and
+/// [`BoltBuilder::write`] must be given the same rows.
 pub struct BoltBuilder<S> {
     pages: Pages<S>,
     expected: Option<Layout>,
@@ -105,7 +107,12 @@ pub struct BoltBuilder<S> {
 impl BoltBuilder<NullSink> {
     /// Starts the first pass, which computes the [`Layout`] without writing anything.
     pub fn measure() -> Self {
-        Self { pages: Pages::new(NullSink), expected: None, buckets: Vec::new(), bucket: None }
+        Self {
+            pages: Pages::new(NullSink),
+            expected: None,
+            buckets: Vec::new(),
+            bucket: None,
+        }
     }
 }
 
@@ -120,7 +127,12 @@ impl<S: PageSink> BoltBuilder<S> {
             pages.write_meta(page, &layout)?;
         }
         pages.write_free_list()?;
-        Ok(Self { pages, expected: Some(layout), buckets: Vec::new(), bucket: None })
+        Ok(Self {
+            pages,
+            expected: Some(layout),
+            buckets: Vec::new(),
+            bucket: None,
+        })
     }
 
     /// Finishes the current bucket, if any, and starts a new one.
@@ -129,26 +141,34 @@ impl<S: PageSink> BoltBuilder<S> {
     /// [`BuildError::Sink`] if writing fails.
     pub fn bucket(&mut self, name: &str) -> Result<(), BuildError> {
         self.end_bucket()?;
-        self.bucket =
-            Some(OpenBucket { name: name.to_owned(), last_key: Vec::new(), tree: Tree::default() });
+        self.bucket = Some(OpenBucket {
+            name: name.to_owned(),
+            last_key: Vec::new(),
+            tree: Tree::default(),
+        });
         Ok(())
     }
 
     /// Adds a row to the current bucket.
     ///
     /// # Errors
-    /// [`BuildError::Order`] if the key is empty or not above the previous one, or [`BuildError::Sink`].
+    /// [`BuildError::Order`] if the key is empty or not above the previous one, or
+    /// [`BuildError::Sink`].
     ///
     /// # Panics
     /// If no bucket has been started.
     pub fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BuildError> {
         let bucket = self.bucket.as_mut().expect("a row belongs to a bucket");
         if key <= bucket.last_key.as_slice() {
-            return Err(BuildError::Order { bucket: bucket.name.clone() });
+            return Err(BuildError::Order {
+                bucket: bucket.name.clone(),
+            });
         }
         bucket.last_key.clear();
         bucket.last_key.extend_from_slice(key);
-        bucket.tree.push(&mut self.pages, 0, key, Entry::Row { flags: 0, value })
+        bucket
+            .tree
+            .push(&mut self.pages, 0, key, Entry::Row { flags: 0, value })
     }
 
     fn end_bucket(&mut self) -> Result<(), BuildError> {
@@ -172,10 +192,16 @@ impl<S: PageSink> BoltBuilder<S> {
         self.buckets.sort();
         let mut tree = Tree::default();
         for (name, value) in &self.buckets {
-            let entry = Entry::Row { flags: FLAG_BUCKET, value };
+            let entry = Entry::Row {
+                flags: FLAG_BUCKET,
+                value,
+            };
             tree.push(&mut self.pages, 0, name, entry)?;
         }
-        let written = Layout { root: tree.finish(&mut self.pages)?, pages: self.pages.next };
+        let written = Layout {
+            root: tree.finish(&mut self.pages)?,
+            pages: self.pages.next,
+        };
         match self.expected {
             Some(measured) if measured != written => Err(BuildError::Changed { measured, written }),
             _ => Ok(written),
@@ -204,7 +230,11 @@ struct Pages<S> {
 
 impl<S: PageSink> Pages<S> {
     fn new(sink: S) -> Self {
-        Self { sink, next: FIRST_DATA_PAGE, buffer: Vec::new() }
+        Self {
+            sink,
+            next: FIRST_DATA_PAGE,
+            buffer: Vec::new(),
+        }
     }
 
     fn write_meta(&mut self, page: u64, layout: &Layout) -> Result<(), BuildError> {
@@ -217,7 +247,13 @@ impl<S: PageSink> Pages<S> {
         };
         self.buffer.clear();
         self.buffer.extend_from_slice(
-            &Header { id: page, kind: KIND_META, count: 0, overflow: 0 }.encode(),
+            &Header {
+                id: page,
+                kind: KIND_META,
+                count: 0,
+                overflow: 0,
+            }
+            .encode(),
         );
         self.buffer.extend_from_slice(&meta.encode());
         self.flush_buffer()
@@ -226,7 +262,13 @@ impl<S: PageSink> Pages<S> {
     fn write_free_list(&mut self) -> Result<(), BuildError> {
         self.buffer.clear();
         self.buffer.extend_from_slice(
-            &Header { id: FREE_LIST_PAGE, kind: KIND_FREE_LIST, count: 0, overflow: 0 }.encode(),
+            &Header {
+                id: FREE_LIST_PAGE,
+                kind: KIND_FREE_LIST,
+                count: 0,
+                overflow: 0,
+            }
+            .encode(),
         );
         self.flush_buffer()
     }
@@ -258,7 +300,8 @@ enum Entry<'a> {
     Child(u64),
 }
 
-/// The header of a page element. Keys and values are concatenated in `TreePage::data`, in element order.
+/// The header of a page element. Keys and values are concatenated in `TreePage::data`, in element
+/// order.
 #[derive(Clone, Copy)]
 struct Element {
     key_bytes: usize,
@@ -276,7 +319,11 @@ struct TreePage {
 
 impl Default for TreePage {
     fn default() -> Self {
-        Self { elements: Vec::new(), data: Vec::new(), bytes: HEADER_BYTES }
+        Self {
+            elements: Vec::new(),
+            data: Vec::new(),
+            bytes: HEADER_BYTES,
+        }
     }
 }
 
@@ -348,8 +395,8 @@ impl TreePage {
 
 #[derive(Default)]
 struct Level {
-    /// A full branch page, not yet written because it may have to give a child to the next page. Every branch page
-    /// needs at least two children.
+    /// A full branch page, not yet written because it may have to give a child to the next page.
+    /// Every branch page needs at least two children.
     pending: Option<TreePage>,
     open: TreePage,
 }
@@ -394,7 +441,13 @@ impl Tree {
         let open = &mut self.levels[level].open;
         // Pages tend to be similar in size, and growing the buffer would copy the values again.
         let data = Vec::with_capacity(2 * open.data.len());
-        let full = std::mem::replace(open, TreePage { data, ..TreePage::default() });
+        let full = std::mem::replace(
+            open,
+            TreePage {
+                data,
+                ..TreePage::default()
+            },
+        );
         let ready = match level {
             0 => Some(full),
             _ => self.levels[level].pending.replace(full),

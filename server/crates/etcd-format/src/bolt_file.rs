@@ -65,7 +65,8 @@ pub struct IntegrityReport {
     pub count: usize,
 }
 
-/// The state of a tree walk: a bitmap to detect pages that are reachable twice, and the last key to check the order.
+/// The state of a tree walk: a bitmap to detect pages that are reachable twice, and the last key to
+/// check the order.
 struct WalkState {
     visited: Vec<u64>,
     last_key: Vec<u8>,
@@ -91,7 +92,9 @@ impl WalkState {
     }
 
     fn is_visited(&self, page: u64) -> bool {
-        self.visited.get((page / 64) as usize).is_some_and(|word| word & (1 << (page % 64)) != 0)
+        self.visited
+            .get((page / 64) as usize)
+            .is_some_and(|word| word & (1 << (page % 64)) != 0)
     }
 }
 
@@ -103,13 +106,18 @@ struct LeafElement<'a> {
 }
 
 impl BoltFile {
-    /// Opens a file and reads its bucket list. The file may end with the SHA-256 digest that etcd appends to snapshots.
+    /// Opens a file and reads its bucket list. The file may end with the SHA-256 digest that etcd
+    /// appends to snapshots.
     ///
     /// # Errors
-    /// [`FileError::WrongFormat`] if it is not a bbolt file, [`FileError::Damaged`] if it is corrupt or truncated,
-    /// or [`FileError::Io`].
+    /// [`FileError::WrongFormat`] if it is not a bbolt file, [`FileError::Damaged`] if it is
+    /// corrupt or truncated, or [`FileError::Io`].
     pub fn open(path: &Path) -> Result<Self, FileError> {
-        let io = |source| FileError::Io { verb: "open", path: path.to_owned(), source };
+        let io = |source| FileError::Io {
+            verb: "open",
+            path: path.to_owned(),
+            source,
+        };
         Self::from_file(File::open(path).map_err(io)?, path)
     }
 
@@ -118,10 +126,19 @@ impl BoltFile {
     /// # Errors
     /// [`FileError::WrongFormat`] or [`FileError::Damaged`]: reject the file. [`FileError::Io`] if it cannot be read.
     pub fn from_file(file: File, path: &Path) -> Result<Self, FileError> {
-        let io = |source| FileError::Io { verb: "read", path: path.to_owned(), source };
+        let io = |source| FileError::Io {
+            verb: "read",
+            path: path.to_owned(),
+            source,
+        };
         let file_bytes = file.metadata().map_err(io)?.len();
         let meta = read_meta(path, &file, file_bytes)?;
-        let mut opened = Self { path: path.to_owned(), file, meta, buckets: Vec::new() };
+        let mut opened = Self {
+            path: path.to_owned(),
+            file,
+            meta,
+            buckets: Vec::new(),
+        };
         let end = meta.pages.checked_mul(u64::from(meta.page_bytes));
         if end.is_none_or(|end| end > file_bytes) {
             return Err(opened.damaged(
@@ -153,7 +170,10 @@ impl BoltFile {
 
     /// Looks up a bucket by name.
     pub fn bucket(&self, name: &str) -> Option<&Bucket> {
-        self.buckets.iter().find(|(key, _)| key == name.as_bytes()).map(|(_, bucket)| bucket)
+        self.buckets
+            .iter()
+            .find(|(key, _)| key == name.as_bytes())
+            .map(|(_, bucket)| bucket)
     }
 
     /// Visits the rows of a bucket in key order.
@@ -168,7 +188,8 @@ impl BoltFile {
     /// Visits all rows of a bucket in key order, with a visitor that has its own error type.
     ///
     /// # Errors
-    /// [`FileError::Damaged`] or [`FileError::Io`] for an unreadable page, or the visitor's first error.
+    /// [`FileError::Damaged`] or [`FileError::Io`] for an unreadable page, or the visitor's first
+    /// error.
     pub fn try_for_each<E: From<FileError>>(
         &self,
         bucket: &Bucket,
@@ -177,7 +198,11 @@ impl BoltFile {
         let mut result = Ok(());
         self.scan(bucket, &mut |key, value| {
             result = visit(key, value);
-            Ok(if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            Ok(if result.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            })
         })?;
         result
     }
@@ -215,8 +240,8 @@ impl BoltFile {
         Ok(found)
     }
 
-    /// Verifies, like `bbolt check`, that every page is free or reachable exactly once, keys ascend, and nothing
-    /// points outside the file.
+    /// Verifies, like `bbolt check`, that every page is free or reachable exactly once, keys
+    /// ascend, and nothing points outside the file.
     ///
     /// # Errors
     /// [`FileError::Io`] if reading fails. Inconsistencies are reported in the result.
@@ -329,7 +354,8 @@ impl BoltFile {
                 }
                 for index in 0..usize::from(header.count) {
                     let element = HEADER_BYTES + index * ELEMENT_BYTES;
-                    // Skip the branch element's key: `scan_leaf` checks the key order in the leaves.
+                    // Skip the branch element's key: `scan_leaf` checks the key order in the
+                    // leaves.
                     let Some(child) = bytes.get(element + 8..element + 16) else {
                         return Err(self.damaged_page(page, "an element extends beyond its page"));
                     };
@@ -437,11 +463,13 @@ impl BoltFile {
 
     fn read_at(&self, page: u64, into: &mut [u8]) -> Result<(), FileError> {
         let offset = page * u64::from(self.meta.page_bytes);
-        self.file.read_exact_at(into, offset).map_err(|source| FileError::Io {
-            verb: "read",
-            path: self.path.clone(),
-            source,
-        })
+        self.file
+            .read_exact_at(into, offset)
+            .map_err(|source| FileError::Io {
+                verb: "read",
+                path: self.path.clone(),
+                source,
+            })
     }
 
     fn damaged_page(&self, page: u64, what: &str) -> FileError {
@@ -450,7 +478,11 @@ impl BoltFile {
     }
 
     fn damaged(&self, offset: u64, what: String) -> FileError {
-        FileError::Damaged { path: self.path.clone(), offset, what }
+        FileError::Damaged {
+            path: self.path.clone(),
+            offset,
+            what,
+        }
     }
 }
 
@@ -461,14 +493,19 @@ fn leaf_element(bytes: &[u8], index: usize) -> Option<LeafElement<'_>> {
     let key_at = at.checked_add(u32_at(element, 4) as usize)?;
     let value_at = key_at.checked_add(u32_at(element, 8) as usize)?;
     let end = value_at.checked_add(u32_at(element, 12) as usize)?;
-    Some(LeafElement { flags, key: bytes.get(key_at..value_at)?, value: bytes.get(value_at..end)? })
+    Some(LeafElement {
+        flags,
+        key: bytes.get(key_at..value_at)?,
+        value: bytes.get(value_at..end)?,
+    })
 }
 
 /// The newer of the two meta pages.
 fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileError> {
     let read = |offset: u64| -> Option<Result<Meta, MetaError>> {
         let mut bytes = [0; META_BYTES];
-        file.read_exact_at(&mut bytes, offset + HEADER_BYTES as u64).ok()?;
+        file.read_exact_at(&mut bytes, offset + HEADER_BYTES as u64)
+            .ok()?;
         Some(Meta::decode(&bytes))
     };
     let first = read(0);
@@ -486,7 +523,11 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
     if let Some(meta) = newest {
         return Ok(meta);
     }
-    let damaged = |what: String| FileError::Damaged { path: path.to_owned(), offset: 0, what };
+    let damaged = |what: String| FileError::Damaged {
+        path: path.to_owned(),
+        offset: 0,
+        what,
+    };
     let wrong_format = |found: &str| FileError::WrongFormat {
         path: path.to_owned(),
         expected: "bbolt database",
@@ -495,9 +536,9 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
     Err(match first {
         None => wrong_format(&format!("it is only {file_bytes} bytes long")),
         Some(Err(MetaError::Magic)) => wrong_format("its magic number is wrong"),
-        Some(Err(MetaError::Version(version))) => {
-            wrong_format(&format!("it has format version {version}, but only 2 is supported"))
-        }
+        Some(Err(MetaError::Version(version))) => wrong_format(&format!(
+            "it has format version {version}, but only 2 is supported"
+        )),
         Some(Err(MetaError::PageBytes(bytes))) => damaged(format!("invalid page size {bytes}")),
         Some(Err(MetaError::Checksum) | Ok(_)) => {
             damaged("both meta pages have a wrong checksum".to_owned())

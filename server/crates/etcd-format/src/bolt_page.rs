@@ -9,8 +9,8 @@
 //! bucket  = root page u64 ‖ sequence u64, followed by the inline leaf if the root page is 0
 //! ```
 //!
-//! All numbers are little endian, as bbolt writes them on every platform that etcd supports. A position is relative to
-//! the start of its own element.
+//! All numbers are little endian, as bbolt writes them on every platform that etcd supports. A
+//! position is relative to the start of its own element.
 
 /// Size of a page in the files that this crate writes. Files with other sizes can be read.
 pub const PAGE_BYTES: usize = 4096;

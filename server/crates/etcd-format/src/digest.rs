@@ -40,16 +40,25 @@ pub enum DigestCheck {
 /// # Errors
 /// [`FileError::Io`] if the file cannot be read.
 pub fn check(path: &Path) -> Result<DigestCheck, FileError> {
-    let io = |source| FileError::Io { verb: "read", path: path.to_owned(), source };
+    let io = |source| FileError::Io {
+        verb: "read",
+        path: path.to_owned(),
+        source,
+    };
     check_file(&File::open(path).map_err(io)?, path)
 }
 
-/// Like [`check`], for an open file. Changes the file's offset. `path` is only used in error messages.
+/// Like [`check`], for an open file. Changes the file's offset. `path` is only used in error
+/// messages.
 ///
 /// # Errors
 /// [`FileError::Io`] if the file cannot be read.
 pub fn check_file(mut file: &File, path: &Path) -> Result<DigestCheck, FileError> {
-    let io = |source| FileError::Io { verb: "read", path: path.to_owned(), source };
+    let io = |source| FileError::Io {
+        verb: "read",
+        path: path.to_owned(),
+        source,
+    };
     let file_bytes = file.seek(SeekFrom::End(0)).map_err(io)?;
     if !has_digest(file_bytes) {
         return Ok(DigestCheck::Absent);

@@ -6,8 +6,8 @@
 //! length = the record size in the low 56 bits; for a padded record, the top byte is 0x80 | padding size
 //! ```
 //!
-//! Checksums are cumulative from the start of the log. Each file starts with a record that carries over the checksum
-//! so far.
+//! Checksums are cumulative from the start of the log. Each file starts with a record that carries
+//! over the checksum so far.
 
 use std::fs::{self, File};
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -153,7 +153,8 @@ struct SnapshotFile {
     data: Option<Bytes>,
 }
 
-/// One of etcd's `.snap` files, which holds the membership at a log index. The key-value data is in bbolt instead.
+/// One of etcd's `.snap` files, which holds the membership at a log index. The key-value data is in
+/// bbolt instead.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EtcdSnapshot {
     /// The last entry that it covers.
@@ -170,11 +171,18 @@ impl EtcdSnapshot {
     /// # Errors
     /// [`FileError::Io`] when the directory cannot be listed.
     pub fn newest(directory: &Path, index_max: u64) -> Result<Option<Self>, FileError> {
-        let io = |source| FileError::Io { verb: "list", path: directory.to_owned(), source };
+        let io = |source| FileError::Io {
+            verb: "list",
+            path: directory.to_owned(),
+            source,
+        };
         let mut files = Vec::new();
         for entry in fs::read_dir(directory).map_err(io)? {
             let path = entry.map_err(io)?.path();
-            if path.extension().is_some_and(|extension| extension == "snap") {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == "snap")
+            {
                 files.push(path);
             }
         }
@@ -222,16 +230,18 @@ pub struct EtcdLog {
     pub entries: Vec<EtcdEntry>,
     /// The index of the newest snapshot recorded in the log.
     pub snapshot_index: u64,
-    /// Whether the last record is torn: etcd crashed while writing it, so it was never acknowledged.
+    /// Whether the last record is torn: etcd crashed while writing it, so it was never
+    /// acknowledged.
     pub has_torn_tail: bool,
 }
 
 impl EtcdLog {
-    /// Reads a WAL directory. Keeps all entries after the index `applied`, and filters the others with `should_keep`.
+    /// Reads a WAL directory. Keeps all entries after the index `applied`, and filters the others
+    /// with `should_keep`.
     ///
     /// # Errors
-    /// [`FileError::WrongFormat`] if there is no log, [`FileError::Damaged`] for corruption before the last record, or
-    /// [`FileError::Io`].
+    /// [`FileError::WrongFormat`] if there is no log, [`FileError::Damaged`] for corruption before
+    /// the last record, or [`FileError::Io`].
     pub fn read(
         directory: &Path,
         applied: u64,
@@ -298,7 +308,8 @@ impl EtcdLog {
         Ok(())
     }
 
-    /// Tracks the contiguous index range. The indexes jump where the member installed a snapshot from the leader.
+    /// Tracks the contiguous index range. The indexes jump where the member installed a snapshot
+    /// from the leader.
     fn track_index(&mut self, index: u64) {
         if self.first_index == 0
             || index < self.first_index
@@ -335,7 +346,11 @@ impl EtcdLog {
 
 /// The log's files in order. Fails if there is a gap.
 fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
-    let io = |source| FileError::Io { verb: "list", path: directory.to_owned(), source };
+    let io = |source| FileError::Io {
+        verb: "list",
+        path: directory.to_owned(),
+        source,
+    };
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).map_err(io)? {
         let entry = entry.map_err(io)?;
@@ -383,7 +398,11 @@ struct LogFile {
 
 impl LogFile {
     fn open(path: &Path, checksum: u32) -> Result<Self, FileError> {
-        let io = |source| FileError::Io { verb: "open", path: path.to_owned(), source };
+        let io = |source| FileError::Io {
+            verb: "open",
+            path: path.to_owned(),
+            source,
+        };
         let file = File::open(path).map_err(io)?;
         let file_bytes = file.metadata().map_err(io)?.len();
         Ok(Self {
@@ -397,10 +416,15 @@ impl LogFile {
     }
 
     fn damaged(&self, what: &str) -> FileError {
-        FileError::Damaged { path: self.path.clone(), offset: self.offset, what: what.to_owned() }
+        FileError::Damaged {
+            path: self.path.clone(),
+            offset: self.offset,
+            what: what.to_owned(),
+        }
     }
 
-    /// Treats a possibly torn record in the last file as the end of the log, and anything else as corruption.
+    /// Treats a possibly torn record in the last file as the end of the log, and anything else as
+    /// corruption.
     fn torn_tail_or_error(
         &mut self,
         is_torn: bool,
@@ -419,11 +443,13 @@ impl LogFile {
             return Ok(None);
         }
         let mut bytes = vec![0; length as usize];
-        self.reader.read_exact(&mut bytes).map_err(|source| FileError::Io {
-            verb: "read",
-            path: self.path.clone(),
-            source,
-        })?;
+        self.reader
+            .read_exact(&mut bytes)
+            .map_err(|source| FileError::Io {
+                verb: "read",
+                path: self.path.clone(),
+                source,
+            })?;
         Ok(Some(bytes))
     }
 
@@ -528,7 +554,10 @@ impl NewEtcdLog {
             }),
         };
         let data = snapshot.encode_to_vec();
-        let file = SnapshotFile { checksum: Some(crc32c::crc32c(&data)), data: Some(data.into()) };
+        let file = SnapshotFile {
+            checksum: Some(crc32c::crc32c(&data)),
+            data: Some(data.into()),
+        };
         let path = snapshot_directory.join(format!("{term:016x}-{index:016x}.snap"));
         write_durably(&path, &file.encode_to_vec())
     }
@@ -549,11 +578,17 @@ impl NewEtcdLog {
             };
             append_record(&mut records, &record);
         };
-        let metadata =
-            Metadata { node_id: Some(self.member_id), cluster_id: Some(self.cluster_id) };
+        let metadata = Metadata {
+            node_id: Some(self.member_id),
+            cluster_id: Some(self.cluster_id),
+        };
         add(CHECKSUM, Vec::new());
         add(METADATA, metadata.encode_to_vec());
-        let initial = LogSnapshot { index: Some(0), term: Some(0), members: None };
+        let initial = LogSnapshot {
+            index: Some(0),
+            term: Some(0),
+            members: None,
+        };
         add(SNAPSHOT, initial.encode_to_vec());
         for (number, (id, json)) in self.members.iter().enumerate() {
             let change = EtcdConfChange {
@@ -576,8 +611,11 @@ impl NewEtcdLog {
             commit: Some(index),
         };
         add(STATE, state.encode_to_vec());
-        let snapshot =
-            LogSnapshot { index: Some(index), term: Some(term), members: Some(members.clone()) };
+        let snapshot = LogSnapshot {
+            index: Some(index),
+            term: Some(term),
+            members: Some(members.clone()),
+        };
         add(SNAPSHOT, snapshot.encode_to_vec());
         let path = directory.join(format!("{:016x}-{:016x}.wal", 0, 0));
         write_durably(&path, &records)?;
@@ -588,7 +626,11 @@ impl NewEtcdLog {
                 file.set_len(SEGMENT_BYTES)?;
                 file.sync_all()
             })
-            .map_err(|source| FileError::Io { verb: "reserve space for", path, source })
+            .map_err(|source| FileError::Io {
+                verb: "reserve space for",
+                path,
+                source,
+            })
     }
 }
 
@@ -608,11 +650,17 @@ fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let write = || -> std::io::Result<()> {
         let mut file = BufWriter::new(File::create(path)?);
         file.write_all(bytes)?;
-        file.into_inner().map_err(std::io::IntoInnerError::into_error)?.sync_all()?;
+        file.into_inner()
+            .map_err(std::io::IntoInnerError::into_error)?
+            .sync_all()?;
         match path.parent() {
             Some(directory) => File::open(directory)?.sync_all(),
             None => Ok(()),
         }
     };
-    write().map_err(|source| FileError::Io { verb: "write", path: path.to_owned(), source })
+    write().map_err(|source| FileError::Io {
+        verb: "write",
+        path: path.to_owned(),
+        source,
+    })
 }

@@ -24,11 +24,18 @@ fn build(contents: &Contents) -> Vec<u8> {
     let layout = fill(BoltBuilder::measure(), contents);
     let mut file = Vec::new();
     let sink = |pages: &[u8]| {
-        assert_eq!(pages.len() % PAGE_BYTES, 0, "the sink must receive whole pages");
+        assert_eq!(
+            pages.len() % PAGE_BYTES,
+            0,
+            "the sink must receive whole pages"
+        );
         file.extend_from_slice(pages);
         Ok(())
     };
-    fill(BoltBuilder::write(layout, sink).expect("writing to memory succeeds"), contents);
+    fill(
+        BoltBuilder::write(layout, sink).expect("writing to memory succeeds"),
+        contents,
+    );
     assert_eq!(file.len() as u64, layout.file_bytes());
     file
 }
@@ -57,7 +64,9 @@ fn assert_round_trip(contents: &Contents) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = save(directory.path(), &build(contents));
     assert_eq!(&read(&path).expect("an intact file"), contents);
-    let integrity = BoltFile::open(&path).and_then(|file| file.check()).expect("an intact file");
+    let integrity = BoltFile::open(&path)
+        .and_then(|file| file.check())
+        .expect("an intact file");
     assert_eq!(integrity.problems, Vec::<String>::new());
 }
 
@@ -97,8 +106,8 @@ fn files_of_every_shape_round_trip() {
 
 #[test]
 fn leaf_counts_around_a_branch_split_round_trip() {
-    // One row fills a leaf page and 100 children fill a branch page, so some of these counts could leave the last
-    // branch page with a single child.
+    // One row fills a leaf page and 100 children fill a branch page, so some of these counts could
+    // leave the last branch page with a single child.
     for count in (95..108).chain(195..210) {
         let contents = Contents::from([("a".to_owned(), numbered_rows(count, 20, 3900))]);
         assert_round_trip(&contents);
@@ -109,7 +118,10 @@ fn leaf_counts_around_a_branch_split_round_trip() {
 fn files_have_little_padding() {
     for value_bytes in [1500, 2100, 4096, 9000] {
         let contents = Contents::from([("key".to_owned(), numbered_rows(200, 17, value_bytes))]);
-        assert!(build(&contents).len() < 200 * value_bytes * 5 / 4, "{value_bytes}");
+        assert!(
+            build(&contents).len() < 200 * value_bytes * 5 / 4,
+            "{value_bytes}"
+        );
         assert_round_trip(&contents);
     }
 }
@@ -122,15 +134,18 @@ fn rows_out_of_order_are_rejected() {
     assert!(builder.row(b"b", b"").is_err());
     assert!(builder.row(b"a", b"").is_err());
     assert!(builder.row(b"", b"").is_err());
-    builder.row(b"c", b"").expect("the key sorts after the previous one");
+    builder
+        .row(b"c", b"")
+        .expect("the key sorts after the previous one");
 }
 
 #[test]
 fn non_bbolt_files_are_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    for (bytes, expected) in
-        [(&b""[..], "it is only 0 bytes long"), (&[7; 9000][..], "its magic number is wrong")]
-    {
+    for (bytes, expected) in [
+        (&b""[..], "it is only 0 bytes long"),
+        (&[7; 9000][..], "its magic number is wrong"),
+    ] {
         let path = save(directory.path(), bytes);
         let error = read(&path).expect_err("no database");
         assert!(error.to_string().contains(expected), "{error}");
@@ -198,7 +213,8 @@ mod log {
             members: vec![(7, b"{\"id\":7}".to_vec()), (8, b"{\"id\":8}".to_vec())],
             v2_store: b"{}".to_vec(),
         };
-        new.write(&log, &snapshots).expect("the directory is writable");
+        new.write(&log, &snapshots)
+            .expect("the directory is writable");
         let file = log.join("0000000000000000-0000000000000000.wal");
         (log, file)
     }
@@ -224,10 +240,14 @@ mod log {
         let (log, file) = write(directory.path());
         let mut intact = std::fs::read(&file).expect("the file is accessible");
         let end = intact.iter().rposition(|byte| *byte != 0).expect("records") + 1;
-        // Drop most of the 64 MiB of preallocated space, so that each corrupted copy is quick to write.
+        // Drop most of the 64 MiB of preallocated space, so that each corrupted copy is quick to
+        // write.
         intact.truncate(end + 4096);
         // Only a checksum can detect a change inside an entry's payload.
-        let payload = intact.windows(8).position(|part| part == b"{\"id\":7}").expect("a member");
+        let payload = intact
+            .windows(8)
+            .position(|part| part == b"{\"id\":7}")
+            .expect("a member");
         for at in (0..end).step_by(3).chain([payload]) {
             let mut bytes = intact.clone();
             bytes[at] ^= 0x10;
@@ -239,6 +259,9 @@ mod log {
         assert!(parsed.has_torn_tail);
         std::fs::remove_file(&file).expect("the file is accessible");
         let error = EtcdLog::read(&log, 0, |_| true).expect_err("no log");
-        assert!(error.to_string().contains("it has no .wal files"), "{error}");
+        assert!(
+            error.to_string().contains("it has no .wal files"),
+            "{error}"
+        );
     }
 }

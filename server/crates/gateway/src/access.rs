@@ -67,14 +67,18 @@ impl AccessRules {
         Self {
             origins: origins.iter().cloned().collect(),
             hosts: hosts.iter().cloned().collect(),
-            advertised_hosts: advertised_hosts.iter().map(|host| host.to_lowercase()).collect(),
+            advertised_hosts: advertised_hosts
+                .iter()
+                .map(|host| host.to_lowercase())
+                .collect(),
         }
     }
 
     /// Checks a request's host and origin. `is_extension` is set for the routes that etcd lacks,
     /// where even a GET can return keys.
     pub fn rejection<B>(&self, request: &Request<B>, is_extension: bool) -> Option<Rejection> {
-        self.check_host(request, is_extension).or_else(|| self.check_origin(request, is_extension))
+        self.check_host(request, is_extension)
+            .or_else(|| self.check_origin(request, is_extension))
     }
 
     fn check_host<B>(&self, request: &Request<B>, is_extension: bool) -> Option<Rejection> {
@@ -129,8 +133,13 @@ impl AccessRules {
 
     fn allows_origin(&self, origin: &HeaderValue) -> bool {
         let origin = origin.to_str().unwrap_or_default();
-        // An origin in `--cors` always includes a port, but browsers omit the default port from the `Origin` header.
-        let port = if origin.starts_with("https:") { 443 } else { 80 };
+        // An origin in `--cors` always includes a port, but browsers omit the default port from the
+        // `Origin` header.
+        let port = if origin.starts_with("https:") {
+            443
+        } else {
+            80
+        };
         allows(&self.origins, origin) || allows(&self.origins, &format!("{origin}:{port}"))
     }
 
@@ -143,7 +152,10 @@ impl AccessRules {
     ) {
         if is_extension {
             // A page must not load a value as a script or an image, which sends no `Origin`.
-            headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+            headers.insert(
+                "cross-origin-resource-policy",
+                HeaderValue::from_static("same-origin"),
+            );
         }
 
         // A client that is not a page gets the same response as from etcd with its defaults.
@@ -165,7 +177,9 @@ impl AccessRules {
         // The plain HTTP API sets its own list of allowed headers.
         headers
             .entry(header::ACCESS_CONTROL_ALLOW_HEADERS)
-            .or_insert(HeaderValue::from_static("accept, content-type, authorization"));
+            .or_insert(HeaderValue::from_static(
+                "accept, content-type, authorization",
+            ));
     }
 }
 
@@ -184,15 +198,21 @@ pub fn may_be_foreign<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// Whether a request comes from a page that this member has served. A page can forge neither header.
+/// Whether a request comes from a page that this member has served. A page can forge neither
+/// header.
 pub fn is_same_origin<B>(request: &Request<B>) -> bool {
     // Browsers send this only with TLS or to localhost. It survives a proxy that rewrites `Host`.
     if let Some(site) = request.headers().get("sec-fetch-site") {
         return site == "same-origin";
     }
 
-    let origin = request.headers().get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
-    let authority = origin.and_then(|origin| origin.split_once("://")).map(|(_, rest)| rest);
+    let origin = request
+        .headers()
+        .get(header::ORIGIN)
+        .and_then(|origin| origin.to_str().ok());
+    let authority = origin
+        .and_then(|origin| origin.split_once("://"))
+        .map(|(_, rest)| rest);
     authority == Some(&*request_host(request))
 }
 
@@ -253,7 +273,9 @@ mod tests {
         let rules = AccessRules::new(&[], &[], &["Store.example.com".to_owned()]);
         let is_rejected = |host: &str, name: &str, value: &str, is_extension| {
             let request = Request::get("/").header("host", host).header(name, value);
-            rules.rejection(&request.body(()).expect("a request"), is_extension).is_some()
+            rules
+                .rejection(&request.body(()).expect("a request"), is_extension)
+                .is_some()
         };
 
         for (host, is_known) in [
@@ -269,8 +291,16 @@ mod tests {
             ("127.0.0.1.evil.example", false),
         ] {
             let origin = format!("http://{host}");
-            assert_eq!(is_rejected(host, "origin", &origin, false), !is_known, "{host}");
-            assert_eq!(is_rejected(host, "accept-language", "en", true), !is_known, "{host}");
+            assert_eq!(
+                is_rejected(host, "origin", &origin, false),
+                !is_known,
+                "{host}"
+            );
+            assert_eq!(
+                is_rejected(host, "accept-language", "en", true),
+                !is_known,
+                "{host}"
+            );
             assert!(!is_rejected(host, "accept-language", "*", false), "{host}");
             assert!(!is_rejected(host, "user-agent", "curl", true), "{host}");
         }

@@ -1,12 +1,13 @@
 //! Path normalisation: `//health`, `/./health` and `/he%61lth` all become `/health`.
 //!
-//! etcd redirects such requests; MetaStore rewrites them. The plain HTTP API is exempt: keys may hold any bytes.
+//! etcd redirects such requests; MetaStore rewrites them. The plain HTTP API is exempt: keys may
+//! hold any bytes.
 
 use http::{Request, Uri};
 use percent_encoding::percent_decode_str;
 
-/// Removes empty segments, dot segments and percent-encoding from a request's path. A path that is not valid
-/// without percent-encoding is left unchanged.
+/// Removes empty segments, dot segments and percent-encoding from a request's path. A path that is
+/// not valid without percent-encoding is left unchanged.
 pub fn clean_path<B>(request: &mut Request<B>) {
     let uri = request.uri();
     let Ok(path) = percent_decode_str(uri.path()).decode_utf8() else {
@@ -20,7 +21,11 @@ pub fn clean_path<B>(request: &mut Request<B>) {
             segment => segments.push(segment),
         }
     }
-    let slash = if path.ends_with('/') && !segments.is_empty() { "/" } else { "" };
+    let slash = if path.ends_with('/') && !segments.is_empty() {
+        "/"
+    } else {
+        ""
+    };
     let mut clean = format!("/{}{slash}", segments.join("/"));
     if clean == uri.path() || clean.contains(['?', '%', '#']) {
         return;

@@ -1,6 +1,7 @@
 //! The static files of the web UI, under `/ui/`.
 //!
-//! The UI uses the JSON gateway, `/recent.json` and similar endpoints, so it has exactly the permissions of its user.
+//! The UI uses the JSON gateway, `/recent.json` and similar endpoints, so it has exactly the
+//! permissions of its user.
 
 use std::io::Write;
 use std::sync::{LazyLock, OnceLock};
@@ -81,8 +82,8 @@ fn compress(content: &[u8]) -> Bytes {
         .into()
 }
 
-/// The content security policy allows only these files and this origin. Markup in a key or a value is therefore
-/// harmless, even if the UI failed to escape it.
+/// The content security policy allows only these files and this origin. Markup in a key or a value
+/// is therefore harmless, even if the UI failed to escape it.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       worker-src 'none'; img-src data:; form-action 'none'; \
                       base-uri 'none'; frame-ancestors 'none'";
@@ -95,7 +96,8 @@ pub struct Ui {
 }
 
 impl Ui {
-    /// Handles a request for one of the web UI's files. Returns `None` for paths outside the web UI.
+    /// Handles a request for one of the web UI's files. Returns `None` for paths outside the web
+    /// UI.
     pub fn serve<B>(&self, request: &Request<B>) -> Option<HttpResponse> {
         let path = request.uri().path();
         let file = match path.strip_prefix(PREFIX) {
@@ -123,22 +125,30 @@ impl Ui {
             // Always revalidate, because an upgrade changes the files.
             (header::CACHE_CONTROL, "no-cache"),
         ] {
-            response.headers_mut().insert(name, HeaderValue::from_static(value));
+            response
+                .headers_mut()
+                .insert(name, HeaderValue::from_static(value));
         }
         Some(response)
     }
 }
 
-/// Whether a request is redirected to the web UI. Only browsers are redirected from `/`: other clients get etcd's 404.
+/// Whether a request is redirected to the web UI. Only browsers are redirected from `/`: other
+/// clients get etcd's 404.
 fn redirects_to_ui<B>(request: &Request<B>) -> bool {
     let accept = request.headers().get(header::ACCEPT);
     let is_browser = accept.is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
     request.uri().path() == "/ui" || (request.uri().path() == "/" && is_browser)
 }
 
-/// Redirects to the web UI. The location is relative, because a proxy may serve the member below a path prefix.
+/// Redirects to the web UI. The location is relative, because a proxy may serve the member below a
+/// path prefix.
 fn redirect() -> HttpResponse {
-    let mut response = text(StatusCode::TEMPORARY_REDIRECT, "text/plain; charset=utf-8", "");
+    let mut response = text(
+        StatusCode::TEMPORARY_REDIRECT,
+        "text/plain; charset=utf-8",
+        "",
+    );
     let location = HeaderValue::from_static("ui/");
     response.headers_mut().insert(header::LOCATION, location);
     response

@@ -21,8 +21,8 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The largest unneeded request body that is drained before responding.
 const SMALL_BODY_BYTES_MAX: u64 = 64 << 10;
-/// How much of an oversized request body is read and discarded. A client may not read the error response until it has
-/// finished sending the body.
+/// How much of an oversized request body is read and discarded. A client may not read the error
+/// response until it has finished sending the body.
 const DRAIN_BYTES_MAX: usize = 512 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -47,8 +47,8 @@ impl From<Body> for RequestBody {
 }
 
 impl RequestBody {
-    /// Drains a small, unneeded body that declares its length. If the response came first, HTTP/2 would have to reset
-    /// the stream, and curl 7.88 then loses the response.
+    /// Drains a small, unneeded body that declares its length. If the response came first, HTTP/2
+    /// would have to reset the stream, and curl 7.88 then loses the response.
     pub async fn drain_if_small(self) {
         let content_length = self.size_hint().exact().unwrap_or(0);
         if (1..=SMALL_BODY_BYTES_MAX).contains(&content_length) {
@@ -116,7 +116,8 @@ impl Default for ResponseBody {
 }
 
 impl ResponseBody {
-    /// A body without trailers: for plain HTTP, or for a failed call, whose status is in the headers.
+    /// A body without trailers: for plain HTTP, or for a failed call, whose status is in the
+    /// headers.
     pub fn plain(bytes: impl Into<Bytes>) -> Self {
         Self::Full(bytes.into())
     }
@@ -135,7 +136,10 @@ impl ResponseBody {
     /// Keeps `guard` until the connection has taken the last frame, or until the client is gone.
     #[must_use]
     pub fn with_guard<T: Send + Unpin + 'static>(self, guard: T) -> Self {
-        Self::streaming(WithGuard { body: self, _guard: guard })
+        Self::streaming(WithGuard {
+            body: self,
+            _guard: guard,
+        })
     }
 }
 

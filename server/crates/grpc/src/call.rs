@@ -48,13 +48,21 @@ pub fn streaming<M: Message + 'static>(
 fn encode<M: Message, S: Stream<Item = Result<M, Status>>>(
     messages: S,
 ) -> EncodeBody<SmallBufferCodec<M, ()>, S> {
-    EncodeBody::new_server(SmallBufferCodec::default(), messages, None, Default::default(), None)
+    EncodeBody::new_server(
+        SmallBufferCodec::default(),
+        messages,
+        None,
+        Default::default(),
+        None,
+    )
 }
 
 /// A gRPC response with this body.
 pub fn with_body<B>(body: B) -> Response<B> {
     let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 
@@ -96,13 +104,19 @@ impl Requests {
     where
         B: http_body::Body<Error: Into<BoxError>> + Send + 'static,
     {
-        Self { messages: Streaming::new_request(Encoded, body, None, Some(bytes_max)), bytes_max }
+        Self {
+            messages: Streaming::new_request(Encoded, body, None, Some(bytes_max)),
+            bytes_max,
+        }
     }
 
     pub(crate) fn gzip(body: RequestBody, bytes_max: usize) -> Self {
         let encoding = Some(CompressionEncoding::Gzip);
         let messages = Streaming::new_request(Encoded, body, encoding, Some(bytes_max));
-        Self { messages, bytes_max }
+        Self {
+            messages,
+            bytes_max,
+        }
     }
 
     /// The message of a call that has exactly one.
@@ -111,7 +125,9 @@ impl Requests {
     /// `ResourceExhausted` if it is too large, `Internal` for an invalid compression flag, or
     /// `Unknown` if it is missing or truncated.
     pub async fn single(mut self) -> Result<Bytes, Status> {
-        self.next().await.unwrap_or_else(|| Err(Status::unknown("EOF")))
+        self.next()
+            .await
+            .unwrap_or_else(|| Err(Status::unknown("EOF")))
     }
 }
 
@@ -120,7 +136,9 @@ impl Stream for Requests {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let bytes_max = self.bytes_max;
-        self.messages.poll_next_unpin(context).map_err(|status| as_in_grpc_go(status, bytes_max))
+        self.messages
+            .poll_next_unpin(context)
+            .map_err(|status| as_in_grpc_go(status, bytes_max))
     }
 }
 
@@ -141,7 +159,11 @@ impl Announced {
                 Some(Ok(Ok(data))) if start.is_empty() => start = data,
                 Some(Ok(Ok(data))) => start = [start, data].concat().into(),
                 Some(Err(error)) => {
-                    return Self { message_bytes: 0, peeked: Some(Err(error)), body: None };
+                    return Self {
+                        message_bytes: 0,
+                        peeked: Some(Err(error)),
+                        body: None,
+                    };
                 }
                 // The body has ended, with or without trailers.
                 Some(Ok(Err(_))) | None => {
@@ -155,7 +177,11 @@ impl Announced {
         }
 
         let message_bytes = (&start[1..]).get_u32() as usize;
-        Self { message_bytes, peeked: Some(Ok(Frame::data(start))), body: Some(body) }
+        Self {
+            message_bytes,
+            peeked: Some(Ok(Frame::data(start))),
+            body: Some(body),
+        }
     }
 
     /// Reads and drops the rest. Resetting many streams instead would close the connection.
@@ -188,7 +214,9 @@ fn as_in_grpc_go(status: Status, bytes_max: usize) -> Status {
     let text = status.message();
     let first_number = || {
         let mut numbers = text.split(|character: char| !character.is_ascii_digit());
-        numbers.find_map(|digits| digits.parse::<usize>().ok()).unwrap_or_default()
+        numbers
+            .find_map(|digits| digits.parse::<usize>().ok())
+            .unwrap_or_default()
     };
 
     if text.contains("decoded message length too large") {
@@ -196,7 +224,10 @@ fn as_in_grpc_go(status: Status, bytes_max: usize) -> Status {
     } else if text.contains("with compressed-flag") {
         Status::internal("grpc: compressed flag set with identity or empty encoding")
     } else if text.contains("invalid compression flag") {
-        Status::internal(format!("grpc: received unexpected payload format {}", first_number()))
+        Status::internal(format!(
+            "grpc: received unexpected payload format {}",
+            first_number()
+        ))
     } else if text.contains("Unexpected EOF") {
         Status::unknown("unexpected EOF")
     } else if text.contains("decompressing: size limit") {
@@ -234,15 +265,16 @@ pub fn unknown_rpc(path: &str) -> Response<ResponseBody> {
 /// Decodes the message of a request.
 ///
 /// # Errors
-/// `Internal`, with grpc-go's wording, if the message is malformed. Return the status to the client.
+/// `Internal`, with grpc-go's wording, if the message is malformed. Return the status to the
+/// client.
 pub fn decode<Req: Message + Default>(message: &Bytes) -> Result<Req, Status> {
     Req::decode(message.clone())
         .or_else(|_| decode_known_fields(message))
         .map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
 }
 
-/// Decodes as leniently as Go, which treats a field with the wrong wire type as unknown, whereas prost fails the whole
-/// message. Only used as a fallback.
+/// Decodes as leniently as Go, which treats a field with the wrong wire type as unknown, whereas
+/// prost fails the whole message. Only used as a fallback.
 fn decode_known_fields<Req: Message + Default>(message: &Bytes) -> Result<Req, prost::DecodeError> {
     let mut request = Req::default();
     let mut rest = message.clone();
@@ -251,8 +283,8 @@ fn decode_known_fields<Req: Message + Default>(message: &Bytes) -> Result<Req, p
         let (tag, wire_type) = decode_key(&mut rest)?;
         skip_field(wire_type, tag, &mut rest, DecodeContext::default())?;
         let field = field_start.slice(..field_start.len() - rest.len());
-        // A single field is itself a valid message, so decode and merge them one by one. A length-delimited field that
-        // fails to decode is a corrupt nested message.
+        // A single field is itself a valid message, so decode and merge them one by one. A
+        // length-delimited field that fails to decode is a corrupt nested message.
         match Req::decode(field.clone()) {
             Ok(_) => request.merge(field)?,
             Err(error) if wire_type == WireType::LengthDelimited => return Err(error),
@@ -274,7 +306,10 @@ mod tests {
 
     fn gzip(bytes: &[u8]) -> Vec<u8> {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        encoder.write_all(bytes).and_then(|()| encoder.finish()).expect("a Vec accepts writes")
+        encoder
+            .write_all(bytes)
+            .and_then(|()| encoder.finish())
+            .expect("a Vec accepts writes")
     }
 
     /// Also notices when an upgrade of tonic changes its texts.
@@ -291,21 +326,44 @@ mod tests {
 
         for (is_gzip, body, expected) in [
             (false, frame(0, &[0; 100]), Ok(100)),
-            (false, frame(0, &[0; 101]), Err((Code::ResourceExhausted, too_large))),
+            (
+                false,
+                frame(0, &[0; 101]),
+                Err((Code::ResourceExhausted, too_large)),
+            ),
             (false, frame(1, b""), Err((Code::Internal, not_negotiated))),
             (false, frame(7, b""), Err((Code::Internal, bad_flag))),
             (false, Vec::new(), Err((Code::Unknown, "EOF"))),
-            (false, frame(0, b"ab")[..6].to_vec(), Err((Code::Unknown, "unexpected EOF"))),
+            (
+                false,
+                frame(0, b"ab")[..6].to_vec(),
+                Err((Code::Unknown, "unexpected EOF")),
+            ),
             (true, frame(0, b"plain"), Ok(5)),
             (true, frame(1, &gzip(&[0; 100])), Ok(100)),
-            (true, frame(1, &gzip(&[0; 101])), Err((Code::ResourceExhausted, bomb))),
-            (true, frame(1, b"this is not gzip"), Err((Code::Internal, not_gzip))),
+            (
+                true,
+                frame(1, &gzip(&[0; 101])),
+                Err((Code::ResourceExhausted, bomb)),
+            ),
+            (
+                true,
+                frame(1, b"this is not gzip"),
+                Err((Code::Internal, not_gzip)),
+            ),
         ] {
             let body = RequestBody::Local(Body::new(Full::new(Bytes::from(body))));
-            let read = if is_gzip { Requests::gzip } else { Requests::new::<RequestBody> };
+            let read = if is_gzip {
+                Requests::gzip
+            } else {
+                Requests::new::<RequestBody>
+            };
             let result = read(body, 100).single().await;
             let actual = result.as_ref().map(Bytes::len);
-            assert_eq!(actual.map_err(|status| (status.code(), status.message())), expected);
+            assert_eq!(
+                actual.map_err(|status| (status.code(), status.message())),
+                expected
+            );
         }
     }
 

@@ -1,7 +1,8 @@
 //! Hands large responses to the connection in chunks, to avoid head-of-line blocking.
 //!
-//! HTTP/2 streams share the connection's flow-control window, first come, first served. An unchunked range response
-//! reserves megabytes of it, so a watch event would wait behind every large response on its connection.
+//! HTTP/2 streams share the connection's flow-control window, first come, first served. An
+//! unchunked range response reserves megabytes of it, so a watch event would wait behind every
+//! large response on its connection.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,13 +24,14 @@ pub(crate) struct ChunkedBody {
     /// Bytes that were taken from the body and not handed over yet.
     rest: Bytes,
     chunk_bytes: usize,
-    /// Counts the request as open until the response is complete: see [`super::http2::PingEnforcer`].
+    /// Counts the request as open until the response is complete: see
+    /// [`super::http2::PingEnforcer`].
     _open_request: Option<Arc<()>>,
 }
 
 impl ChunkedBody {
-    /// Wraps a body. HTTP/1.1 responses are not split: the connection carries only one response at a time, and clients
-    /// would see the chunk boundaries.
+    /// Wraps a body. HTTP/1.1 responses are not split: the connection carries only one response at
+    /// a time, and clients would see the chunk boundaries.
     pub(crate) fn new(
         body: ResponseBody,
         protocol: Protocol,

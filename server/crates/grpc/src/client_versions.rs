@@ -1,6 +1,7 @@
 //! Counts requests by the API version that clients report.
 //!
-//! Clients control the version string, so the label's cardinality is capped. Each thread caches its last lookup.
+//! Clients control the version string, so the label's cardinality is capped. Each thread caches its
+//! last lookup.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,7 +49,10 @@ pub fn count(call_type: CallType, version: Option<&str>) {
 
 fn version_counters(version: &str) -> &'static ClientVersion {
     let find = |versions: &[&'static ClientVersion], label: &str| {
-        versions.iter().find(|known| known.version == label).copied()
+        versions
+            .iter()
+            .find(|known| known.version == label)
+            .copied()
     };
     if let Some(counters) = find(&VERSIONS.read(), version) {
         return counters;
@@ -100,8 +104,11 @@ mod tests {
             count(CallType::Unary, Some(&number.to_string()));
         }
         assert!(VERSIONS.read().len() <= VERSIONS_MAX + 1);
-        let all: u64 =
-            VERSIONS.read().iter().map(|counters| counters.unary.load(Ordering::Relaxed)).sum();
+        let all: u64 = VERSIONS
+            .read()
+            .iter()
+            .map(|counters| counters.unary.load(Ordering::Relaxed))
+            .sum();
         assert_eq!(all, 10 * VERSIONS_MAX as u64);
     }
 }

@@ -1,7 +1,7 @@
 //! gzip message compression, the only encoding that etcd supports.
 //!
-//! Transparent to the services: requests are decompressed and responses compressed here. As in grpc-go, responses use
-//! the request's encoding.
+//! Transparent to the services: requests are decompressed and responses compressed here. As in
+//! grpc-go, responses use the request's encoding.
 
 use http::{HeaderName, HeaderValue, Request, Response};
 use tonic::Status;
@@ -44,7 +44,9 @@ where
 
     let request = request.map(|body| {
         let messages = Requests::gzip(body, bytes_max);
-        RequestBody::Local(Body::new(EncodeBody::new_client(Encoded, messages, None, None)))
+        RequestBody::Local(Body::new(EncodeBody::new_client(
+            Encoded, messages, None, None,
+        )))
     });
     let response = handler(request).await;
     // A trailers-only response has nothing to compress.
@@ -54,7 +56,10 @@ where
 
     let (mut head, body) = response.into_parts();
     head.headers.insert(ENCODING, GZIP);
-    let (messages, gzip) = (Responses::new(Response::new(body)), Some(CompressionEncoding::Gzip));
+    let (messages, gzip) = (
+        Responses::new(Response::new(body)),
+        Some(CompressionEncoding::Gzip),
+    );
     let body = EncodeBody::new_server(Encoded, messages, gzip, Default::default(), None);
     Response::from_parts(head, ResponseBody::streaming(body))
 }

@@ -32,18 +32,22 @@ use crate::protocol::{PREFACE, Protocol};
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Per-connection flow-control window, large enough that one slow stream does not block the others.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Timeout for a connection's first bytes and for HTTP/1.1 request headers (etcd's `ReadHeaderTimeout`).
+/// Timeout for a connection's first bytes and for HTTP/1.1 request headers (etcd's
+/// `ReadHeaderTimeout`).
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
-/// Maximum decoded header size of an HTTP/2 request. Tokens are usually the largest headers. A limit is essential,
-/// because HPACK-encoded headers can grow thousands of times larger when they are decoded.
+/// Maximum decoded header size of an HTTP/2 request. Tokens are usually the largest headers. A
+/// limit is essential, because HPACK-encoded headers can grow thousands of times larger when they
+/// are decoded.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
-/// How many requests may be cancelled before they have been looked at. Beyond that, the connection is
-/// closed. An overloaded client cancels many, and must not lose its watches and leases for it.
+/// How many requests may be cancelled before they have been looked at. Beyond that, the connection
+/// is closed. An overloaded client cancels many, and must not lose its watches and leases for it.
 const CANCELLED_STREAMS_MAX: usize = 8192;
-/// etcd's default ping interval. If `--grpc-keepalive-interval` is at least this long, the server sends no pings: they
-/// cost a lock per request, and TCP keepalive detects dead connections much sooner.
+/// etcd's default ping interval. If `--grpc-keepalive-interval` is at least this long, the server
+/// sends no pings: they cost a lock per request, and TCP keepalive detects dead connections much
+/// sooner.
 const SERVER_PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
-/// grpc-go's default minimum interval between client pings, which etcd uses for `--grpc-keepalive-min-time=0`.
+/// grpc-go's default minimum interval between client pings, which etcd uses for
+/// `--grpc-keepalive-min-time=0`.
 const CLIENT_PING_INTERVAL_MIN_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
 /// Handles the requests of connections.
@@ -112,8 +116,8 @@ pub struct ClientEndpoint {
     pub tls: Option<ServerTls>,
     /// Whether plaintext is accepted.
     pub insecure: bool,
-    /// Whether the certificate authenticates the client (`--client-cert-auth`). Otherwise, as in etcd, a certificate
-    /// required by `--trusted-ca-file` only permits connecting.
+    /// Whether the certificate authenticates the client (`--client-cert-auth`). Otherwise, as in
+    /// etcd, a certificate required by `--trusted-ca-file` only permits connecting.
     pub client_cert_auth: bool,
 }
 
@@ -148,7 +152,8 @@ impl HttpOptions {
         let mut http2 = http2::Builder::new(EagerExecutor);
         http2
             .timer(TokioTimer::new())
-            // etcd's gRPC responses have no Date header. The server's router adds the header to non-gRPC responses.
+            // etcd's gRPC responses have no Date header. The server's router adds the header to
+            // non-gRPC responses.
             .auto_date_header(false)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -158,7 +163,9 @@ impl HttpOptions {
         if let (Some(interval), Some(timeout)) = (options.ping_interval, options.ping_timeout)
             && interval < SERVER_PING_INTERVAL_DEFAULT
         {
-            http2.keep_alive_interval(interval).keep_alive_timeout(timeout);
+            http2
+                .keep_alive_interval(interval)
+                .keep_alive_timeout(timeout);
         }
         Self {
             http1,
@@ -170,8 +177,9 @@ impl HttpOptions {
     }
 }
 
-/// Detects the protocol without consuming any bytes. Returns `None` if too few bytes have arrived. It cannot wait for
-/// more, because `TcpStream::peek` returns immediately while any data is buffered.
+/// Detects the protocol without consuming any bytes. Returns `None` if too few bytes have arrived.
+/// It cannot wait for more, because `TcpStream::peek` returns immediately while any data is
+/// buffered.
 async fn peek(stream: &TcpStream) -> io::Result<Option<Protocol>> {
     let mut first_bytes = [0; PREFACE.len()];
     match with_header_timeout(stream.peek(&mut first_bytes)).await? {
@@ -205,7 +213,8 @@ async fn with_header_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io
     }
 }
 
-/// The request handler. Type-erased so that hyper is instantiated in this crate rather than in its users.
+/// The request handler. Type-erased so that hyper is instantiated in this crate rather than in its
+/// users.
 type Handler = dyn Fn(
         Request<RequestBody>,
         Option<SocketAddr>,
@@ -348,13 +357,21 @@ async fn serve_tls(
             "{remote} uses TLS, which is not enabled on this port"
         )));
     };
-    let Some(AcceptedConnection { stream, common_name }) = tls.accept(stream, remote).await else {
+    let Some(AcceptedConnection {
+        stream,
+        common_name,
+    }) = tls.accept(stream, remote).await
+    else {
         return Ok(());
     };
     let is_authenticated = common_name.is_some() && endpoint.client_cert_auth;
-    let common_name = common_name.filter(|name| !name.is_empty()).map(Arc::<str>::from);
+    let common_name = common_name
+        .filter(|name| !name.is_empty())
+        .map(Arc::<str>::from);
     let tls_extensions = Some(TlsExtensions {
-        marker: TlsMarker { common_name: common_name.clone() },
+        marker: TlsMarker {
+            common_name: common_name.clone(),
+        },
         certificate: is_authenticated.then_some(PeerCertificate { common_name }),
     });
     let negotiated = stream.get_ref().1.alpn_protocol();
@@ -397,11 +414,15 @@ async fn serve_http(
 ) -> ConnectionResult {
     let traffic = endpoint.traffic;
     let options = &context.options;
-    // etcd does not limit pings on a TLS port that also serves HTTP, because it uses net/http there, not grpc-go.
+    // etcd does not limit pings on a TLS port that also serves HTTP, because it uses net/http
+    // there, not grpc-go.
     let enforces_pings =
         protocol == Protocol::Http2 && (tls_extensions.is_none() || traffic == Traffic::Grpc);
     let pings = enforces_pings.then(|| PingEnforcer::new(options.ping_interval_min));
-    let open_requests = pings.as_ref().map(PingEnforcer::open_requests).unwrap_or_default();
+    let open_requests = pings
+        .as_ref()
+        .map(PingEnforcer::open_requests)
+        .unwrap_or_default();
     let shared = Arc::clone(context);
     let service = service_fn(move |mut request: Request<Incoming>| {
         if let Some(tls_extensions) = &tls_extensions {
@@ -427,9 +448,13 @@ async fn serve_http(
         }
         // A nested TLS handshake is invalid, and the HTTP/1.1 parser rejects it.
         Protocol::Http1 | Protocol::Tls => {
-            let connection = options.http1.serve_connection(TokioIo::new(stream), service);
+            let connection = options
+                .http1
+                .serve_connection(TokioIo::new(stream), service);
             let shut_down = http1::UpgradeableConnection::graceful_shutdown;
-            run(connection.with_upgrades(), shut_down, draining).await.map_err(io::Error::other)
+            run(connection.with_upgrades(), shut_down, draining)
+                .await
+                .map_err(io::Error::other)
         }
     }
 }

@@ -1,8 +1,9 @@
 //! gRPC call metrics, compatible with go-grpc-prometheus.
 //!
-//! Each RPC has counters at a fixed address, so counting a call takes a few relaxed atomic additions. Labels are only
-//! built during a scrape. Messages of unary calls are not counted separately: a scrape reports one received message per
-//! started call, and one sent message per handled call.
+//! Each RPC has counters at a fixed address, so counting a call takes a few relaxed atomic
+//! additions. Labels are only built during a scrape. Messages of unary calls are not counted
+//! separately: a scrape reports one received message per started call, and one sent message per
+//! handled call.
 
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -91,7 +92,9 @@ impl Counters {
 
     fn is_always_exported(&self) -> bool {
         let path = self.rpc.path();
-        ALWAYS_EXPORTED.iter().any(|prefix| path.starts_with(prefix))
+        ALWAYS_EXPORTED
+            .iter()
+            .any(|prefix| path.starts_with(prefix))
     }
 
     /// The values of `grpc_type`, `grpc_service` and `grpc_method`.
@@ -106,14 +109,19 @@ impl Counters {
     }
 
     fn handled_total(&self) -> u64 {
-        self.handled.iter().map(|counter| counter.load(Ordering::Relaxed)).sum()
+        self.handled
+            .iter()
+            .map(|counter| counter.load(Ordering::Relaxed))
+            .sum()
     }
 
     fn count_received(&self, messages: u64, bytes: usize) {
         if !self.is_unary() {
-            self.received_messages.fetch_add(messages, Ordering::Relaxed);
+            self.received_messages
+                .fetch_add(messages, Ordering::Relaxed);
         }
-        self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.received_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
@@ -122,14 +130,19 @@ static HISTOGRAMS_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Enables the call latency histograms (`--metrics=extensive`).
 pub fn enable_latency_histograms(new_histogram: impl Fn(&[&str]) -> Histogram) {
-    for counters in COUNTERS.iter().filter(|counters| counters.is_always_exported()) {
-        counters.handling_seconds.get_or_init(|| new_histogram(&counters.labels()));
+    for counters in COUNTERS
+        .iter()
+        .filter(|counters| counters.is_always_exported())
+    {
+        counters
+            .handling_seconds
+            .get_or_init(|| new_histogram(&counters.labels()));
     }
     HISTOGRAMS_ENABLED.store(true, Ordering::Relaxed);
 }
 
-/// Metrics for one call in flight. Dropping it before `end` means that the client disconnected, and counts as
-/// `Canceled`.
+/// Metrics for one call in flight. Dropping it before `end` means that the client disconnected, and
+/// counts as `Canceled`.
 pub struct CallMetrics {
     counters: &'static Counters,
     started_at: Option<Instant>,
@@ -145,14 +158,17 @@ impl CallMetrics {
         counters.started.fetch_add(1, Ordering::Relaxed);
         Self {
             counters,
-            started_at: HISTOGRAMS_ENABLED.load(Ordering::Relaxed).then(Instant::now),
+            started_at: HISTOGRAMS_ENABLED
+                .load(Ordering::Relaxed)
+                .then(Instant::now),
             span: CallSpan::start(rpc.path(), headers).map(Box::new),
             ended: false,
         }
     }
 
-    /// Runs the handler, inside the call's span if there is one. Pass a pinned reference: this function's future
-    /// reserves space for its argument twice, which is costly for a large handler.
+    /// Runs the handler, inside the call's span if there is one. Pass a pinned reference: this
+    /// function's future reserves space for its argument twice, which is costly for a large
+    /// handler.
     pub async fn run<F: Future>(&self, handler: F) -> F::Output {
         match &self.span {
             None => handler.await,
@@ -168,9 +184,13 @@ impl CallMetrics {
     /// Counts sent messages and bytes. `messages` is ignored for unary calls.
     pub fn sent(&self, messages: u64, bytes: usize) {
         if !self.counters.is_unary() {
-            self.counters.sent_messages.fetch_add(messages, Ordering::Relaxed);
+            self.counters
+                .sent_messages
+                .fetch_add(messages, Ordering::Relaxed);
         }
-        self.counters.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.counters
+            .sent_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Counts the end of the call. Idempotent.
@@ -200,7 +220,8 @@ impl Drop for CallMetrics {
     }
 }
 
-/// Records metrics for a call that tonic handles: its messages in both directions and its final status.
+/// Records metrics for a call that tonic handles: its messages in both directions and its final
+/// status.
 pub async fn observe<F, Fut>(
     rpc: &'static Rpc,
     request: Request<RequestBody>,
@@ -330,15 +351,25 @@ pub fn collect(families: &mut Families) {
         .filter(|counters| counters.is_always_exported() || load(&counters.started) > 0)
         .collect();
     let mut add_family = |name: &str, value: &dyn Fn(&Counters) -> u64| {
-        let samples = exported.iter().map(|rpc| (rpc_labels(rpc), value(rpc) as f64));
+        let samples = exported
+            .iter()
+            .map(|rpc| (rpc_labels(rpc), value(rpc) as f64));
         families.add_all(name, samples);
     };
     add_family("grpc_server_started_total", &|rpc| load(&rpc.started));
     add_family("grpc_server_msg_received_total", &|rpc| {
-        load(if rpc.is_unary() { &rpc.started } else { &rpc.received_messages })
+        load(if rpc.is_unary() {
+            &rpc.started
+        } else {
+            &rpc.received_messages
+        })
     });
     add_family("grpc_server_msg_sent_total", &|rpc| {
-        if rpc.is_unary() { rpc.handled_total() } else { load(&rpc.sent_messages) }
+        if rpc.is_unary() {
+            rpc.handled_total()
+        } else {
+            load(&rpc.sent_messages)
+        }
     });
     for counters in &exported {
         for (code, count) in CODE_NAMES.iter().zip(&counters.handled) {
@@ -352,8 +383,14 @@ pub fn collect(families: &mut Families) {
     let sum = |counter: fn(&Counters) -> &AtomicU64| {
         COUNTERS.iter().map(|rpc| load(counter(rpc))).sum::<u64>() as f64
     };
-    families.add("etcd_network_client_grpc_received_bytes_total", sum(|rpc| &rpc.received_bytes));
-    families.add("etcd_network_client_grpc_sent_bytes_total", sum(|rpc| &rpc.sent_bytes));
+    families.add(
+        "etcd_network_client_grpc_received_bytes_total",
+        sum(|rpc| &rpc.received_bytes),
+    );
+    families.add(
+        "etcd_network_client_grpc_sent_bytes_total",
+        sum(|rpc| &rpc.sent_bytes),
+    );
 }
 
 #[cfg(test)]
@@ -389,6 +426,13 @@ mod tests {
         drop(call);
         let counters = Counters::for_rpc(&rpc::WATCH);
         let count = |code: Code| counters.handled[code as usize].load(Ordering::Relaxed);
-        assert_eq!((count(Code::Cancelled), count(Code::Ok), counters.handled_total()), (1, 1, 2));
+        assert_eq!(
+            (
+                count(Code::Cancelled),
+                count(Code::Ok),
+                counters.handled_total()
+            ),
+            (1, 1, 2)
+        );
     }
 }

@@ -7,8 +7,8 @@ use hyper::rt::Executor;
 
 /// Polls a request inline and spawns a task only if the request is still pending.
 ///
-/// A read served from memory never waits, and spawning would cost as much as the read itself. A pending request is
-/// polled again by its task, which registers the real waker.
+/// A read served from memory never waits, and spawning would cost as much as the read itself. A
+/// pending request is polled again by its task, which registers the real waker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EagerExecutor;
 

@@ -19,16 +19,19 @@ pub fn text(
 ) -> HttpResponse {
     let mut response = Response::new(ResponseBody::plain(body));
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
 /// Go's `http.Error`: plain text with a trailing newline and `nosniff`.
 pub fn error(status: StatusCode, body: &str) -> HttpResponse {
     let mut response = text(status, PLAIN_TEXT, format!("{body}\n"));
-    response
-        .headers_mut()
-        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response.headers_mut().insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
     response
 }
 
@@ -40,6 +43,8 @@ pub fn not_found() -> HttpResponse {
 /// A 405 response.
 pub fn method_not_allowed(allowed: &'static str) -> HttpResponse {
     let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
+    response
+        .headers_mut()
+        .insert(header::ALLOW, HeaderValue::from_static(allowed));
     response
 }

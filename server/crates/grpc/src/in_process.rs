@@ -1,7 +1,7 @@
 //! In-process calls to our own gRPC services, for features built on top of them.
 //!
-//! They take the same path as a client's call, minus the socket, so validation, permissions, limits and metrics all
-//! apply without being duplicated.
+//! They take the same path as a client's call, minus the socket, so validation, permissions, limits
+//! and metrics all apply without being duplicated.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -40,7 +40,11 @@ pub struct InProcessClient<S> {
 impl<S: LocalService> InProcessClient<S> {
     /// Uses these headers as gRPC metadata, and these extensions as the client's connection data.
     pub fn new(services: S, headers: HeaderMap, extensions: Extensions) -> Self {
-        Self { services, headers, extensions }
+        Self {
+            services,
+            headers,
+            extensions,
+        }
     }
 
     /// Forwards only the credential headers and the extensions of a client's request.
@@ -64,7 +68,8 @@ impl<S: LocalService> InProcessClient<S> {
     /// Makes a unary call.
     ///
     /// # Errors
-    /// The status that a client would get, or `Internal` if the response is malformed. Return it to the client.
+    /// The status that a client would get, or `Internal` if the response is malformed. Return it to
+    /// the client.
     pub async fn unary<Req, Resp>(&self, path: &'static str, request: &Req) -> Result<Resp, Status>
     where
         Req: Message,
@@ -77,8 +82,17 @@ impl<S: LocalService> InProcessClient<S> {
 
     /// Starts a watch at a revision.
     pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Responses {
-        let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-        self.call(rpc::WATCH.path(), one_message(&WatchRequest::create(create))).await
+        let create = WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        };
+        self.call(
+            rpc::WATCH.path(),
+            one_message(&WatchRequest::create(create)),
+        )
+        .await
     }
 
     /// A call with a stream of framed messages as its body.
@@ -89,9 +103,10 @@ impl<S: LocalService> InProcessClient<S> {
         *request.uri_mut() = path.parse().expect("the path of a gRPC method is a URI");
         *request.headers_mut() = self.headers.clone();
         *request.extensions_mut() = self.extensions.clone();
-        request
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        request.headers_mut().insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
         Responses::new(self.services.handle(request).await)
     }
 }
@@ -115,11 +130,17 @@ impl Responses {
         let (parts, body) = response.into_parts();
         if let Some(status) = Status::from_header_map(&parts.headers) {
             let early_error = (status.code() != Code::Ok).then_some(status);
-            return Self { messages: None, early_error };
+            return Self {
+                messages: None,
+                early_error,
+            };
         }
 
         let messages = Streaming::new_response(Encoded, body, parts.status, None, Some(usize::MAX));
-        Self { messages: Some(messages), early_error: None }
+        Self {
+            messages: Some(messages),
+            early_error: None,
+        }
     }
 
     /// The next message, or `None` when the call has ended successfully.
@@ -130,7 +151,8 @@ impl Responses {
     /// The single response message of a unary call.
     ///
     /// # Errors
-    /// The call's status, or `Internal` if there is not exactly one message. Return it to the client.
+    /// The call's status, or `Internal` if there is not exactly one message. Return it to the
+    /// client.
     pub async fn single_message(&mut self) -> Result<Bytes, Status> {
         let message = self
             .next_message()
@@ -163,7 +185,8 @@ impl Stream for Responses {
 
 /// A request body from a stream of framed messages.
 pub fn streamed(frames: impl Stream<Item = Bytes> + Send + 'static) -> Body {
-    let frames =
-        futures::StreamExt::map(frames, |frame| Ok::<_, Status>(http_body::Frame::data(frame)));
+    let frames = futures::StreamExt::map(frames, |frame| {
+        Ok::<_, Status>(http_body::Frame::data(frame))
+    });
     Body::new(http_body_util::StreamBody::new(frames).boxed_unsync())
 }

@@ -7,7 +7,8 @@
 //! in_process: calls from this process to its own services, without a socket
 //! ```
 //!
-//! Plain HTTP shares the same connections. The binary handles requests by implementing [`ConnectionService`].
+//! Plain HTTP shares the same connections. The binary handles requests by implementing
+//! [`ConnectionService`].
 
 pub mod body;
 pub mod call;

@@ -15,5 +15,9 @@ pub fn start() {
 
 /// Responds with 501 and explains how to get a build with profiling.
 pub async fn handle(_profile: &str, _query: &str) -> HttpResponse {
-    text(StatusCode::NOT_IMPLEMENTED, PLAIN_TEXT, format!("{ADVICE}\n"))
+    text(
+        StatusCode::NOT_IMPLEMENTED,
+        PLAIN_TEXT,
+        format!("{ADVICE}\n"),
+    )
 }

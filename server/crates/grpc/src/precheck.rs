@@ -65,7 +65,10 @@ pub fn non_grpc_response<B>(request: &Request<B>) -> Response<ResponseBody> {
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
     let text = format!("invalid gRPC request content-type {content_type:?}");
-    abort_response(StatusCode::UNSUPPORTED_MEDIA_TYPE, Status::invalid_argument(text))
+    abort_response(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        Status::invalid_argument(text),
+    )
 }
 
 fn abort_response(code: StatusCode, status: Status) -> Response<ResponseBody> {
@@ -79,10 +82,14 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
     let text = String::from_utf8_lossy(value);
     let malformed = |reason: String| Status::internal(format!("malformed grpc-timeout: {reason}"));
     if value.len() < 2 {
-        return Err(malformed(format!("transport: timeout string is too short: {text:?}")));
+        return Err(malformed(format!(
+            "transport: timeout string is too short: {text:?}"
+        )));
     }
     if value.len() > TIMEOUT_DIGITS_MAX + 1 {
-        return Err(malformed(format!("transport: timeout string is too long: {text:?}")));
+        return Err(malformed(format!(
+            "transport: timeout string is too long: {text:?}"
+        )));
     }
     let (digits, unit) = value.split_at(value.len() - 1);
     let unit: fn(u64) -> Duration = match unit {
@@ -93,16 +100,18 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
         b"u" => Duration::from_micros,
         b"n" => Duration::from_nanos,
         _ => {
-            return Err(malformed(format!("transport: timeout unit is not recognized: {text:?}")));
+            return Err(malformed(format!(
+                "transport: timeout unit is not recognized: {text:?}"
+            )));
         }
     };
     let digits = String::from_utf8_lossy(digits);
     match digits.parse::<u64>() {
         // Rust's parser accepts a plus sign, but Go's does not.
         Ok(number) if !digits.starts_with('+') => Ok(unit(number)),
-        Ok(_) | Err(_) => {
-            Err(malformed(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")))
-        }
+        Ok(_) | Err(_) => Err(malformed(format!(
+            "strconv.ParseUint: parsing {digits:?}: invalid syntax"
+        ))),
     }
 }
 
@@ -121,10 +130,22 @@ mod tests {
             ("0u", Ok(Duration::ZERO)),
             ("n", Err("transport: timeout string is too short: \"n\"")),
             ("", Err("transport: timeout string is too short: \"\"")),
-            ("123456789n", Err("transport: timeout string is too long: \"123456789n\"")),
-            ("10", Err("transport: timeout unit is not recognized: \"10\"")),
-            ("-1S", Err("strconv.ParseUint: parsing \"-1\": invalid syntax")),
-            ("+1S", Err("strconv.ParseUint: parsing \"+1\": invalid syntax")),
+            (
+                "123456789n",
+                Err("transport: timeout string is too long: \"123456789n\""),
+            ),
+            (
+                "10",
+                Err("transport: timeout unit is not recognized: \"10\""),
+            ),
+            (
+                "-1S",
+                Err("strconv.ParseUint: parsing \"-1\": invalid syntax"),
+            ),
+            (
+                "+1S",
+                Err("strconv.ParseUint: parsing \"+1\": invalid syntax"),
+            ),
         ] {
             let parsed =
                 parse_timeout(text.as_bytes()).map_err(|status| status.message().to_owned());

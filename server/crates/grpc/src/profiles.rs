@@ -32,9 +32,11 @@ pub async fn handle(profile: &str, query: &str) -> HttpResponse {
         "profile" => cpu_profile(query).await,
         "heap" => heap_profile("heap", View::Live).await,
         "allocs" => heap_profile("allocs", View::Allocated).await,
-        "goroutine" | "threadcreate" | "block" | "mutex" | "trace" | "symbol" => {
-            text(StatusCode::NOT_IMPLEMENTED, PLAIN_TEXT, "this profile requires the Go runtime\n")
-        }
+        "goroutine" | "threadcreate" | "block" | "mutex" | "trace" | "symbol" => text(
+            StatusCode::NOT_IMPLEMENTED,
+            PLAIN_TEXT,
+            "this profile requires the Go runtime\n",
+        ),
         _ => not_found(),
     }
 }
@@ -48,7 +50,11 @@ async fn cpu_profile(query: &str) -> HttpResponse {
         .min(PROFILE_SECONDS_MAX);
     match profile::cpu_profile(Duration::from_secs(seconds)).await {
         Ok(encoded) => attachment("profile", encoded),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, format!("{error}\n")),
+        Err(error) => text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            PLAIN_TEXT,
+            format!("{error}\n"),
+        ),
     }
 }
 
@@ -66,7 +72,9 @@ async fn heap_profile(name: &'static str, view: View) -> HttpResponse {
 fn attachment(name: &'static str, encoded: Vec<u8>) -> HttpResponse {
     let mut response = text(StatusCode::OK, "application/octet-stream", encoded);
     if let Ok(disposition) = format!("attachment; filename=\"{name}\"").parse() {
-        response.headers_mut().insert(header::CONTENT_DISPOSITION, disposition);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_DISPOSITION, disposition);
     }
     response
 }

@@ -1,7 +1,7 @@
 //! Cluster alarms, which are replicated and survive restarts.
 //!
-//! An alarm has a member and a type. While it is active, the apply thread on every member rejects the commands that
-//! its type forbids. Only a client can disarm an alarm.
+//! An alarm has a member and a type. While it is active, the apply thread on every member rejects
+//! the commands that its type forbids. Only a client can disarm an alarm.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -83,7 +83,8 @@ impl Alarms {
     }
 
     fn replace(&self, alarms: BTreeSet<Alarm>) {
-        self.raised_types.store(type_bits(&alarms), Ordering::Relaxed);
+        self.raised_types
+            .store(type_bits(&alarms), Ordering::Relaxed);
         self.current.store(Arc::new(alarms));
     }
 
@@ -168,8 +169,10 @@ impl Alarms {
 
 /// Formats an alarm as etcd does in `Status.errors` and in logs.
 pub fn format_alarm(alarm: &AlarmMember) -> String {
-    let name = AlarmType::try_from(alarm.alarm)
-        .map_or_else(|_| alarm.alarm.to_string(), |known| known.as_str_name().to_owned());
+    let name = AlarmType::try_from(alarm.alarm).map_or_else(
+        |_| alarm.alarm.to_string(),
+        |known| known.as_str_name().to_owned(),
+    );
     let fields = [
         (alarm.member_id != 0).then(|| format!("memberID:{}", alarm.member_id)),
         (alarm.alarm != 0).then(|| format!("alarm:{name}")),
@@ -188,7 +191,11 @@ mod tests {
     use super::*;
 
     fn request(action: AlarmAction, alarm: AlarmType, member_id: u64) -> AlarmRequest {
-        AlarmRequest { action: action as i32, member_id, alarm: alarm as i32 }
+        AlarmRequest {
+            action: action as i32,
+            member_id,
+            alarm: alarm as i32,
+        }
     }
 
     #[test]
@@ -209,11 +216,22 @@ mod tests {
         assert_eq!(loaded.list(0), alarms.list(0));
         assert!(loaded.is_nospace() && loaded.is_corrupt());
         let disarm = |alarm, member| request(AlarmAction::Deactivate, alarm, member);
-        assert_eq!(loaded.apply(&mut applier, &disarm(AlarmType::Nospace, 2)), []);
-        assert_eq!(loaded.apply(&mut applier, &disarm(AlarmType::Corrupt, 2)).len(), 1);
+        assert_eq!(
+            loaded.apply(&mut applier, &disarm(AlarmType::Nospace, 2)),
+            []
+        );
+        assert_eq!(
+            loaded
+                .apply(&mut applier, &disarm(AlarmType::Corrupt, 2))
+                .len(),
+            1
+        );
         assert!(!loaded.is_corrupt() && loaded.is_nospace());
         applier.commit().expect("commits");
-        assert_eq!(Alarms::load(&reader).expect("loads").list(0), loaded.list(0));
+        assert_eq!(
+            Alarms::load(&reader).expect("loads").list(0),
+            loaded.list(0)
+        );
     }
 
     #[test]
@@ -246,14 +264,23 @@ mod tests {
         for rejected in [put(), grant(), put_txn(), delete(), compact(), empty_txn()] {
             assert_eq!(alarms.rejection(&rejected), Some(EtcdError::Corrupt));
         }
-        assert_eq!(alarms.rejection(&Request::Alarm(AlarmRequest::default())), None);
+        assert_eq!(
+            alarms.rejection(&Request::Alarm(AlarmRequest::default())),
+            None
+        );
     }
 
     #[test]
     fn alarms_are_formatted_as_in_etcd() {
-        let alarm = AlarmMember { member_id: 7, alarm: AlarmType::Nospace as i32 };
+        let alarm = AlarmMember {
+            member_id: 7,
+            alarm: AlarmType::Nospace as i32,
+        };
         assert_eq!(format_alarm(&alarm), "memberID:7 alarm:NOSPACE");
-        let whole_cluster = AlarmMember { member_id: 0, alarm: AlarmType::Corrupt as i32 };
+        let whole_cluster = AlarmMember {
+            member_id: 0,
+            alarm: AlarmType::Corrupt as i32,
+        };
         assert_eq!(format_alarm(&whole_cluster), "alarm:CORRUPT");
     }
 }

@@ -1,4 +1,5 @@
-//! Routes each request to the authoritative cluster: this one, or the source cluster that it mirrors.
+//! Routes each request to the authoritative cluster: this one, or the source cluster that it
+//! mirrors.
 //!
 //! | Request | This cluster is authoritative | The source cluster is authoritative |
 //! |---|---|---|
@@ -7,9 +8,9 @@
 //! | lease renewal | goes to the leader | is forwarded |
 //! | background maintenance | goes through the log | is left to the source |
 //!
-//! The other cluster may become authoritative between the proposal of a request and its application, so the apply
-//! thread checks again (`state.rs`). In that case it returns [`CommandOutput::AuthorityChanged`], and the request is
-//! retried on the other cluster.
+//! The other cluster may become authoritative between the proposal of a request and its
+//! application, so the apply thread checks again (`state.rs`). In that case it returns
+//! [`CommandOutput::AuthorityChanged`], and the request is retried on the other cluster.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -33,8 +34,9 @@ use crate::auth::Credentials;
 use crate::mirror::is_handled_by_source;
 use crate::{CommandOutput, Keyspace};
 
-/// The delay before retrying a write that the source cluster rejected during a cutover. A cutover makes this cluster
-/// authoritative, and raises the CORRUPT alarm on the source cluster to block writes there.
+/// The delay before retrying a write that the source cluster rejected during a cutover. A cutover
+/// makes this cluster authoritative, and raises the CORRUPT alarm on the source cluster to block
+/// writes there.
 const ALARM_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A client of the source cluster.
@@ -45,7 +47,8 @@ pub trait Source: Send + Sync {
         request: Request,
     ) -> BoxFuture<'_, Result<(CommandOutput, i64), RequestError>>;
 
-    /// The source's current revision. Linearizable: it covers every write acknowledged before the call.
+    /// The source's current revision. Linearizable: it covers every write acknowledged before the
+    /// call.
     fn latest_revision(&self) -> BoxFuture<'_, Result<i64, RequestError>>;
 
     /// Renews a lease on the source. Returns the TTL in seconds, or 0 for an unknown lease.
@@ -79,8 +82,8 @@ impl Keyspace {
     ) -> Result<CommandOutput, RequestError> {
         loop {
             if !self.is_mirroring() || !is_handled_by_source(&request) {
-                // Clone the request for a retry only if there is a source cluster, which may become authoritative
-                // mid-request.
+                // Clone the request for a retry only if there is a source cluster, which may become
+                // authoritative mid-request.
                 let retry = self.source.get().map(|_| request.clone());
                 request = match (self.propose_locally(request, credentials).await, retry) {
                     (Ok(CommandOutput::AuthorityChanged), Some(retry)) => retry,
@@ -96,7 +99,8 @@ impl Keyspace {
         }
     }
 
-    /// Forwards a request to the source. Returns `None` if this cluster has become authoritative in the meantime.
+    /// Forwards a request to the source. Returns `None` if this cluster has become authoritative in
+    /// the meantime.
     async fn forward(
         &self,
         request: &Request,
@@ -123,7 +127,8 @@ impl Keyspace {
                     let state = self.auth().state();
                     state.check_command(identity.as_ref(), &*self.reader(), request)?;
                     let result = match self.source()?.execute(request.clone()).await {
-                        // The source cluster has a CORRUPT alarm. If our cutover raised it, retry after the cutover.
+                        // The source cluster has a CORRUPT alarm. If our cutover raised it, retry
+                        // after the cutover.
                         Err(RequestError::Etcd(EtcdError::Corrupt)) => {
                             self.replication.linearize().await?;
                             let record = mirror.record().unwrap_or_default();
@@ -132,7 +137,8 @@ impl Keyspace {
                             if record.stage() == Stage::Mirroring && is_unrelated_alarm {
                                 return Err(EtcdError::Corrupt.into());
                             }
-                            // The cutover is in progress, or was aborted and its alarm is being disarmed.
+                            // The cutover is in progress, or was aborted and its alarm is being
+                            // disarmed.
                             tokio::time::sleep(ALARM_RETRY_DELAY).await;
                             continue;
                         }
@@ -145,8 +151,9 @@ impl Keyspace {
         }
     }
 
-    /// Waits until a forwarded write is visible here (read-your-writes). On timeout, responds anyway, because the
-    /// write succeeded. Returns `None` if the request must be retried on this cluster.
+    /// Waits until a forwarded write is visible here (read-your-writes). On timeout, responds
+    /// anyway, because the write succeeded. Returns `None` if the request must be retried on
+    /// this cluster.
     async fn respond_when_mirrored(
         &self,
         request: &Request,
@@ -158,7 +165,8 @@ impl Keyspace {
         let visible = self.state.mirror.wait_for_revision(revision);
         match tokio::time::timeout(self.replication.request_timeout(), visible).await {
             Ok(true) => {}
-            // The source applied the write after the cutover, so the write will never be mirrored here.
+            // The source applied the write after the cutover, so the write will never be mirrored
+            // here.
             Ok(false) => return Err(EtcdError::Timeout.into()),
             Err(_) => return Ok(Some(output)),
         }
@@ -177,11 +185,12 @@ impl Keyspace {
         Ok(Some(output))
     }
 
-    /// Waits until every write that the authoritative cluster acknowledged before the call is readable here.
+    /// Waits until every write that the authoritative cluster acknowledged before the call is
+    /// readable here.
     ///
     /// # Errors
-    /// `request timed out` or `leader changed`, or an error if the mirror is stalled or the source fails. Safe to
-    /// retry.
+    /// `request timed out` or `leader changed`, or an error if the mirror is stalled or the source
+    /// fails. Safe to retry.
     pub async fn linearize(&self) -> Result<(), RequestError> {
         loop {
             let is_mirroring = self.is_mirroring();
@@ -215,7 +224,8 @@ impl Keyspace {
         }
     }
 
-    /// Sends a lease request to the authoritative cluster, by calling either `local` or `on_source`.
+    /// Sends a lease request to the authoritative cluster, by calling either `local` or
+    /// `on_source`.
     pub(crate) async fn route_lease_request<A, Local: Future<Output = Result<A, RequestError>>>(
         &self,
         local: impl Fn() -> Local,
@@ -252,7 +262,9 @@ impl Keyspace {
             return self.propose(request, &Credentials::None).await;
         }
         // etcd sends this request through the log. A linearizable read is equivalent.
-        self.replication.linearize_as_proposal(RequestKind::Alarm).await?;
+        self.replication
+            .linearize_as_proposal(RequestKind::Alarm)
+            .await?;
         Ok(self.state.alarms.list(request.alarm))
     }
 
@@ -265,9 +277,14 @@ impl Keyspace {
         Ok(!matches!(output, CommandOutput::AuthorityChanged))
     }
 
-    /// The maximum number of operations in a transaction. While mirroring, the source enforces its own limit.
+    /// The maximum number of operations in a transaction. While mirroring, the source enforces its
+    /// own limit.
     pub fn txn_operations_max(&self) -> usize {
-        if self.is_mirroring() { usize::MAX } else { self.options.txn_operations_max }
+        if self.is_mirroring() {
+            usize::MAX
+        } else {
+            self.options.txn_operations_max
+        }
     }
 
     /// Rejects a request that would exceed the quota, and raises the NOSPACE alarm.
@@ -319,8 +336,8 @@ fn check_not_behind(
     )))
 }
 
-/// Returns the lease, compaction and auth changes made by a forwarded request. The watch on the source cluster does not
-/// report such changes, so they are replayed on this cluster.
+/// Returns the lease, compaction and auth changes made by a forwarded request. The watch on the
+/// source cluster does not report such changes, so they are replayed on this cluster.
 fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
     let mut batch = MirrorBatch::default();
     match request {
@@ -342,8 +359,9 @@ fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
     vec![batch]
 }
 
-/// Translates a request for the source etcd. etcd's UserAdd accepts no password hash, so the hash is set by a second
-/// request, UserChangePassword. This cluster applies both requests too, to keep the auth revisions equal.
+/// Translates a request for the source etcd. etcd's UserAdd accepts no password hash, so the hash
+/// is set by a second request, UserChangePassword. This cluster applies both requests too, to keep
+/// the auth revisions equal.
 pub fn source_requests(request: Request) -> Vec<Request> {
     match request {
         Request::AuthUserAdd(user) if !user.password_hash.is_empty() => {
@@ -351,15 +369,18 @@ pub fn source_requests(request: Request) -> Vec<Request> {
                 name: user.name.clone(),
                 password_hash: user.password_hash.clone(),
             };
-            vec![Request::AuthUserAdd(user), Request::AuthUserChangePassword(change_password)]
+            vec![
+                Request::AuthUserAdd(user),
+                Request::AuthUserChangePassword(change_password),
+            ]
         }
         other => vec![other],
     }
 }
 
-/// Whether the request created a revision. The mirror uses this to distinguish forwarded writes from writes that
-/// clients sent directly to the source cluster. Lease revocations return false, because the mirror never counts them as
-/// direct writes.
+/// Whether the request created a revision. The mirror uses this to distinguish forwarded writes
+/// from writes that clients sent directly to the source cluster. Lease revocations return false,
+/// because the mirror never counts them as direct writes.
 fn has_changed_keys(output: &CommandOutput) -> bool {
     match output {
         CommandOutput::Store(CommandResponse::Put(_)) => true,

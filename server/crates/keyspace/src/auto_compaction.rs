@@ -1,5 +1,6 @@
-//! Auto-compaction (`--auto-compaction-mode`, `--auto-compaction-retention`), on etcd's schedule. Only the leader
-//! compacts. Followers sample the revision too, so that a new leader does not have to start over.
+//! Auto-compaction (`--auto-compaction-mode`, `--auto-compaction-retention`), on etcd's schedule.
+//! Only the leader compacts. Followers sample the revision too, so that a new leader does not have
+//! to start over.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,9 +32,9 @@ pub enum AutoCompaction {
 
 /// The periodic compactor.
 ///
-/// The *period* is how long history is retained. The *interval* between compactions is the period, capped at an hour.
-/// The compactor samples the revision ten times per interval, and compacts to the sample from one period ago. The first
-/// compaction happens after a full period.
+/// The *period* is how long history is retained. The *interval* between compactions is the period,
+/// capped at an hour. The compactor samples the revision ten times per interval, and compacts to
+/// the sample from one period ago. The first compaction happens after a full period.
 #[derive(Debug)]
 struct Periodic {
     period: Duration,
@@ -184,7 +185,10 @@ async fn run_by_revision(keyspace: &Keyspace, retention: i64) {
 }
 
 async fn compact(keyspace: &Keyspace, revision: i64) -> Result<(), RequestError> {
-    let request = Request::Compaction(CompactionRequest { revision, physical: false });
+    let request = Request::Compaction(CompactionRequest {
+        revision,
+        physical: false,
+    });
     match keyspace.propose_maintenance(request).await {
         // The store is already compacted past this revision.
         Ok(_) | Err(RequestError::Etcd(EtcdError::Compacted)) => Ok(()),
@@ -198,7 +202,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Runs a compactor while the revision grows by one per sample. Returns each compaction as (sample, revision).
+    /// Runs a compactor while the revision grows by one per sample. Returns each compaction as
+    /// (sample, revision).
     fn compactions(period: Duration, samples: u32) -> Vec<(u32, i64)> {
         let mut compactor = Periodic::new(period);
         let interval = compactor.sample_interval();
@@ -217,7 +222,10 @@ mod tests {
     #[test]
     fn a_short_period_compacts_once_per_period() {
         // A period is ten samples, so the first compaction uses the first sample.
-        assert_eq!(compactions(10 * MINUTE, 40), [(10, 1), (20, 10), (30, 20), (40, 30)]);
+        assert_eq!(
+            compactions(10 * MINUTE, 40),
+            [(10, 1), (20, 10), (30, 20), (40, 30)]
+        );
     }
 
     #[test]

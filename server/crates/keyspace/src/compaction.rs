@@ -1,7 +1,7 @@
 //! Physical compaction: deletes compacted revisions in the background.
 //!
-//! A compaction takes effect logically when its log entry is applied: older revisions become unreadable. Each member
-//! then deletes them on its own, throttled to leave room for requests.
+//! A compaction takes effect logically when its log entry is applied: older revisions become
+//! unreadable. Each member then deletes them on its own, throttled to leave room for requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,16 +12,17 @@ use metastore_telemetry::metrics::METRICS;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
-/// Each batch of deletions (`--compaction-batch-limit`), and the sleep after it, is split into this many steps. A put
-/// waits for at most one step.
+/// Each batch of deletions (`--compaction-batch-limit`), and the sleep after it, is split into this
+/// many steps. A put waits for at most one step.
 const STEPS_PER_BATCH: usize = 10;
 /// How many recent compaction hashes are retained; etcd's `hashStorageMaxSize`.
 const HASHES_MAX: usize = 10;
-/// Above this store size, compactions are not hashed, because hashing scans the whole store. A scan of this size takes
-/// a few hundred milliseconds.
+/// Above this store size, compactions are not hashed, because hashing scans the whole store. A scan
+/// of this size takes a few hundred milliseconds.
 const HASHED_BYTES_MAX: u64 = 64 << 20;
 
-/// State shared with the compaction thread: pending work, progress, and etcd-compatible compaction hashes.
+/// State shared with the compaction thread: pending work, progress, and etcd-compatible compaction
+/// hashes.
 #[derive(Default)]
 pub struct Compaction {
     work: Mutex<WorkQueue>,
@@ -48,8 +49,8 @@ struct WorkQueue {
 }
 
 impl Compaction {
-    /// Requests the hash of the compaction at `revision`. Call this before the new compact revision is written to
-    /// storage, so that the hash is computed before anything is deleted.
+    /// Requests the hash of the compaction at `revision`. Call this before the new compact revision
+    /// is written to storage, so that the hash is computed before anything is deleted.
     pub fn queue_hash(&self, previous: i64, revision: i64) {
         let mut work = self.work.lock();
         work.hash_queue.push_back((previous, revision));
@@ -63,7 +64,8 @@ impl Compaction {
         self.hashes.lock().get(&revision).copied()
     }
 
-    /// Cancels pending hashes before a snapshot is installed, because the snapshot may lack the revisions to be hashed.
+    /// Cancels pending hashes before a snapshot is installed, because the snapshot may lack the
+    /// revisions to be hashed.
     pub fn clear_queued_hashes(&self) {
         self.work.lock().hash_queue.clear();
     }
@@ -86,7 +88,13 @@ impl Compaction {
             }
             let hash = reader.compaction_hash(compact_revision, revision)?;
             let mut hashes = self.hashes.lock();
-            hashes.insert(revision, CompactionHash { hash, compact_revision });
+            hashes.insert(
+                revision,
+                CompactionHash {
+                    hash,
+                    compact_revision,
+                },
+            );
             if hashes.len() > HASHES_MAX {
                 hashes.pop_first();
             }
@@ -112,8 +120,9 @@ impl Compaction {
         let _ = finished.wait_for(|finished| *finished >= revision).await;
     }
 
-    /// Runs the compaction thread. Deletes batches of `batch_revisions` (`--compaction-batch-limit`) and sleeps for
-    /// `sleep_interval` (`--compaction-sleep-interval`) between them.
+    /// Runs the compaction thread. Deletes batches of `batch_revisions`
+    /// (`--compaction-batch-limit`) and sleeps for `sleep_interval`
+    /// (`--compaction-sleep-interval`) between them.
     pub fn run(
         &self,
         reader: impl Fn() -> Arc<Reader>,
@@ -132,8 +141,8 @@ impl Compaction {
             for step in 1_usize.. {
                 let step_started = Instant::now();
                 let reader = reader();
-                // Read the compact revision once, so that this step deletes no revisions for a newer compaction that
-                // has not been hashed yet.
+                // Read the compact revision once, so that this step deletes no revisions for a
+                // newer compaction that has not been hashed yet.
                 let max_revision = reader.compact_revision();
                 let hash_result = self.hash_up_to(&reader, max_revision);
                 let delete = || reader.collect_garbage_step_up_to(max_revision, step_revisions);

@@ -6,8 +6,8 @@
 //!                     └──── reads ────► State ◄──── Batch ───────────┘
 //! ```
 //!
-//! [`State`] is the state machine, and [`Keyspace`] serves requests on top of it. Membership, sockets and files are
-//! handled by the member that hosts the keyspace.
+//! [`State`] is the state machine, and [`Keyspace`] serves requests on top of it. Membership,
+//! sockets and files are handled by the member that hosts the keyspace.
 
 pub mod alarms;
 pub mod auth;
@@ -55,8 +55,8 @@ use self::read_latency::ReadLatency;
 use self::space::QuotaUsage;
 pub use self::state::{Batch, State, StateOptions, WrittenBatch};
 
-/// With the `PriorityRequest` feature gate, lease revocations are accepted until the apply backlog reaches this many
-/// entries.
+/// With the `PriorityRequest` feature gate, lease revocations are accepted until the apply backlog
+/// reaches this many entries.
 const PRIORITY_BACKLOG_ENTRIES_MAX: u64 = 2 * APPLY_BACKLOG_ENTRIES_MAX;
 
 /// The result of applying a command.
@@ -75,7 +75,8 @@ pub enum CommandOutput {
     MirrorBatch(Result<(), MirrorError>),
     /// Whether a step of a cutover (see [`mirror`]) took effect.
     Cutover(bool),
-    /// Not applied: a cutover or rollback changed the authoritative cluster after the request was proposed.
+    /// Not applied: a cutover or rollback changed the authoritative cluster after the request was
+    /// proposed.
     AuthorityChanged,
     /// The command was empty.
     Done,
@@ -86,9 +87,11 @@ pub enum CommandOutput {
 pub struct KeyspaceOptions {
     /// The minimum lease TTL in seconds.
     pub lease_ttl_min: i64,
-    /// The `FastLeaseKeepAlive` feature gate. Without it, a renewal waits until all committed entries are applied.
+    /// The `FastLeaseKeepAlive` feature gate. Without it, a renewal waits until all committed
+    /// entries are applied.
     pub fast_keep_alive: bool,
-    /// The `PriorityRequest` feature gate. With it, an overloaded member still accepts lease revocations.
+    /// The `PriorityRequest` feature gate. With it, an overloaded member still accepts lease
+    /// revocations.
     pub prioritize_revokes: bool,
     /// `--max-txn-ops`.
     pub txn_operations_max: usize,
@@ -196,7 +199,8 @@ impl Keyspace {
         &self.read_latency
     }
 
-    /// Sets the client for the source cluster, which this keyspace mirrors. Only the first call has an effect.
+    /// Sets the client for the source cluster, which this keyspace mirrors. Only the first call has
+    /// an effect.
     pub fn set_source(&self, source: Arc<dyn Source>) {
         let _ = self.source.set(source);
     }
@@ -230,17 +234,21 @@ impl Keyspace {
         });
     }
 
-    /// Proposes a request, waits until it is applied, and returns the result. Permissions are checked at apply time.
+    /// Proposes a request, waits until it is applied, and returns the result. Permissions are
+    /// checked at apply time.
     ///
     /// # Errors
-    /// The request's own etcd error, or a proposal error: `too many requests` (back off and retry), `invalid auth
-    /// token`, `request is too large` or `request timed out`. After a timeout, the outcome is unknown.
+    /// The request's own etcd error, or a proposal error: `too many requests` (back off and retry),
+    /// `invalid auth token`, `request is too large` or `request timed out`. After a timeout,
+    /// the outcome is unknown.
     pub async fn propose<P: Proposal>(
         &self,
         proposal: P,
         credentials: &Credentials,
     ) -> Result<P::Response, RequestError> {
-        self.execute(proposal.into_request(), credentials).await.map(P::extract_response)
+        self.execute(proposal.into_request(), credentials)
+            .await
+            .map(P::extract_response)
     }
 
     /// Proposes a request to this cluster's own log, even while mirroring.
@@ -263,7 +271,9 @@ impl Keyspace {
         let kind = metrics::request_kind(&request);
         let started = Instant::now();
         let result = self.submit(request, credentials, started).await;
-        METRICS.request_duration.observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
+        METRICS
+            .request_duration
+            .observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
         Ok(result??)
     }
 
@@ -279,14 +289,17 @@ impl Keyspace {
             None => ("", 0),
         };
         let pending = self.state.pending.register();
-        let command = self.replication.encode(request, &pending, username, auth_revision)?;
+        let command = self
+            .replication
+            .encode(request, &pending, username, auth_revision)?;
         self.replication.submit(command, pending, started).await
     }
 
     /// Hashes this member's keys at `revision`, or at the current revision for 0.
     ///
     /// # Errors
-    /// `Compacted` or `FutureRev` if the revision is not readable, or a storage error. Return it to the client.
+    /// `Compacted` or `FutureRev` if the revision is not readable, or a storage error. Return it to
+    /// the client.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
         let reader = self.reader();
         let work = tokio::task::spawn_blocking(move || reader.hash_kv(revision));
@@ -303,11 +316,12 @@ impl Keyspace {
         }
     }
 
-    /// Raises this member's NOSPACE alarm if `cost` more bytes would reach the storage quota. Returns whether the store
-    /// is full.
+    /// Raises this member's NOSPACE alarm if `cost` more bytes would reach the storage quota.
+    /// Returns whether the store is full.
     ///
-    /// The alarm blocks writes on the whole cluster, and a member that is replaying old entries may be over quota only
-    /// temporarily. So the member first catches up and finishes any pending compaction.
+    /// The alarm blocks writes on the whole cluster, and a member that is replaying old entries may
+    /// be over quota only temporarily. So the member first catches up and finishes any pending
+    /// compaction.
     ///
     /// # Errors
     /// `request timed out` while the member is catching up, or a proposal error. Retrying is safe.
@@ -330,7 +344,9 @@ impl Keyspace {
             "quota-size-bytes" = self.state.space.quota_bytes(),
             "the store is full: raising the NOSPACE alarm"
         );
-        self.raise_alarm(AlarmType::Nospace, member).await.map(|()| true)
+        self.raise_alarm(AlarmType::Nospace, member)
+            .await
+            .map(|()| true)
     }
 
     /// Raises an alarm for a member, or for the whole cluster if `member` is 0. Idempotent.

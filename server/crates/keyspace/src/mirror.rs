@@ -1,13 +1,16 @@
-//! Tracks which cluster is authoritative (commits the writes) in a live migration: this one, or the source it mirrors.
+//! Tracks which cluster is authoritative (commits the writes) in a live migration: this one, or the
+//! source it mirrors.
 //!
 //! ```text
 //! MIRRORING    ⇄  CUTTING_OVER  ⇄  AUTHORITATIVE
 //! (the source)    (writes wait)    (this cluster)
 //! ```
 //!
-//! A cutover goes from left to right, a rollback from right to left. A cluster that never mirrored is authoritative.
+//! A cutover goes from left to right, a rollback from right to left. A cluster that never mirrored
+//! is authoritative.
 //!
-//! While the source is authoritative, its changes pass through this cluster's log as [`MirrorBatch`] commands.
+//! While the source is authoritative, its changes pass through this cluster's log as
+//! [`MirrorBatch`] commands.
 
 mod direct_writers;
 mod stall;
@@ -43,7 +46,10 @@ pub const ENDPOINT_PROBLEM_PREFIX: &str = "mirror endpoints: ";
 
 /// The initial `meta` row of a newly seeded mirror. `term` is the source cluster's Raft term.
 pub fn initial_row(term: u64) -> (Bytes, Bytes) {
-    let record = MirrorState { term, ..MirrorState::default() };
+    let record = MirrorState {
+        term,
+        ..MirrorState::default()
+    };
     let key = Bytes::from_static(MIRROR_ROW);
     (key, record.encode_to_vec().into())
 }
@@ -51,7 +57,8 @@ pub fn initial_row(term: u64) -> (Bytes, Bytes) {
 /// The replicated mirroring state. Written by the apply thread, read by any thread.
 pub struct MirrorTracker {
     record: ArcSwap<Option<MirrorState>>,
-    /// Whether the source cluster is authoritative. Cached from `record`, so that a request needs only one atomic load.
+    /// Whether the source cluster is authoritative. Cached from `record`, so that a request needs
+    /// only one atomic load.
     is_mirroring: AtomicBool,
     /// Whether this cluster is authoritative and no rollback is in progress.
     is_authoritative: AtomicBool,
@@ -59,12 +66,14 @@ pub struct MirrorTracker {
     /// The latest source revision that is visible to readers.
     visible_revision: watch::Sender<i64>,
     direct_writers: Mutex<DirectWriteDetector>,
-    /// Revisions of the writes that this member has forwarded to the source, but not yet reported to the other members.
+    /// Revisions of the writes that this member has forwarded to the source, but not yet reported
+    /// to the other members.
     pub(crate) forwarded: Mutex<Vec<i64>>,
     stall_detector: StallDetector,
     /// The member that most recently offered to become leader because it can reach the source.
     leader_candidate: watch::Sender<MemberId>,
-    /// The source endpoint that members should try last because it is busy computing a hash. Empty if there is none.
+    /// The source endpoint that members should try last because it is busy computing a hash. Empty
+    /// if there is none.
     busy_endpoint: ArcSwap<String>,
     /// The last log index at startup. Health reports up to this index are stale, and are ignored.
     startup_index: Option<LogIndex>,
@@ -108,11 +117,14 @@ impl MirrorTracker {
 
     fn replace(&self, record: Option<MirrorState>) {
         let is_mirroring = record.as_ref().is_some_and(is_source_authoritative);
-        let is_authoritative =
-            matches!(record.as_ref().map(MirrorState::stage), None | Some(Stage::Authoritative));
+        let is_authoritative = matches!(
+            record.as_ref().map(MirrorState::stage),
+            None | Some(Stage::Authoritative)
+        );
         self.record.store(Arc::new(record));
         self.is_mirroring.store(is_mirroring, Ordering::Release);
-        self.is_authoritative.store(is_authoritative, Ordering::Release);
+        self.is_authoritative
+            .store(is_authoritative, Ordering::Release);
         if !is_mirroring {
             // A rollback leads to another source.
             self.stall_detector.record_endpoint_check(None);
@@ -126,21 +138,26 @@ impl MirrorTracker {
         self.stall_detector.stall()
     }
 
-    /// Marks the mirror as stalled if the leader's last health report has expired. Call this periodically.
+    /// Marks the mirror as stalled if the leader's last health report has expired. Call this
+    /// periodically.
     pub fn check_for_stall(&self) {
         let record = self.record.load();
-        self.stall_detector.evaluate(record.as_ref().as_ref(), std::time::Instant::now());
+        self.stall_detector
+            .evaluate(record.as_ref().as_ref(), std::time::Instant::now());
     }
 
     /// Records the result of a check of this member's `--mirror-endpoints`.
     pub fn set_endpoint_problem(&self, problem: Option<EndpointProblem>) {
-        self.stall_detector.record_endpoint_check(Some(problem.map_or(Ok(()), Err)));
+        self.stall_detector
+            .record_endpoint_check(Some(problem.map_or(Ok(()), Err)));
         self.check_for_stall();
     }
 
     /// What is wrong with this member's `--mirror-endpoints`. `None` unless it is mirroring.
     pub fn endpoint_problem(&self) -> Option<EndpointProblem> {
-        self.is_mirroring().then(|| self.stall_detector.endpoint_problem()).flatten()
+        self.is_mirroring()
+            .then(|| self.stall_detector.endpoint_problem())
+            .flatten()
     }
 
     /// Subscribes to leadership transfer requests from members that can reach the source.
@@ -173,8 +190,9 @@ impl MirrorTracker {
         self.record.load().as_ref().as_ref().map(MirrorState::stage)
     }
 
-    /// Maps the local Raft term to the term in response headers, which must never decrease for the same cluster id. A
-    /// mirror adopts the source's cluster id, and some clients would reject it if it reported a lower term.
+    /// Maps the local Raft term to the term in response headers, which must never decrease for the
+    /// same cluster id. A mirror adopts the source's cluster id, and some clients would reject
+    /// it if it reported a lower term.
     pub fn term(&self, Term(local_term): Term) -> u64 {
         match &**self.record.load() {
             None => local_term,
@@ -206,11 +224,17 @@ impl MirrorTracker {
     pub fn publish(&self, revision: i64) {
         let record = self.record.load();
         let Some(record) = &**record else { return };
-        let visible = if is_source_authoritative(record) { revision } else { record.last_revision };
-        self.visible_revision.send_if_modified(|old| std::mem::replace(old, visible) != visible);
+        let visible = if is_source_authoritative(record) {
+            revision
+        } else {
+            record.last_revision
+        };
+        self.visible_revision
+            .send_if_modified(|old| std::mem::replace(old, visible) != visible);
     }
 
-    /// Waits until a source revision is visible. Returns false if it never will be, because the cutover came first.
+    /// Waits until a source revision is visible. Returns false if it never will be, because the
+    /// cutover came first.
     pub async fn wait_for_revision(&self, revision: i64) -> bool {
         let mut visible_revision = self.visible_revision.subscribe();
         let is_past_cutover = || {
@@ -224,23 +248,27 @@ impl MirrorTracker {
         }
     }
 
-    /// The last write that bypassed this cluster and went directly to the source, if within the past minute.
+    /// The last write that bypassed this cluster and went directly to the source, if within the
+    /// past minute.
     pub fn last_direct_write(&self) -> Option<DirectWrite> {
         self.direct_writers.lock().last(std::time::Instant::now())
     }
 
-    /// Takes the revisions that this member has forwarded since the last call, to report them to the other members.
+    /// Takes the revisions that this member has forwarded since the last call, to report them to
+    /// the other members.
     pub fn take_forwarded(&self) -> Vec<i64> {
         std::mem::take(&mut *self.forwarded.lock())
     }
 
-    /// Records the mirrored revisions, each with one of its keys, and the revisions that members have forwarded.
+    /// Records the mirrored revisions, each with one of its keys, and the revisions that members
+    /// have forwarded.
     pub(crate) fn record_changes(&self, mirrored: &[(i64, Bytes)], forwarded: &[i64]) {
         let now = std::time::Instant::now();
         self.direct_writers.lock().record(mirrored, forwarded, now);
     }
 
-    /// Applies the health report, busy endpoint and leadership transfer request of the entry at `index`.
+    /// Applies the health report, busy endpoint and leadership transfer request of the entry at
+    /// `index`.
     pub(crate) fn record_status(
         &self,
         applier: &mut Applier,
@@ -248,25 +276,35 @@ impl MirrorTracker {
         index: LogIndex,
     ) {
         if batch.candidate != 0 {
-            self.leader_candidate.send_replace(MemberId(batch.candidate));
+            self.leader_candidate
+                .send_replace(MemberId(batch.candidate));
         }
         if let Some(endpoint) = &batch.busy_endpoint {
             self.busy_endpoint.store(Arc::new(endpoint.clone()));
         }
-        let Some(MirrorHealth { problem, is_permanent }) = &batch.health else {
+        let Some(MirrorHealth {
+            problem,
+            is_permanent,
+        }) = &batch.health
+        else {
             return;
         };
         if *is_permanent && let Some(record) = self.record() {
             let permanent_error = problem.clone();
-            let record = MirrorState { permanent_error, ..record };
+            let record = MirrorState {
+                permanent_error,
+                ..record
+            };
             self.write(applier, record);
         } else if Some(index) > self.startup_index {
-            self.stall_detector.record_report(problem.clone(), std::time::Instant::now());
+            self.stall_detector
+                .record_report(problem.clone(), std::time::Instant::now());
             self.check_for_stall();
         }
     }
 
-    /// Records whether individual auth changes were replayed here since the last full copy of users and roles.
+    /// Records whether individual auth changes were replayed here since the last full copy of users
+    /// and roles.
     pub(crate) fn set_replayed_auth_changes(
         &self,
         applier: &mut Applier,
@@ -275,7 +313,10 @@ impl MirrorTracker {
         if let Some(record) = self.record()
             && record.replayed_auth_changes != replayed_auth_changes
         {
-            let record = MirrorState { replayed_auth_changes, ..record };
+            let record = MirrorState {
+                replayed_auth_changes,
+                ..record
+            };
             self.write(applier, record);
         }
     }
@@ -289,14 +330,16 @@ impl MirrorTracker {
         }
     }
 
-    /// Applies a cutover step from an entry of term `own_term`. Returns false if the step is out of order and ignored.
+    /// Applies a cutover step from an entry of term `own_term`. Returns false if the step is out of
+    /// order and ignored.
     pub(crate) fn apply(&self, applier: &mut Applier, step: &CutoverStep, own_term: Term) -> bool {
         let mut record = match self.record() {
             Some(record) => record,
             // A rollback is allowed even if this cluster has never been a mirror.
-            None if step.is_rollback => {
-                MirrorState { stage: Stage::Authoritative as i32, ..MirrorState::default() }
-            }
+            None if step.is_rollback => MirrorState {
+                stage: Stage::Authoritative as i32,
+                ..MirrorState::default()
+            },
             None => return false,
         };
         let is_valid_transition = match (record.stage(), step.step()) {
@@ -312,7 +355,8 @@ impl MirrorTracker {
             return false;
         }
         if step.step() == Step::Begin {
-            // Save the term that response headers have reported so far, so that clients never see a lower one.
+            // Save the term that response headers have reported so far, so that clients never see a
+            // lower one.
             record.term = self.term(own_term);
             record.own_term = own_term.0;
             record.cutover_id = step.cutover_id;
@@ -333,9 +377,10 @@ impl MirrorTracker {
                 Stage::Authoritative => step.last_revision,
                 _ => 0,
             };
-            // Both clusters are in sync at this point, so record a healthy report now instead of waiting for the leader
-            // to send one.
-            self.stall_detector.record_report(String::new(), std::time::Instant::now());
+            // Both clusters are in sync at this point, so record a healthy report now instead of
+            // waiting for the leader to send one.
+            self.stall_detector
+                .record_report(String::new(), std::time::Instant::now());
         }
         tracing::info!(
             stage = record.stage().as_str_name(),
@@ -362,9 +407,13 @@ fn is_source_authoritative(record: &MirrorState) -> bool {
     }
 }
 
-/// Whether a mirror forwards this request to the source. A mirror verifies passwords and issues auth tokens itself.
+/// Whether a mirror forwards this request to the source. A mirror verifies passwords and issues
+/// auth tokens itself.
 pub(crate) fn is_handled_by_source(request: &Request) -> bool {
-    !matches!(request, Request::Authenticate(_) | Request::MirrorBatch(_) | Request::CutoverStep(_))
+    !matches!(
+        request,
+        Request::Authenticate(_) | Request::MirrorBatch(_) | Request::CutoverStep(_)
+    )
 }
 
 impl Keyspace {
@@ -376,11 +425,12 @@ impl Keyspace {
         }
     }
 
-    /// Waits until the mirror is keeping up or this cluster is authoritative. A forwarded write completes only once it
-    /// has been mirrored back from the source, which a stall prevents.
+    /// Waits until the mirror is keeping up or this cluster is authoritative. A forwarded write
+    /// completes only once it has been mirrored back from the source, which a stall prevents.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] if the stall is permanent or outlasts the request timeout. Safe to retry.
+    /// [`RequestError::Unavailable`] if the stall is permanent or outlasts the request timeout.
+    /// Safe to retry.
     pub async fn wait_for_catch_up(&self) -> Result<(), RequestError> {
         let mirror = &self.state.mirror;
         let mut stall = mirror.stall_detector.watch();
@@ -394,7 +444,8 @@ impl Keyspace {
         }
     }
 
-    /// Resolves once the mirror has been stalled for the timeout after which a member reports `no leader`.
+    /// Resolves once the mirror has been stalled for the timeout after which a member reports `no
+    /// leader`.
     pub fn wait_for_stall(&self) -> impl Future<Output = ()> + Send + use<> {
         let timeout = LEADERLESS_ELECTIONS_MAX * self.replication.election_timeout();
         let mut stall = self.state.mirror.stall_detector.watch();

@@ -1,7 +1,7 @@
 //! The storage quota (`--quota-backend-bytes`).
 //!
-//! The quota limits the store's logical size, so a compaction makes room without a defragmentation. A request's *cost*
-//! is the number of bytes that it is expected to add, estimated as in etcd.
+//! The quota limits the store's logical size, so a compaction makes room without a defragmentation.
+//! A request's *cost* is the number of bytes that it is expected to add, estimated as in etcd.
 
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
@@ -36,12 +36,18 @@ mod tests {
     use super::*;
 
     fn operation(request: request_op::Request) -> RequestOp {
-        RequestOp { request: Some(request) }
+        RequestOp {
+            request: Some(request),
+        }
     }
 
     #[test]
     fn costs_match_etcd() {
-        let put = PutRequest { key: "key".into(), value: "value".into(), ..PutRequest::default() };
+        let put = PutRequest {
+            key: "key".into(),
+            value: "value".into(),
+            ..PutRequest::default()
+        };
         assert_eq!(put_cost(&put), 264);
         assert_eq!(txn_cost(&TxnRequest::default()), 0);
         let read = operation(request_op::Request::RequestRange(RangeRequest::default()));

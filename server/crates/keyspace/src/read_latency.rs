@@ -10,8 +10,9 @@ const WINDOW_READS: u64 = 64;
 
 /// An exponential moving average of point read latency.
 ///
-/// A runtime thread must not block on the disk, but handing a read to the blocking pool costs more than a cached read.
-/// So reads run inline while the average is low, and on the blocking pool otherwise.
+/// A runtime thread must not block on the disk, but handing a read to the blocking pool costs more
+/// than a cached read. So reads run inline while the average is low, and on the blocking pool
+/// otherwise.
 #[derive(Debug, Default)]
 pub struct ReadLatency {
     average_nanoseconds: AtomicU64,

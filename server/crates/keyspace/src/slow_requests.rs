@@ -1,5 +1,5 @@
-//! Logs slow requests in etcd's format (`--warning-apply-duration`, `--warning-unary-request-duration`). Values and
-//! passwords are replaced by their sizes.
+//! Logs slow requests in etcd's format (`--warning-apply-duration`,
+//! `--warning-unary-request-duration`). Values and passwords are replaced by their sizes.
 
 use std::any::Any;
 use std::fmt::Write as _;
@@ -45,7 +45,14 @@ pub fn warn_slow_range(
     let request = format_message("etcdserverpb.RangeRequest", request);
     let (count, size) = (response.kvs.len(), response.encoded_len());
     let response = format!("range_response_count:{count} size:{size}");
-    warn(took, expected, "read-only range ", &request, &response, None);
+    warn(
+        took,
+        expected,
+        "read-only range ",
+        &request,
+        &response,
+        None,
+    );
 }
 
 /// Logs a read-only transaction that took longer than `expected`.
@@ -91,19 +98,23 @@ pub struct RequestExcerpt {
 impl RequestExcerpt {
     const BYTES_MAX: usize = 16 * 1024;
 
-    /// Copies only the start of a large request, so that its buffer can be freed once the command is encoded.
+    /// Copies only the start of a large request, so that its buffer can be freed once the command
+    /// is encoded.
     pub fn new(request: Bytes) -> Self {
         let request_bytes = request.len();
         let head = match request.get(..Self::BYTES_MAX) {
             None => request,
             Some(head) => Bytes::copy_from_slice(head),
         };
-        Self { head, request_bytes }
+        Self {
+            head,
+            request_bytes,
+        }
     }
 }
 
-/// Logs a slow unary call. `request` is `None` if it was not retained. `response` is `None` if the call failed or its
-/// response is not available.
+/// Logs a slow unary call. `request` is `None` if it was not retained. `response` is `None` if the
+/// call failed or its response is not available.
 #[cold]
 pub fn warn_slow_unary<A: Message + 'static>(
     path: &str,
@@ -112,8 +123,10 @@ pub fn warn_slow_unary<A: Message + 'static>(
     request: Option<&RequestExcerpt>,
     response: Option<&A>,
 ) {
-    let remote =
-        remote.map_or_else(|| "No remote client info.".to_owned(), |address| address.to_string());
+    let remote = remote.map_or_else(
+        || "No remote client info.".to_owned(),
+        |address| address.to_string(),
+    );
     let started = SystemTime::now().checked_sub(took);
     let [request_count, response_count] = response.map_or([-1; 2], |response| counts(response));
     let content = request.and_then(|request| {
@@ -163,7 +176,8 @@ fn format_message(name: &str, message: &impl Message) -> String {
     format_encoded(descriptors::message(name), &message.encode_to_vec())
 }
 
-/// Formats the fields that are set: `key:"a" lease:7`. If `encoded` is truncated, the cut-off field is omitted.
+/// Formats the fields that are set: `key:"a" lease:7`. If `encoded` is truncated, the cut-off field
+/// is omitted.
 pub fn format_encoded(descriptor: MessageDescriptor, encoded: &[u8]) -> String {
     let mut message = DynamicMessage::new(descriptor);
     let is_complete = message.merge(encoded).is_ok();
@@ -240,7 +254,9 @@ mod tests {
                 target_union: Some(TargetUnion::Value("secret".into())),
                 ..Compare::default()
             }],
-            success: vec![RequestOp { request: Some(Operation::RequestPut(put(b"secret"))) }],
+            success: vec![RequestOp {
+                request: Some(Operation::RequestPut(put(b"secret"))),
+            }],
             ..TxnRequest::default()
         };
         let command = Command {
@@ -263,12 +279,18 @@ mod tests {
         assert!(request.is_unique());
         assert_eq!(excerpt.request_bytes, request.len());
         let descriptor = descriptors::message("etcdserverpb.PutRequest");
-        assert_eq!(format_encoded(descriptor, &excerpt.head), r#"key:"key\001" …"#);
+        assert_eq!(
+            format_encoded(descriptor, &excerpt.head),
+            r#"key:"key\001" …"#
+        );
     }
 
     #[test]
     fn response_counts_match_etcd() {
-        let range = RangeResponse { count: 3, ..RangeResponse::default() };
+        let range = RangeResponse {
+            count: 3,
+            ..RangeResponse::default()
+        };
         assert_eq!(counts(&range), [0, 3]);
         assert_eq!(counts(&PutResponse::default()), [1, 0]);
     }
@@ -276,7 +298,12 @@ mod tests {
     #[test]
     fn every_kind_of_read_can_be_logged() {
         let took = Duration::from_secs(1);
-        warn_slow_range(took, took, &RangeRequest::default(), &RangeResponse::default());
+        warn_slow_range(
+            took,
+            took,
+            &RangeRequest::default(),
+            &RangeResponse::default(),
+        );
         warn_slow_read_only_txn(took, took, &TxnRequest::default(), &TxnResponse::default());
     }
 }

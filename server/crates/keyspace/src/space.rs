@@ -1,4 +1,5 @@
-//! Tracks how much of the storage quota is used. A request checks the usage with one relaxed atomic load.
+//! Tracks how much of the storage quota is used. A request checks the usage with one relaxed atomic
+//! load.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -11,18 +12,21 @@ pub struct QuotaUsage {
     quota_bytes: Option<u64>,
     used_bytes: AtomicU64,
     over_quota: Notify,
-    /// Whether this member's disk is nearly full and no reserve file is left. The reserve file is a placeholder that
-    /// the member deletes to free space.
+    /// Whether this member's disk is nearly full and no reserve file is left. The reserve file is
+    /// a placeholder that the member deletes to free space.
     pub disk_is_low: AtomicBool,
-    /// Whether `disk_is_low` is set, and too few reachable voters have enough disk space to form a quorum. This member
-    /// then rejects puts.
+    /// Whether `disk_is_low` is set, and too few reachable voters have enough disk space to form a
+    /// quorum. This member then rejects puts.
     pub quorum_lacks_space: AtomicBool,
 }
 
 impl QuotaUsage {
     /// Creates a tracker for this quota. `None` means unlimited.
     pub fn new(quota_bytes: Option<u64>) -> Self {
-        Self { quota_bytes, ..Self::default() }
+        Self {
+            quota_bytes,
+            ..Self::default()
+        }
     }
 
     /// The quota in bytes, or `None` if unlimited.
@@ -40,15 +44,17 @@ impl QuotaUsage {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the store stays strictly below the quota if it grows by `cost` bytes. etcd uses the same rule.
+    /// Whether the store stays strictly below the quota if it grows by `cost` bytes. etcd uses the
+    /// same rule.
     pub fn has_room_for(&self, cost: u64) -> bool {
         self.quota_bytes.is_none_or(|quota| {
             self.used_bytes.load(Ordering::Relaxed).saturating_add(cost) < quota
         })
     }
 
-    /// Requests the NOSPACE alarm if the store has reached the quota. This can happen although each request is checked
-    /// before it is proposed: other members may have a larger quota, and concurrent requests are checked independently.
+    /// Requests the NOSPACE alarm if the store has reached the quota. This can happen although each
+    /// request is checked before it is proposed: other members may have a larger quota, and
+    /// concurrent requests are checked independently.
     pub fn report_if_over_quota(&self) {
         if !self.has_room_for(0) {
             self.over_quota.notify_one();

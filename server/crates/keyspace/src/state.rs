@@ -48,8 +48,9 @@ pub struct StateOptions {
 
 /// A keyspace's state machine.
 ///
-/// A batch of applied commands is *published* (made visible) in this order: storage, auth, quota, leases, watch hub,
-/// responses. So once a client has the response to its put, it can read and watch the change.
+/// A batch of applied commands is *published* (made visible) in this order: storage, auth, quota,
+/// leases, watch hub, responses. So once a client has the response to its put, it can read and
+/// watch the change.
 pub struct State {
     applier: Mutex<Applier>,
     reader: ArcSwap<Reader>,
@@ -75,8 +76,8 @@ pub struct State {
 }
 
 impl State {
-    /// Opens the state stored in `engine`. `startup_index` is the last log index at startup: entries up to it may be
-    /// applied again.
+    /// Opens the state stored in `engine`. `startup_index` is the last log index at startup:
+    /// entries up to it may be applied again.
     ///
     /// # Errors
     /// [`EngineError`] if a read fails or a row is corrupt. The member must stop.
@@ -127,7 +128,13 @@ impl State {
         on_fatal_error: impl Fn(String),
     ) {
         let (reader, update_size) = (|| self.reader(), || self.update_size());
-        self.compaction.run(reader, update_size, batch_revisions, sleep_interval, on_fatal_error);
+        self.compaction.run(
+            reader,
+            update_size,
+            batch_revisions,
+            sleep_interval,
+            on_fatal_error,
+        );
     }
 
     /// Updates the quota usage. Call this whenever the logical size changes.
@@ -202,8 +209,8 @@ impl<'a> Batch<'a> {
         &mut self.applier
     }
 
-    /// Executes the command of the entry at `index` and `term`. Set `is_local` if this member received the request.
-    /// Returns the error with which the command was rejected, if any.
+    /// Executes the command of the entry at `index` and `term`. Set `is_local` if this member
+    /// received the request. Returns the error with which the command was rejected, if any.
     ///
     /// # Errors
     /// [`EngineError`] if storage fails. The member must stop.
@@ -214,13 +221,15 @@ impl<'a> Batch<'a> {
         index: LogIndex,
         is_local: bool,
     ) -> Result<Option<EtcdError>, EngineError> {
-        // A request is added to `pending` before it is proposed. If it is not there, it was cancelled or predates a
-        // restart.
+        // A request is added to `pending` before it is proposed. If it is not there, it was
+        // cancelled or predates a restart.
         let is_awaited = is_local && self.state.pending.contains(command.request_id);
         let applied = self.apply(command, term, index, is_awaited)?;
         let revision = self.applier.compact_revision();
         if revision != self.compact_revision {
-            self.state.compaction.queue_hash(self.compact_revision, revision);
+            self.state
+                .compaction
+                .queue_hash(self.compact_revision, revision);
             self.compact_revision = revision;
             self.has_compaction = true;
         }
@@ -243,7 +252,8 @@ impl<'a> Batch<'a> {
         };
         let mirror = &self.state.mirror;
         if !mirror.is_authoritative() && is_handled_by_source(request) {
-            // The command was in flight when a live migration began to roll back to the source cluster.
+            // The command was in flight when a live migration began to roll back to the source
+            // cluster.
             return Ok(Ok(CommandOutput::AuthorityChanged));
         }
         if let Some(rejection) = self.state.alarms.rejection(request) {
@@ -267,8 +277,9 @@ impl<'a> Batch<'a> {
                 let mirror = &self.state.mirror;
                 let took_effect = mirror.apply(&mut self.applier, step, term);
                 if took_effect && step.step() == Step::Commit && mirror.is_mirroring() {
-                    // A rollback has completed, so the source cluster now expires the leases. Reloading them from the
-                    // store stops this member from expiring them.
+                    // A rollback has completed, so the source cluster now expires the leases.
+                    // Reloading them from the store stops this member from
+                    // expiring them.
                     self.state.leases.load(&self.state.reader())?;
                 }
                 return Ok(Ok(CommandOutput::Cutover(took_effect)));
@@ -296,7 +307,8 @@ impl<'a> Batch<'a> {
         // These changes were in flight when this cluster became authoritative.
         if !self.state.mirror.is_mirroring() {
             if self.state.mirror.is_authoritative() && !batch.granted_leases.is_empty() {
-                // Apply the lease grants anyway, because the source has already acknowledged them to a client.
+                // Apply the lease grants anyway, because the source has already acknowledged them
+                // to a client.
                 let late_grants = MirrorBatch {
                     granted_leases: batch.granted_leases.clone(),
                     ..MirrorBatch::default()
@@ -333,9 +345,12 @@ impl<'a> Batch<'a> {
     /// [`EngineError`] if the write fails. The member must stop.
     pub fn commit(mut self) -> Result<WrittenBatch<'a>, EngineError> {
         let started = Instant::now();
-        self.applier.load_omitted_events(|range| self.state.hub.is_watched(range))?;
+        self.applier
+            .load_omitted_events(|range| self.state.hub.is_watched(range))?;
         let committed = self.applier.commit()?;
-        METRICS.engine_commit.observe(started.elapsed().as_secs_f64());
+        METRICS
+            .engine_commit
+            .observe(started.elapsed().as_secs_f64());
         if committed.counts_rebuilt {
             tracing::warn!(
                 revision = committed.revision,
@@ -366,7 +381,13 @@ pub struct WrittenBatch<'a> {
 impl WrittenBatch<'_> {
     /// Makes the batch visible to readers and watchers, and completes the waiting requests.
     pub fn publish(self) {
-        let Self { state, committed, auth, has_compaction, results } = self;
+        let Self {
+            state,
+            committed,
+            auth,
+            has_compaction,
+            results,
+        } = self;
         state.auth.publish(auth);
         state.update_size();
         let may_have_grown = !committed.events.is_empty() || !committed.lease_changes.is_empty();

@@ -10,14 +10,15 @@ use crate::limits::{
     CHECKPOINT_INTERVAL, PENDING_REVOKES_MAX, REVOKES_PER_SECOND, revoke_retry_interval,
 };
 
-/// A new leader schedules at most this many expiries per second, leaving the rest of the rate limit for other leases.
+/// A new leader schedules at most this many expiries per second, leaving the rest of the rate limit
+/// for other leases.
 const NEW_LEADER_REVOKES_PER_SECOND: usize = REVOKES_PER_SECOND as usize * 3 / 4;
 
 /// The burst size of the revoke rate limit. Matches etcd, which revokes one batch every 500 ms.
 const REVOKE_BURST: u32 = REVOKES_PER_SECOND / 2;
 
-/// A heap is purged of stale entries when its length exceeds twice the number of leases plus this margin. Without the
-/// purge, granting and revoking a long lease in a loop would leak memory.
+/// A heap is purged of stale entries when its length exceeds twice the number of leases plus this
+/// margin. Without the purge, granting and revoking a long lease in a loop would leak memory.
 const STALE_ENTRIES_MARGIN: usize = 4096;
 
 const NANOS_PER_REVOKE: u64 = 1_000_000_000 / REVOKES_PER_SECOND as u64;
@@ -25,9 +26,11 @@ const NANOS_PER_REVOKE: u64 = 1_000_000_000 / REVOKES_PER_SECOND as u64;
 /// Options of an [`ExpiryQueue`].
 #[derive(Clone, Debug)]
 pub struct ExpiryOptions {
-    /// Whether remaining TTLs are checkpointed: etcd's `LeaseCheckpoint` feature gate, off by default.
+    /// Whether remaining TTLs are checkpointed: etcd's `LeaseCheckpoint` feature gate, off by
+    /// default.
     pub checkpoints: bool,
-    /// The timeout after which an in-flight revocation is retried; see [`revoke_retry_interval`]. Default 7 s.
+    /// The timeout after which an in-flight revocation is retried; see [`revoke_retry_interval`].
+    /// Default 7 s.
     pub revoke_retry: Duration,
     /// The maximum number of revocations in flight. Default [`PENDING_REVOKES_MAX`].
     pub pending_revokes_max: usize,
@@ -62,8 +65,9 @@ pub enum Renewal {
         /// The granted TTL in seconds, to return to the client.
         ttl: i64,
     },
-    /// Not renewed yet: a later leader would restore the lease's checkpointed TTL, and so undo the renewal. Propose a
-    /// checkpoint with a remaining TTL of 0, and renew again once that checkpoint is applied.
+    /// Not renewed yet: a later leader would restore the lease's checkpointed TTL, and so undo the
+    /// renewal. Propose a checkpoint with a remaining TTL of 0, and renew again once that
+    /// checkpoint is applied.
     ClearCheckpointFirst,
 }
 
@@ -110,15 +114,19 @@ struct Lease {
     retry_at: Option<Duration>,
     /// A revocation was proposed in this term. It may still commit, even if the proposal failed.
     is_expired: bool,
-    /// A heap entry is stale unless its `generation` equals this number. Stale entries come from an earlier lease with
-    /// the same id, or from before a failed revocation.
+    /// A heap entry is stale unless its `generation` equals this number. Stale entries come from
+    /// an earlier lease with the same id, or from before a failed revocation.
     generation: u64,
     checkpoint_scheduled: bool,
 }
 
 impl Lease {
     fn time_to_live(&self) -> Duration {
-        let seconds = if self.remaining_ttl > 0 { self.remaining_ttl } else { self.granted_ttl };
+        let seconds = if self.remaining_ttl > 0 {
+            self.remaining_ttl
+        } else {
+            self.granted_ttl
+        };
         Duration::from_secs(seconds.try_into().unwrap_or(0))
     }
 }
@@ -133,10 +141,12 @@ struct Entry {
 
 /// Tracks the deadlines of all leases.
 ///
-/// Every member has one, fed by the apply thread. Leases expire only while it is *primary*: on the leader, between
-/// [`promote`](Self::promote) and [`demote`](Self::demote). `now` is monotonic time since any fixed point.
+/// Every member has one, fed by the apply thread. Leases expire only while it is *primary*: on the
+/// leader, between [`promote`](Self::promote) and [`demote`](Self::demote). `now` is monotonic time
+/// since any fixed point.
 ///
-/// A lease never expires sooner than one TTL after its grant, its last renewal or the last leader change.
+/// A lease never expires sooner than one TTL after its grant, its last renewal or the last leader
+/// change.
 ///
 /// ```text
 /// active ──deadline──► due ──offered by due()──► pending ──revoke()──► gone
@@ -156,15 +166,15 @@ pub struct ExpiryQueue {
     options: ExpiryOptions,
     is_primary: bool,
     leases: HashMap<LeaseId, Lease>,
-    /// One entry per lease while primary. Updated lazily: a renewal leaves the entry alone, and when the entry is due it
-    /// is moved to the new deadline, or dropped if the lease is gone.
+    /// One entry per lease while primary. Updated lazily: a renewal leaves the entry alone, and
+    /// when the entry is due it is moved to the new deadline, or dropped if the lease is gone.
     expiries: BinaryHeap<Reverse<Entry>>,
     checkpoints: BinaryHeap<Reverse<Entry>>,
     /// The number of revocations in flight.
     pending_revokes: usize,
     next_generation: u64,
-    /// The token bucket that limits the revoke rate. It fills with elapsed nanoseconds, and each revocation costs
-    /// [`NANOS_PER_REVOKE`].
+    /// The token bucket that limits the revoke rate. It fills with elapsed nanoseconds, and each
+    /// revocation costs [`NANOS_PER_REVOKE`].
     revoke_credit: u64,
     revoke_credit_at: Duration,
 }
@@ -185,7 +195,8 @@ impl ExpiryQueue {
         }
     }
 
-    /// Replaces all leases with the stored ones, at startup and after a snapshot install. Demotes the queue.
+    /// Replaces all leases with the stored ones, at startup and after a snapshot install. Demotes
+    /// the queue.
     pub fn load(&mut self, leases: impl IntoIterator<Item = LeaseState>) {
         self.demote();
         self.leases.clear();
@@ -194,11 +205,16 @@ impl ExpiryQueue {
         }
     }
 
-    /// Records a grant. On the leader, the lease expires `ttl` seconds after `now`. A lease with the same id would be
-    /// replaced, but the store rejects duplicate grants before they get here.
+    /// Records a grant. On the leader, the lease expires `ttl` seconds after `now`. A lease with
+    /// the same id would be replaced, but the store rejects duplicate grants before they get
+    /// here.
     pub fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration) {
         self.revoke(id);
-        let state = LeaseState { id, granted_ttl: ttl, remaining_ttl: 0 };
+        let state = LeaseState {
+            id,
+            granted_ttl: ttl,
+            remaining_ttl: 0,
+        };
         self.insert(state, now);
         if self.is_primary {
             self.schedule_expiry(id);
@@ -209,7 +225,8 @@ impl ExpiryQueue {
     /// Renews a lease for its full TTL from `now`.
     ///
     /// # Errors
-    /// [`LeaseError::NotPrimary`] (forward to the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
+    /// [`LeaseError::NotPrimary`] (forward to the leader), [`LeaseError::NotFound`] or
+    /// [`LeaseError::Expired`].
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Result<Renewal, LeaseError> {
         if !self.is_primary {
             return Err(LeaseError::NotPrimary);
@@ -221,9 +238,12 @@ impl ExpiryQueue {
         if lease.remaining_ttl > 0 {
             return Ok(Renewal::ClearCheckpointFirst);
         }
-        // `promote` may have set a deadline more than one TTL away. Keep it, because TimeToLive may have reported it.
+        // `promote` may have set a deadline more than one TTL away. Keep it, because TimeToLive may
+        // have reported it.
         lease.deadline = lease.deadline.max(now + lease.time_to_live());
-        Ok(Renewal::Renewed { ttl: lease.granted_ttl })
+        Ok(Renewal::Renewed {
+            ttl: lease.granted_ttl,
+        })
     }
 
     /// Removes a revoked lease. Unknown ids are ignored.
@@ -243,16 +263,22 @@ impl ExpiryQueue {
         };
         if lease.retry_at.take().is_some() {
             self.pending_revokes -= 1;
-            // Invalidate the heap entry of the scheduled retry, so that the lease still has only one valid entry.
+            // Invalidate the heap entry of the scheduled retry, so that the lease still has only
+            // one valid entry.
             lease.generation = self.next_generation;
             self.next_generation += 1;
-            self.expiries.push(Reverse(Entry { at: now, id, generation: lease.generation }));
+            self.expiries.push(Reverse(Entry {
+                at: now,
+                id,
+                generation: lease.generation,
+            }));
             self.drop_stale_entries();
         }
     }
 
-    /// Records an applied checkpoint: a later leader gives the lease `remaining_ttl` seconds instead of its full TTL.
-    /// A value of 0 clears the checkpoint. The current deadline is unaffected, and unknown ids are ignored.
+    /// Records an applied checkpoint: a later leader gives the lease `remaining_ttl` seconds
+    /// instead of its full TTL. A value of 0 clears the checkpoint. The current deadline is
+    /// unaffected, and unknown ids are ignored.
     pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, now: Duration) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.remaining_ttl = remaining_ttl;
@@ -262,20 +288,23 @@ impl ExpiryQueue {
         }
     }
 
-    /// Makes the queue primary. Every lease gets its full (or checkpointed) TTL plus `extend`, the election timeout,
-    /// because renewals are not replicated and the old leader may just have acknowledged one.
+    /// Makes the queue primary. Every lease gets its full (or checkpointed) TTL plus `extend`, the
+    /// election timeout, because renewals are not replicated and the old leader may just have
+    /// acknowledged one.
     ///
-    /// Deadlines that lie close together are spread out, so that they use at most three quarters of the revoke rate.
+    /// Deadlines that lie close together are spread out, so that they use at most three quarters of
+    /// the revoke rate.
     pub fn promote(&mut self, now: Duration, extend: Duration) {
-        // The store ignores expiry revocations from earlier Raft terms, so those leases can be renewed again.
+        // The store ignores expiry revocations from earlier Raft terms, so those leases can be
+        // renewed again.
         for lease in self.leases.values_mut() {
             lease.is_expired = false;
         }
         self.resume(now, extend);
     }
 
-    /// Like [`promote`](Self::promote), for a leader that regains its quorum in the same term. Leases whose revocation
-    /// it has already proposed stay expired.
+    /// Like [`promote`](Self::promote), for a leader that regains its quorum in the same term.
+    /// Leases whose revocation it has already proposed stay expired.
     pub fn resume(&mut self, now: Duration, extend: Duration) {
         self.demote();
         self.is_primary = true;
@@ -298,7 +327,11 @@ impl ExpiryQueue {
         for (deadline, id) in deadlines {
             let lease = self.leases.get_mut(&id).expect("ids come from this map");
             lease.deadline = deadline;
-            entries.push(Reverse(Entry { at: deadline, id, generation: lease.generation }));
+            entries.push(Reverse(Entry {
+                at: deadline,
+                id,
+                generation: lease.generation,
+            }));
         }
         self.expiries = BinaryHeap::from(entries);
         if self.options.checkpoints {
@@ -325,10 +358,12 @@ impl ExpiryQueue {
     }
 
     /// Returns the expired leases to revoke now. Bounded by `limit`, [`REVOKES_PER_SECOND`] and
-    /// [`ExpiryOptions::pending_revokes_max`]. Call it every 500 ms and whenever a revocation completes.
+    /// [`ExpiryOptions::pending_revokes_max`]. Call it every 500 ms and whenever a revocation
+    /// completes.
     ///
-    /// Report each outcome with [`revoke`](Self::revoke) or [`revoke_failed`](Self::revoke_failed). Unreported leases
-    /// are returned again after [`ExpiryOptions::revoke_retry`]. Empty unless primary.
+    /// Report each outcome with [`revoke`](Self::revoke) or [`revoke_failed`](Self::revoke_failed).
+    /// Unreported leases are returned again after [`ExpiryOptions::revoke_retry`]. Empty unless
+    /// primary.
     pub fn due(&mut self, now: Duration, limit: usize) -> Vec<LeaseId> {
         if !self.is_primary {
             return Vec::new();
@@ -339,8 +374,10 @@ impl ExpiryQueue {
             if entry.at > now || due.len() == limit {
                 break;
             }
-            let Some(lease) =
-                self.leases.get_mut(&entry.id).filter(|lease| lease.generation == entry.generation)
+            let Some(lease) = self
+                .leases
+                .get_mut(&entry.id)
+                .filter(|lease| lease.generation == entry.generation)
             else {
                 self.expiries.pop();
                 continue;
@@ -377,8 +414,9 @@ impl ExpiryQueue {
         due
     }
 
-    /// Returns up to `limit` checkpoints to propose now (see [`crate::CHECKPOINT_BATCH_MAX`]). Empty unless
-    /// checkpoints are enabled and the queue is primary. Skips leases that still have their full TTL.
+    /// Returns up to `limit` checkpoints to propose now (see [`crate::CHECKPOINT_BATCH_MAX`]).
+    /// Empty unless checkpoints are enabled and the queue is primary. Skips leases that still
+    /// have their full TTL.
     pub fn due_checkpoints(&mut self, now: Duration, limit: usize) -> Vec<DueCheckpoint> {
         let mut due = Vec::new();
         while let Some(Reverse(entry)) = self.checkpoints.peek().copied() {
@@ -386,8 +424,10 @@ impl ExpiryQueue {
                 break;
             }
             self.checkpoints.pop();
-            let Some(lease) =
-                self.leases.get_mut(&entry.id).filter(|lease| lease.generation == entry.generation)
+            let Some(lease) = self
+                .leases
+                .get_mut(&entry.id)
+                .filter(|lease| lease.generation == entry.generation)
             else {
                 continue;
             };
@@ -397,9 +437,13 @@ impl ExpiryQueue {
             }
             let remaining_ttl = ceil_seconds(lease.deadline - now);
             if remaining_ttl < lease.granted_ttl {
-                due.push(DueCheckpoint { id: entry.id, remaining_ttl });
+                due.push(DueCheckpoint {
+                    id: entry.id,
+                    remaining_ttl,
+                });
             }
-            // Reschedule now, not only on apply, so that a lost proposal does not stop the checkpoints.
+            // Reschedule now, not only on apply, so that a lost proposal does not stop the
+            // checkpoints.
             self.schedule_checkpoint(entry.id, now);
         }
         due
@@ -426,7 +470,11 @@ impl ExpiryQueue {
             .leases
             .iter()
             .map(|(id, lease)| {
-                let deadline = if self.is_primary { lease.deadline } else { Duration::ZERO };
+                let deadline = if self.is_primary {
+                    lease.deadline
+                } else {
+                    Duration::ZERO
+                };
                 (deadline, *id)
             })
             .collect();
@@ -467,7 +515,11 @@ impl ExpiryQueue {
 
     fn schedule_expiry(&mut self, id: LeaseId) {
         let lease = &self.leases[&id];
-        self.expiries.push(Reverse(Entry { at: lease.deadline, id, generation: lease.generation }));
+        self.expiries.push(Reverse(Entry {
+            at: lease.deadline,
+            id,
+            generation: lease.generation,
+        }));
     }
 
     fn schedule_checkpoint(&mut self, id: LeaseId, now: Duration) {
@@ -505,14 +557,17 @@ impl ExpiryQueue {
         for heap in [&mut self.expiries, &mut self.checkpoints] {
             if heap.len() > bound {
                 heap.retain(|Reverse(entry)| {
-                    leases.get(&entry.id).is_some_and(|lease| lease.generation == entry.generation)
+                    leases
+                        .get(&entry.id)
+                        .is_some_and(|lease| lease.generation == entry.generation)
                 });
             }
         }
     }
 }
 
-/// Postpones sorted deadlines so that no second contains more than [`NEW_LEADER_REVOKES_PER_SECOND`].
+/// Postpones sorted deadlines so that no second contains more than
+/// [`NEW_LEADER_REVOKES_PER_SECOND`].
 fn spread_deadlines(deadlines: &mut [(Duration, LeaseId)]) {
     let mut window = VecDeque::with_capacity(NEW_LEADER_REVOKES_PER_SECOND);
     for (deadline, _) in deadlines {
@@ -547,7 +602,11 @@ mod tests {
     }
 
     fn stored_lease(id: i64, granted_ttl: i64) -> LeaseState {
-        LeaseState { id: LeaseId(id), granted_ttl, remaining_ttl: 0 }
+        LeaseState {
+            id: LeaseId(id),
+            granted_ttl,
+            remaining_ttl: 0,
+        }
     }
 
     fn primary(options: ExpiryOptions) -> ExpiryQueue {
@@ -568,7 +627,10 @@ mod tests {
     fn a_renewal_gives_the_full_ttl_again() {
         let mut queue = primary(ExpiryOptions::default());
         queue.grant(LeaseId(7), 5, seconds(0));
-        assert_eq!(queue.renew(LeaseId(7), seconds(4)), Ok(Renewal::Renewed { ttl: 5 }));
+        assert_eq!(
+            queue.renew(LeaseId(7), seconds(4)),
+            Ok(Renewal::Renewed { ttl: 5 })
+        );
         assert_eq!(queue.due(seconds(8), 10), []);
         assert_eq!(queue.due(seconds(9), 10), [LeaseId(7)]);
     }
@@ -577,17 +639,26 @@ mod tests {
     fn an_expired_lease_cannot_be_renewed_before_its_revocation() {
         let mut queue = primary(ExpiryOptions::default());
         queue.grant(LeaseId(7), 5, seconds(0));
-        assert_eq!(queue.renew(LeaseId(7), seconds(5)), Err(LeaseError::Expired));
+        assert_eq!(
+            queue.renew(LeaseId(7), seconds(5)),
+            Err(LeaseError::Expired)
+        );
         queue.due(seconds(5), 10);
         queue.revoke(LeaseId(7));
-        assert_eq!(queue.renew(LeaseId(7), seconds(5)), Err(LeaseError::NotFound));
+        assert_eq!(
+            queue.renew(LeaseId(7), seconds(5)),
+            Err(LeaseError::NotFound)
+        );
     }
 
     #[test]
     fn only_the_primary_renews_and_expires() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.grant(LeaseId(7), 5, seconds(0));
-        assert_eq!(queue.renew(LeaseId(7), seconds(1)), Err(LeaseError::NotPrimary));
+        assert_eq!(
+            queue.renew(LeaseId(7), seconds(1)),
+            Err(LeaseError::NotPrimary)
+        );
         assert_eq!(queue.due(seconds(100), 10), []);
         for id in [7, 8].map(LeaseId) {
             assert_eq!(queue.remaining(id, seconds(1)), Err(LeaseError::NotPrimary));
@@ -602,8 +673,16 @@ mod tests {
     fn a_new_leader_gives_every_lease_its_ttl_and_an_election_timeout() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.load([
-            LeaseState { id: LeaseId(1), granted_ttl: 10, remaining_ttl: 0 },
-            LeaseState { id: LeaseId(2), granted_ttl: 1000, remaining_ttl: 20 },
+            LeaseState {
+                id: LeaseId(1),
+                granted_ttl: 10,
+                remaining_ttl: 0,
+            },
+            LeaseState {
+                id: LeaseId(2),
+                granted_ttl: 1000,
+                remaining_ttl: 20,
+            },
         ]);
         queue.promote(seconds(50), ELECTION_TIMEOUT);
         let remaining = |id| queue.remaining(id, seconds(50)).map(|time| time.remaining);
@@ -618,8 +697,11 @@ mod tests {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.load((0..10_000).map(|id| stored_lease(id, 60)));
         queue.promote(Duration::ZERO, ELECTION_TIMEOUT);
-        let deadlines: Vec<Duration> =
-            queue.ids_by_expiry().into_iter().map(|id| queue.leases[&id].deadline).collect();
+        let deadlines: Vec<Duration> = queue
+            .ids_by_expiry()
+            .into_iter()
+            .map(|id| queue.leases[&id].deadline)
+            .collect();
         assert_eq!(deadlines[0], seconds(61));
         for window in deadlines.windows(NEW_LEADER_REVOKES_PER_SECOND + 1) {
             assert!(window[NEW_LEADER_REVOKES_PER_SECOND] - window[0] >= SECOND);
@@ -633,22 +715,38 @@ mod tests {
         let mut queue = primary(ExpiryOptions::default());
         queue.grant(LeaseId(7), 1000, seconds(0));
         queue.checkpoint(LeaseId(7), 700, seconds(300));
-        assert_eq!(queue.renew(LeaseId(7), seconds(301)), Ok(Renewal::ClearCheckpointFirst));
-        queue.checkpoint(LeaseId(7), 0, seconds(302));
-        assert_eq!(queue.renew(LeaseId(7), seconds(302)), Ok(Renewal::Renewed { ttl: 1000 }));
         assert_eq!(
-            queue.remaining(LeaseId(7), seconds(302)).map(|time| time.remaining),
+            queue.renew(LeaseId(7), seconds(301)),
+            Ok(Renewal::ClearCheckpointFirst)
+        );
+        queue.checkpoint(LeaseId(7), 0, seconds(302));
+        assert_eq!(
+            queue.renew(LeaseId(7), seconds(302)),
+            Ok(Renewal::Renewed { ttl: 1000 })
+        );
+        assert_eq!(
+            queue
+                .remaining(LeaseId(7), seconds(302))
+                .map(|time| time.remaining),
             Ok(seconds(1000))
         );
     }
 
     #[test]
     fn checkpoints_come_every_interval_for_long_leases_only() {
-        let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
+        let mut queue = primary(ExpiryOptions {
+            checkpoints: true,
+            ..ExpiryOptions::default()
+        });
         queue.grant(LeaseId(1), 300, seconds(0));
         queue.grant(LeaseId(2), 1000, seconds(0));
         assert_eq!(queue.due_checkpoints(seconds(299), 10), []);
-        let with_ttl = |remaining_ttl| vec![DueCheckpoint { id: LeaseId(2), remaining_ttl }];
+        let with_ttl = |remaining_ttl| {
+            vec![DueCheckpoint {
+                id: LeaseId(2),
+                remaining_ttl,
+            }]
+        };
         assert_eq!(queue.due_checkpoints(seconds(300), 10), with_ttl(700));
         queue.checkpoint(LeaseId(2), 700, seconds(300));
         assert_eq!(queue.due_checkpoints(seconds(599), 10), []);
@@ -665,7 +763,10 @@ mod tests {
 
     #[test]
     fn checkpoints_come_in_batches() {
-        let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
+        let mut queue = primary(ExpiryOptions {
+            checkpoints: true,
+            ..ExpiryOptions::default()
+        });
         for id in (1..=2500).map(LeaseId) {
             queue.grant(id, 1000, seconds(0));
         }
@@ -690,8 +791,10 @@ mod tests {
 
     #[test]
     fn revocations_are_rate_limited() {
-        let mut queue =
-            primary(ExpiryOptions { pending_revokes_max: usize::MAX, ..ExpiryOptions::default() });
+        let mut queue = primary(ExpiryOptions {
+            pending_revokes_max: usize::MAX,
+            ..ExpiryOptions::default()
+        });
         for id in (1..=10_000).map(LeaseId) {
             queue.grant(id, 2, seconds(0));
         }
@@ -706,7 +809,8 @@ mod tests {
         assert_eq!(revoked, 10_000);
     }
 
-    /// `resume` may move an expired lease's deadline into the future. That must not make the lease renewable.
+    /// `resume` may move an expired lease's deadline into the future. That must not make the lease
+    /// renewable.
     #[test]
     fn expired_leases_stay_expired_when_deadlines_are_spread() {
         let mut queue = ExpiryQueue::new(ExpiryOptions {
@@ -715,8 +819,9 @@ mod tests {
         });
         queue.load((0..10_000).map(|id| stored_lease(id, 60)));
         queue.promote(Duration::ZERO, ELECTION_TIMEOUT);
-        let expired: Vec<LeaseId> =
-            (100..105).flat_map(|at| queue.due(seconds(at), 10_000)).collect();
+        let expired: Vec<LeaseId> = (100..105)
+            .flat_map(|at| queue.due(seconds(at), 10_000))
+            .collect();
         queue.demote();
         queue.resume(seconds(105), ELECTION_TIMEOUT);
         for id in expired {
@@ -743,7 +848,10 @@ mod tests {
 
     #[test]
     fn granting_and_revoking_long_leases_does_not_leak() {
-        let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
+        let mut queue = primary(ExpiryOptions {
+            checkpoints: true,
+            ..ExpiryOptions::default()
+        });
         for id in (0..100_000).map(LeaseId) {
             queue.grant(id, 1_000_000, seconds(0));
             queue.revoke(id);
@@ -757,7 +865,9 @@ mod tests {
         let mut queue = primary(ExpiryOptions::default());
         queue.grant(LeaseId(7), 1_000_000, seconds(0));
         for at in 1..10_000 {
-            queue.renew(LeaseId(7), seconds(at)).expect("the lease is active");
+            queue
+                .renew(LeaseId(7), seconds(at))
+                .expect("the lease is active");
         }
         assert_eq!(queue.expiries.len(), 1);
     }

@@ -1,7 +1,8 @@
 //! Lease expiry on the leader.
 //!
-//! Decides *when* a lease expires: deadlines, leader changes, the revoke rate limit and checkpoints. The store owns
-//! the keys and the replicated lease records. This crate does no I/O and has no clock: callers pass in the time.
+//! Decides *when* a lease expires: deadlines, leader changes, the revoke rate limit and
+//! checkpoints. The store owns the keys and the replicated lease records. This crate does no I/O
+//! and has no clock: callers pass in the time.
 //!
 //! ```text
 //! apply thread ── grant, revoke, checkpoint ──►┐

@@ -25,18 +25,22 @@ pub struct TtlTooLarge {
     pub requested: i64,
 }
 
-/// The minimum TTL in seconds, as etcd derives it: 1.5 election timeouts in whole heartbeat ticks, rounded up to a
-/// second. 2 s with the defaults.
+/// The minimum TTL in seconds, as etcd derives it: 1.5 election timeouts in whole heartbeat ticks,
+/// rounded up to a second. 2 s with the defaults.
 ///
-/// A shorter lease could expire during a normal leader change. A heartbeat interval of 0 counts as 1 ms.
+/// A shorter lease could expire during a normal leader change. A heartbeat interval of 0 counts as
+/// 1 ms.
 pub fn minimum_ttl_seconds(heartbeat_interval: Duration, election_timeout: Duration) -> i64 {
     let tick_ms = heartbeat_interval.as_millis().max(1);
     let election_ticks = election_timeout.as_millis() / tick_ms;
     let minimum_ms = election_ticks * 3 / 2 * tick_ms;
-    i64::try_from(minimum_ms.div_ceil(1000)).unwrap_or(MAXIMUM_TTL_SECONDS).min(MAXIMUM_TTL_SECONDS)
+    i64::try_from(minimum_ms.div_ceil(1000))
+        .unwrap_or(MAXIMUM_TTL_SECONDS)
+        .min(MAXIMUM_TTL_SECONDS)
 }
 
-/// The TTL to grant: `requested`, raised to `minimum`. Call this once, before proposing, so that all members agree.
+/// The TTL to grant: `requested`, raised to `minimum`. Call this once, before proposing, so that
+/// all members agree.
 ///
 /// # Errors
 /// [`TtlTooLarge`] above the maximum. Reject the grant.
@@ -47,7 +51,8 @@ pub fn granted_ttl(requested: i64, minimum: i64) -> Result<i64, TtlTooLarge> {
     Ok(requested.max(minimum))
 }
 
-/// How long to wait before retrying a revocation. Equals the request timeout: 5 s plus two election timeouts.
+/// How long to wait before retrying a revocation. Equals the request timeout: 5 s plus two election
+/// timeouts.
 pub fn revoke_retry_interval(election_timeout: Duration) -> Duration {
     Duration::from_secs(5) + 2 * election_timeout
 }
@@ -88,7 +93,9 @@ mod tests {
         assert_eq!(granted_ttl(MAXIMUM_TTL_SECONDS, 2), Ok(MAXIMUM_TTL_SECONDS));
         assert_eq!(
             granted_ttl(MAXIMUM_TTL_SECONDS + 1, 2),
-            Err(TtlTooLarge { requested: MAXIMUM_TTL_SECONDS + 1 })
+            Err(TtlTooLarge {
+                requested: MAXIMUM_TTL_SECONDS + 1
+            })
         );
     }
 }

@@ -1,5 +1,5 @@
-//! The connected history archivers: processes that archive changes for point-in-time recovery. They report their status
-//! to this member, and look up archived keys for the web UI.
+//! The connected history archivers: processes that archive changes for point-in-time recovery. They
+//! report their status to this member, and look up archived keys for the web UI.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -28,7 +28,8 @@ pub enum LookupError {
 /// Maximum queued lookups per archiver. Further ones fail.
 const LOOKUPS_MAX: usize = 8;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// An archiver counts as stopped after this long without a report, and its report expires after [`REPORT_TTL`].
+/// An archiver counts as stopped after this long without a report, and its report expires after
+/// [`REPORT_TTL`].
 const STALE_AFTER: Duration = Duration::from_secs(15);
 const REPORT_TTL: Duration = Duration::from_secs(3600);
 
@@ -75,7 +76,10 @@ impl Archivers {
     /// Returns the `history` field of `/recent.json`, or `None` if there is no archiver.
     pub(crate) fn status_json(&self) -> Option<Value> {
         let state = self.0.lock();
-        let (report, at) = state.report.as_ref().filter(|(_, at)| at.elapsed() < REPORT_TTL)?;
+        let (report, at) = state
+            .report
+            .as_ref()
+            .filter(|(_, at)| at.elapsed() < REPORT_TTL)?;
         let error = if at.elapsed() > STALE_AFTER {
             "the archiver has stopped, or cannot reach this member"
         } else {
@@ -89,7 +93,8 @@ impl Archivers {
     /// Looks up a key through the most recently connected archiver.
     ///
     /// # Errors
-    /// [`LookupError::Busy`] and `Timeout` can be retried. Show `NoArchiver` and `Failed` to the user.
+    /// [`LookupError::Busy`] and `Timeout` can be retried. Show `NoArchiver` and `Failed` to the
+    /// user.
     pub async fn look_up(
         &self,
         key: Bytes,
@@ -97,7 +102,12 @@ impl Archivers {
     ) -> Result<ReportRequest, LookupError> {
         let (sender, receiver) = oneshot::channel();
         {
-            let State { streams, pending, last_id, .. } = &mut *self.0.lock();
+            let State {
+                streams,
+                pending,
+                last_id,
+                ..
+            } = &mut *self.0.lock();
             pending.retain(|_, client| !client.is_closed());
             *last_id += 1;
             let stream = streams
@@ -105,7 +115,11 @@ impl Archivers {
                 .rfind(|stream| !stream.is_closed())
                 .ok_or(LookupError::NoArchiver)?;
             stream
-                .try_send(Lookup { id: *last_id, key, before_revision })
+                .try_send(Lookup {
+                    id: *last_id,
+                    key,
+                    before_revision,
+                })
                 .map_err(|_| LookupError::Busy)?;
             pending.insert(*last_id, sender);
         }

@@ -1,15 +1,17 @@
 //! Corruption checks: detects members whose data has diverged.
 //!
-//! Members compare HashKV, which is equal for equal histories. A member that differs gets a CORRUPT alarm, which makes
-//! every member reject writes. There are three checks, as in etcd:
+//! Members compare HashKV, which is equal for equal histories. A member that differs gets a CORRUPT
+//! alarm, which makes every member reject writes. There are three checks, as in etcd:
 //!
-//! * at startup, before serving clients (`InitialCorruptCheck`): a member that differs from a peer does not start;
+//! * at startup, before serving clients (`InitialCorruptCheck`): a member that differs from a peer
+//!   does not start;
 //! * periodically on the leader (`--corrupt-check-time`);
-//! * on the leader after compactions (`CompactHashCheck`, `--compact-hash-check-time`): the alarm names the members
-//!   that differ from a quorum, or the whole cluster (member 0) if no quorum agrees.
+//! * on the leader after compactions (`CompactHashCheck`, `--compact-hash-check-time`): the alarm
+//!   names the members that differ from a quorum, or the whole cluster (member 0) if no quorum
+//!   agrees.
 //!
-//! Unless one of the last two is enabled, each member also runs a *self-check*: it compares its own hash with the other
-//! voters'. A member that differs from a quorum is rebuilt, without an alarm.
+//! Unless one of the last two is enabled, each member also runs a *self-check*: it compares its own
+//! hash with the other voters'. A member that differs from a quorum is rebuilt, without an alarm.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,14 +31,16 @@ use prost::Message;
 
 use crate::Member;
 
-/// Hash requests have no timeout, because their duration grows with the key count. Pings detect a dead peer.
+/// Hash requests have no timeout, because their duration grows with the key count. Pings detect a
+/// dead peer.
 const NO_TIMEOUT: Duration = Duration::MAX;
 
 /// Delay before the first self-check, and before retrying an inconclusive one.
 const SELF_CHECK_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval after a successful self-check.
 const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// A self-check reads all keys on every member, so the interval is at least this multiple of the hashing time.
+/// A self-check reads all keys on every member, so the interval is at least this multiple of the
+/// hashing time.
 const SELF_CHECK_DELAY_FACTOR: u32 = 500;
 
 struct PeerHash {
@@ -48,22 +52,26 @@ impl Member {
     /// Fetches the peers' hashes at a revision, concurrently.
     async fn peer_hashes(&self, revision: i64, timeout: Duration) -> Vec<PeerHash> {
         let member_list = self.member_list.current();
-        let requests =
-            member_list.members.keys().filter(|member| **member != self.replication.member_id).map(
-                |member| async move {
-                    let hash = self.peer_hash(*member, revision, 0, timeout).await;
-                    if let Err(error) = &hash {
-                        tracing::warn!(
-                            "local-member-id" = format!("{:x}", self.replication.member_id),
-                            "requested-revision" = revision,
-                            "remote-peer-id" = format!("{member:x}"),
-                            %error,
-                            "failed hash kv request"
-                        );
-                    }
-                    PeerHash { member: *member, hash }
-                },
-            );
+        let requests = member_list
+            .members
+            .keys()
+            .filter(|member| **member != self.replication.member_id)
+            .map(|member| async move {
+                let hash = self.peer_hash(*member, revision, 0, timeout).await;
+                if let Err(error) = &hash {
+                    tracing::warn!(
+                        "local-member-id" = format!("{:x}", self.replication.member_id),
+                        "requested-revision" = revision,
+                        "remote-peer-id" = format!("{member:x}"),
+                        %error,
+                        "failed hash kv request"
+                    );
+                }
+                PeerHash {
+                    member: *member,
+                    hash,
+                }
+            });
         futures::future::join_all(requests).await
     }
 
@@ -74,7 +82,11 @@ impl Member {
         applied_index: u64,
         timeout: Duration,
     ) -> Result<HashKv, RequestError> {
-        let request = PeerHashKvRequest { revision, applied_index, keyspace: DEFAULT_KEYSPACE };
+        let request = PeerHashKvRequest {
+            revision,
+            applied_index,
+            keyspace: DEFAULT_KEYSPACE,
+        };
         let body = request.encode_to_vec().into();
         let call = PeerCall::HashKv as u32;
         let consensus = &self.replication.consensus;
@@ -99,14 +111,18 @@ impl Member {
         }
     }
 
-    /// At startup, compares the local hash with each peer's hash. Skips peers that do not respond or have a different
-    /// compact revision.
+    /// At startup, compares the local hash with each peer's hash. Skips peers that do not respond
+    /// or have a different compact revision.
     ///
     /// # Errors
-    /// [`RequestError::Unknown`] if the hash differs from a peer's. The member must not serve clients.
+    /// [`RequestError::Unknown`] if the hash differs from a peer's. The member must not serve
+    /// clients.
     pub async fn initial_corruption_check(&self, local: HashKv) -> Result<(), RequestError> {
         let local_id = format!("{:x}", self.replication.member_id);
-        tracing::info!("local-member-id" = local_id, "starting initial corruption check");
+        tracing::info!(
+            "local-member-id" = local_id,
+            "starting initial corruption check"
+        );
         let mut differs = false;
         // Use a timeout: clients are not served until this check finishes.
         let timeout = self.replication.request_timeout();
@@ -158,25 +174,37 @@ impl Member {
         {
             self.raise_corrupt_alarm(member).await;
         }
-        tracing::info!("number-of-peers-checked" = checked_peers, "finished peer corruption check");
+        tracing::info!(
+            "number-of-peers-checked" = checked_peers,
+            "finished peer corruption check"
+        );
         Ok(())
     }
 
-    /// Compares this member's hash with each other voter's. Sets `hash_time` to how long the local hash took.
+    /// Compares this member's hash with each other voter's. Sets `hash_time` to how long the local
+    /// hash took.
     async fn check_self(&self, hash_time: &mut Duration) -> Result<SelfCheck, RequestError> {
         self.replication.catch_up_with_leader().await?;
         let started = tokio::time::Instant::now();
         let local = self.keyspace.hash_kv(0).await?;
         *hash_time = started.elapsed();
-        // Read the index after hashing, so that a peer that has applied this index also has the hashed revision.
+        // Read the index after hashing, so that a peer that has applied this index also has the
+        // hashed revision.
         let applied_index = self.applied_index().saturating_sub(1);
         let voters = self.replication.consensus.voters();
-        let others = voters.iter().filter(|id| **id != self.replication.member_id);
+        let others = voters
+            .iter()
+            .filter(|id| **id != self.replication.member_id);
         let hashes =
             others.map(|id| self.peer_hash(*id, local.hash_revision, applied_index, NO_TIMEOUT));
         let hashes = futures::future::join_all(hashes).await;
         self.replication.catch_up_with_leader().await?;
-        Ok(evaluate_self_check(&local, self.keyspace.reader().revision(), &hashes, voters.len()))
+        Ok(evaluate_self_check(
+            &local,
+            self.keyspace.reader().revision(),
+            &hashes,
+            voters.len(),
+        ))
     }
 
     /// Compares hashes at the compact revision, if it is later than the revision `last_checked`.
@@ -231,8 +259,8 @@ impl Member {
     }
 }
 
-/// Returns the first member whose hash is inconsistent with the leader's. `before` and `after` are the leader's hashes
-/// before and after it queried the peers. A linearizable read precedes `after`.
+/// Returns the first member whose hash is inconsistent with the leader's. `before` and `after` are
+/// the leader's hashes before and after it queried the peers. A linearizable read precedes `after`.
 fn first_corrupt_member(
     leader: MemberId,
     before: &HashKv,
@@ -306,8 +334,10 @@ fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> HashC
     }
     let members = peers.len() + 1;
     let quorum = members / 2 + 1;
-    let quorum_hash =
-        members_by_hash.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash);
+    let quorum_hash = members_by_hash
+        .iter()
+        .find(|(_, members)| members.len() >= quorum)
+        .map(|(hash, _)| *hash);
     match quorum_hash {
         Some(quorum_hash) => {
             members_by_hash.remove(&quorum_hash);
@@ -339,7 +369,8 @@ enum SelfCheck {
     Differs(String),
 }
 
-/// `revision` is the local revision, read after the peers responded and this member caught up with the leader.
+/// `revision` is the local revision, read after the peers responded and this member caught up with
+/// the leader.
 fn evaluate_self_check(
     local: &HashKv,
     revision: i64,
@@ -347,7 +378,8 @@ fn evaluate_self_check(
     voters: usize,
 ) -> SelfCheck {
     let at = local.hash_revision;
-    // Counts the voters that have the local hash. It starts at 1 if this member is a voter, and at 0 for a learner.
+    // Counts the voters that have the local hash. It starts at 1 if this member is a voter, and at
+    // 0 for a learner.
     let mut matching_voters = voters - peers.len();
     let mut differences = BTreeMap::<String, usize>::new();
     for peer in peers {
@@ -358,7 +390,10 @@ fn evaluate_self_check(
             }
             Ok(peer) if peer.compact_revision != local.compact_revision => continue,
             Ok(peer) if peer.hash != local.hash => {
-                format!("have the hash {} instead of {} at revision {at}", peer.hash, local.hash)
+                format!(
+                    "have the hash {} instead of {} at revision {at}",
+                    peer.hash, local.hash
+                )
             }
             Ok(_) => {
                 matching_voters += 1;
@@ -468,17 +503,28 @@ mod tests {
     use super::*;
 
     fn hash(hash: u32, compact_revision: i64) -> HashKv {
-        HashKv { hash, revision: 10, compact_revision, hash_revision: 10 }
+        HashKv {
+            hash,
+            revision: 10,
+            compact_revision,
+            hash_revision: 10,
+        }
     }
 
     const LEADER: MemberId = MemberId(1);
 
     fn peer(member: u64, hash: HashKv) -> PeerHash {
-        PeerHash { member: MemberId(member), hash: Ok(hash) }
+        PeerHash {
+            member: MemberId(member),
+            hash: Ok(hash),
+        }
     }
 
     fn unresponsive(member: u64) -> PeerHash {
-        PeerHash { member: MemberId(member), hash: Err(EtcdError::Timeout.into()) }
+        PeerHash {
+            member: MemberId(member),
+            hash: Err(EtcdError::Timeout.into()),
+        }
     }
 
     #[test]
@@ -486,11 +532,20 @@ mod tests {
         let (local, other) = (hash(1, 5), hash(9, 5));
         let compare = |peers: &[PeerHash]| compare_hashes(LEADER, &local, peers);
         let corrupt = |member| HashComparison::Corrupt(vec![member]);
-        assert_eq!(compare(&[peer(2, local), peer(3, local)]), HashComparison::Equal);
-        assert_eq!(compare(&[peer(2, local), peer(3, other)]), corrupt(MemberId(3)));
+        assert_eq!(
+            compare(&[peer(2, local), peer(3, local)]),
+            HashComparison::Equal
+        );
+        assert_eq!(
+            compare(&[peer(2, local), peer(3, other)]),
+            corrupt(MemberId(3))
+        );
         assert_eq!(compare(&[peer(2, other), peer(3, other)]), corrupt(LEADER));
         // No quorum agrees.
-        assert_eq!(compare(&[peer(2, hash(8, 5)), peer(3, other)]), corrupt(MemberId(0)));
+        assert_eq!(
+            compare(&[peer(2, hash(8, 5)), peer(3, other)]),
+            corrupt(MemberId(0))
+        );
         assert_eq!(compare(&[peer(2, other)]), corrupt(MemberId(0)));
     }
 
@@ -501,7 +556,11 @@ mod tests {
         assert_eq!(outcome, HashComparison::Inconclusive { checked_peers: 1 });
         let outcome = compare_hashes(LEADER, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
         assert_eq!(outcome, HashComparison::Inconclusive { checked_peers: 1 });
-        assert_eq!(compare_hashes(LEADER, &local, &[]), HashComparison::Equal, "a single member");
+        assert_eq!(
+            compare_hashes(LEADER, &local, &[]),
+            HashComparison::Equal,
+            "a single member"
+        );
     }
 
     #[test]
@@ -513,14 +572,26 @@ mod tests {
         assert!(differs(evaluate(&[Ok(other), Ok(other)], 3)));
         let behind = [error(EtcdError::FutureRev), error(EtcdError::FutureRev)];
         assert!(differs(evaluate(&behind, 3)));
-        let ahead = HashKv { revision: 11, ..local };
+        let ahead = HashKv {
+            revision: 11,
+            ..local
+        };
         assert!(differs(evaluate(&[Ok(ahead), Ok(ahead)], 3)));
         assert!(differs(evaluate(&[Ok(other)], 1)), "a learner");
         assert_eq!(evaluate(&[Ok(local), Ok(other)], 3), SelfCheck::Equal);
         assert_eq!(evaluate(&[Ok(other)], 2), SelfCheck::NoQuorumAgrees);
-        assert_eq!(evaluate(&[Ok(other), Ok(hash(8, 5))], 3), SelfCheck::NoQuorumAgrees);
-        assert_eq!(evaluate(&[Ok(other), error(EtcdError::Timeout)], 3), SelfCheck::NoQuorumAgrees);
-        assert_eq!(evaluate(&[Ok(hash(9, 4)), Ok(hash(9, 4))], 3), SelfCheck::Inconclusive);
+        assert_eq!(
+            evaluate(&[Ok(other), Ok(hash(8, 5))], 3),
+            SelfCheck::NoQuorumAgrees
+        );
+        assert_eq!(
+            evaluate(&[Ok(other), error(EtcdError::Timeout)], 3),
+            SelfCheck::NoQuorumAgrees
+        );
+        assert_eq!(
+            evaluate(&[Ok(hash(9, 4)), Ok(hash(9, 4))], 3),
+            SelfCheck::Inconclusive
+        );
     }
 
     #[test]
@@ -530,11 +601,22 @@ mod tests {
         assert_eq!(find_corrupt(peer(2, local)), None);
         assert_eq!(find_corrupt(unresponsive(2)), None);
         assert_eq!(find_corrupt(peer(2, hash(9, 5))), Some(MemberId(2)));
-        assert_eq!(find_corrupt(peer(2, hash(9, 4))), None, "the peer has not compacted yet");
+        assert_eq!(
+            find_corrupt(peer(2, hash(9, 4))),
+            None,
+            "the peer has not compacted yet"
+        );
         assert_eq!(find_corrupt(peer(2, hash(1, 6))), Some(MemberId(2)));
-        let ahead = HashKv { revision: 11, ..local };
+        let ahead = HashKv {
+            revision: 11,
+            ..local
+        };
         assert_eq!(find_corrupt(peer(2, ahead)), Some(MemberId(2)));
         let corrupt_member = first_corrupt_member(LEADER, &local, &hash(2, 5), &[]);
-        assert_eq!(corrupt_member, Some(LEADER), "the leader's own data changed");
+        assert_eq!(
+            corrupt_member,
+            Some(LEADER),
+            "the leader's own data changed"
+        );
     }
 }

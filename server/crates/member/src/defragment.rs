@@ -1,7 +1,8 @@
 //! Online defragmentation: returns the space of deleted rows to the file system.
 //!
-//! etcd blocks requests while it defragments. We run a rate-limited compaction of the engine's files. Defragmentation
-//! is rarely needed, because the engine compacts on its own and the quota counts logical size.
+//! etcd blocks requests while it defragments. We run a rate-limited compaction of the engine's
+//! files. Defragmentation is rarely needed, because the engine compacts on its own and the quota
+//! counts logical size.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,20 +25,24 @@ impl Member {
     /// Defragments the given member's store, or the local store if the ID is 0.
     ///
     /// # Errors
-    /// `MemberNotFound`, `Unknown` if the member is unreachable, or the error from its [`Self::defragment`].
+    /// `MemberNotFound`, `Unknown` if the member is unreachable, or the error from its
+    /// [`Self::defragment`].
     pub async fn defragment_member(&self, member: MemberId) -> Result<(), RequestError> {
         if self.is_this_member(member) {
             return self.defragment().await;
         }
-        // No timeout, because this takes minutes. If the connection breaks, the call fails but the work continues.
+        // No timeout, because this takes minutes. If the connection breaks, the call fails but the
+        // work continues.
         let call = PeerCall::Defragment;
-        self.call_member(member, call, Bytes::new(), Duration::MAX).await
+        self.call_member(member, call, Bytes::new(), Duration::MAX)
+            .await
     }
 
     /// Defragments this member's store. Concurrent calls are serialized.
     ///
     /// # Errors
-    /// `Unknown` if the disk has no room for a second copy of the data: free space and retry. Otherwise an engine error.
+    /// `Unknown` if the disk has no room for a second copy of the data: free space and retry.
+    /// Otherwise an engine error.
     pub async fn defragment(&self) -> Result<(), RequestError> {
         let _guard = self.defragment_lock.lock().await;
         let started = Instant::now();
@@ -50,7 +55,8 @@ impl Member {
         );
         let engine = reader.engine();
         let engine_has_files = engine.is_persistent();
-        // Defragmenting temporarily needs a second copy of the data, and a member exits if its disk fills up.
+        // Defragmenting temporarily needs a second copy of the data, and a member exits if its disk
+        // fills up.
         if engine_has_files
             && let Some(directory) = self.options.directories.first()
             && let Ok((free, _)) = free_and_reserve_bytes(directory)
@@ -64,10 +70,12 @@ impl Member {
         METRICS.defragmentation_in_progress.set(1);
         let task_result = tokio::task::spawn_blocking(move || engine.compact_files()).await;
         METRICS.defragmentation_in_progress.set(0);
-        METRICS.engine_defragmentation.observe(started.elapsed().as_secs_f64());
+        METRICS
+            .engine_defragmentation
+            .observe(started.elapsed().as_secs_f64());
         match task_result {
-            // RocksDB does not report why a compaction failed, so request a scrub, which checks the files for
-            // corruption.
+            // RocksDB does not report why a compaction failed, so request a scrub, which checks the
+            // files for corruption.
             Ok(result) => result.inspect_err(|_| self.health.request_scrub())?,
             Err(_) => return Err(EtcdError::Stopped.into()),
         }
@@ -111,7 +119,8 @@ impl Member {
     }
 }
 
-/// Replaces a snapshot that is much larger than the store, because its hard links pin files that were compacted away.
+/// Replaces a snapshot that is much larger than the store, because its hard links pin files that
+/// were compacted away.
 pub(crate) async fn replace_oversized_snapshots(member: Arc<Member>) {
     const INTERVAL: Duration = Duration::from_secs(5);
     const SLACK_BYTES: u64 = 32 << 20;

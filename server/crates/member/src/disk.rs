@@ -20,8 +20,8 @@ impl Member {
         Some(disk.f_bavail * disk.f_frsize)
     }
 
-    /// Returns the space on the store disk or the Raft log disk, whichever has less free space. `None` if `statvfs`
-    /// fails.
+    /// Returns the space on the store disk or the Raft log disk, whichever has less free space.
+    /// `None` if `statvfs` fails.
     pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
         let disks = self.options.directories.iter();
         let spaces = disks.filter_map(|directory| {
@@ -39,7 +39,10 @@ impl Member {
 /// The size of a file, or of all files under a directory.
 pub(crate) fn file_bytes(path: &Path) -> u64 {
     match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| file_bytes(&entry.path())).sum(),
+        Ok(entries) => entries
+            .flatten()
+            .map(|entry| file_bytes(&entry.path()))
+            .sum(),
         Err(_) => path.metadata().map_or(0, |metadata| metadata.len()),
     }
 }

@@ -19,7 +19,8 @@ const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Flushes the store periodically. Flushing an unchanged store writes nothing.
 pub(crate) async fn flush_periodically(member: Arc<Member>) {
     while member.options.use_os_threads && member.replication.sleep(FLUSH_INTERVAL).await {
-        // This also ends the process if the data directory was replaced, which a flush would damage.
+        // This also ends the process if the data directory was replaced, which a flush would
+        // damage.
         check_log_files(&member).await;
         // A flush that runs out of space stops the member.
         if !member.keyspace.space().disk_is_low.load(Ordering::Relaxed) {
@@ -47,7 +48,10 @@ async fn check_log_files(member: &Member) {
         "a file of the Raft log was deleted or truncated; replacing it with a snapshot. Keep \
          clean-up jobs away from the data directory"
     );
-    event(Level::Error, "A file of the Raft log was deleted or truncated".to_owned());
+    event(
+        Level::Error,
+        "A file of the Raft log was deleted or truncated".to_owned(),
+    );
     // The snapshot has to wait until all entries of the file are committed.
     flush(member).await;
 }

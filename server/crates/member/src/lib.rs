@@ -9,8 +9,8 @@
 //!         └─ tasks         background tasks
 //! ```
 //!
-//! Everything a member hosts shares one log, engine, applied position and snapshot. This crate never interprets client
-//! keys.
+//! Everything a member hosts shares one log, engine, applied position and snapshot. This crate
+//! never interprets client keys.
 
 mod archivers;
 pub mod cluster;
@@ -75,8 +75,8 @@ pub struct MemberOptions {
     pub corrupt_check_interval: Option<Duration>,
     /// `--compact-hash-check-time`. `None` if `CompactHashCheck` is disabled.
     pub compact_hash_check_interval: Option<Duration>,
-    /// Whether to run the self-check, which detects a member whose data has diverged and rebuilds that member. Off if
-    /// any of etcd's corruption checks is enabled.
+    /// Whether to run the self-check, which detects a member whose data has diverged and rebuilds
+    /// that member. Off if any of etcd's corruption checks is enabled.
     pub self_check_enabled: bool,
     /// `--scrub-interval`. `None` disables scheduled scrubs (scans of the storage for corruption).
     pub scrub_interval: Option<Duration>,
@@ -84,11 +84,13 @@ pub struct MemberOptions {
     pub scrub_bytes_per_second: u64,
     /// The directories in which a repair quarantines files.
     pub quarantine_directories: Vec<PathBuf>,
-    /// Whether background work may use OS threads. False in simulations, which must be deterministic.
+    /// Whether background work may use OS threads. False in simulations, which must be
+    /// deterministic.
     pub use_os_threads: bool,
     /// `--downgrade-check-time`. With `None`, a downgrade must be ended manually.
     pub downgrade_check_interval: Option<Duration>,
-    /// `--bootstrap-defrag-threshold-megabytes`, in bytes. `None` disables defragmentation at startup.
+    /// `--bootstrap-defrag-threshold-megabytes`, in bytes. `None` disables defragmentation at
+    /// startup.
     pub defragment_threshold_bytes: Option<u64>,
     /// `--watch-progress-notify-interval`.
     pub watch_progress_interval: Duration,
@@ -134,7 +136,8 @@ pub struct Member {
     pub archivers: archivers::Archivers,
 }
 
-/// Part of the fatal error of a member that must be upgraded. The error passes through Raft as text.
+/// Part of the fatal error of a member that must be upgraded. The error passes through Raft as
+/// text.
 pub const NEWER_COMMAND: &str = "a newer version wrote this command";
 
 /// Why this member cannot accept a command.
@@ -154,7 +157,8 @@ enum CommandError {
     UnknownKeyspace(u32),
 }
 
-/// Rejects a keyspace that this version does not host, rather than reading or writing the wrong one.
+/// Rejects a keyspace that this version does not host, rather than reading or writing the wrong
+/// one.
 fn check_keyspace(id: u32) -> Result<(), CommandError> {
     match id {
         DEFAULT_KEYSPACE => Ok(()),
@@ -191,14 +195,19 @@ impl Member {
         self.member_list.is_learner(self.replication.member_id)
     }
 
-    /// Whether this member was added as a voter, but is still a Raft learner. It must not report ready, because users
-    /// would then consider it safe to stop another member.
+    /// Whether this member was added as a voter, but is still a Raft learner. It must not report
+    /// ready, because users would then consider it safe to stop another member.
     pub fn is_pending_voter(&self) -> bool {
         !self.is_learner()
-            && !self.replication.consensus.voters().contains(&self.replication.member_id)
+            && !self
+                .replication
+                .consensus
+                .voters()
+                .contains(&self.replication.member_id)
     }
 
-    /// The applied index, as reported by Status. Unlike a `LogIndex`, it counts from 1, and 0 means none.
+    /// The applied index, as reported by Status. Unlike a `LogIndex`, it counts from 1, and 0 means
+    /// none.
     pub fn applied_index(&self) -> u64 {
         self.state_machine.applied_index()
     }
@@ -210,8 +219,8 @@ impl Member {
     /// Proposes a cluster request, waits until it is applied, and returns the member list.
     ///
     /// # Errors
-    /// The error from applying the request, `RequestTooManyRequests`, or a timeout, after which the outcome is
-    /// unknown.
+    /// The error from applying the request, `RequestTooManyRequests`, or a timeout, after which the
+    /// outcome is unknown.
     pub async fn propose(&self, request: Request) -> Result<Vec<MemberRecord>, RequestError> {
         self.replication.check_backlog(APPLY_BACKLOG_ENTRIES_MAX)?;
         let kind = request_kind(&request);
@@ -221,7 +230,9 @@ impl Member {
             Ok(command) => self.replication.submit(command, pending, started).await,
             Err(error) => Err(error.into()),
         };
-        METRICS.request_duration.observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
+        METRICS
+            .request_duration
+            .observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
         Ok(result??)
     }
 }

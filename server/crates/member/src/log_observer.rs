@@ -16,7 +16,9 @@ const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(1);
 impl Observer for LogObserver {
     fn on_write(&self, bytes: u64, records: u64, duration: Duration) {
         METRICS.log_write.observe(duration.as_secs_f64());
-        METRICS.log_write_bytes.add(i64::try_from(bytes).unwrap_or(i64::MAX));
+        METRICS
+            .log_write_bytes
+            .add(i64::try_from(bytes).unwrap_or(i64::MAX));
         METRICS.log_sync_records.observe(records as f64);
     }
 
@@ -47,7 +49,10 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let logged = || std::fs::read_to_string(file.path()).unwrap();
         let writer = file.reopen().unwrap();
-        let subscriber = tracing_subscriber::fmt().json().with_writer(writer).finish();
+        let subscriber = tracing_subscriber::fmt()
+            .json()
+            .with_writer(writer)
+            .finish();
         tracing::subscriber::with_default(subscriber, || {
             LogObserver.on_sync(SLOW_SYNC_THRESHOLD);
             assert!(logged().is_empty(), "no warning at the threshold");

@@ -11,7 +11,8 @@ use crate::Member;
 /// Adds the member's metrics to `families`.
 ///
 /// # Errors
-/// An [`EngineError`] if the store's size or key count cannot be read. `families` is then incomplete.
+/// An [`EngineError`] if the store's size or key count cannot be read. `families` is then
+/// incomplete.
 pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineError> {
     collect_identity(member, families);
     collect_leadership(member, families);
@@ -43,11 +44,23 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
 
 fn collect_storage_health(member: &Member, families: &mut Families) {
     let (health, totals) = (&member.health, member.health.totals());
-    families.add("metastore_storage_corrupt", to_gauge(health.corruption().is_some()));
-    families.add("metastore_storage_repairing", to_gauge(health.kind_under_repair().is_some()));
-    families.add("metastore_storage_corruptions_total", totals.detections as f64);
+    families.add(
+        "metastore_storage_corrupt",
+        to_gauge(health.corruption().is_some()),
+    );
+    families.add(
+        "metastore_storage_repairing",
+        to_gauge(health.kind_under_repair().is_some()),
+    );
+    families.add(
+        "metastore_storage_corruptions_total",
+        totals.detections as f64,
+    );
     families.add("metastore_storage_repairs_total", totals.repairs as f64);
-    families.add("metastore_scrub_last_success_timestamp_seconds", totals.scrubbed_at as f64);
+    families.add(
+        "metastore_scrub_last_success_timestamp_seconds",
+        totals.scrubbed_at as f64,
+    );
 }
 
 fn hex(id: MemberId) -> String {
@@ -62,12 +75,26 @@ fn collect_identity(member: &Member, families: &mut Families) {
     let mut add_info = |name: &str, label: &'static str, value: String| {
         families.add_labelled(name, vec![(label, value)], 1.0);
     };
-    add_info("etcd_server_version", "server_version", version::ETCD_VERSION.to_owned());
-    add_info("etcd_server_id", "server_id", hex(member.replication.member_id));
+    add_info(
+        "etcd_server_version",
+        "server_version",
+        version::ETCD_VERSION.to_owned(),
+    );
+    add_info(
+        "etcd_server_id",
+        "server_id",
+        hex(member.replication.member_id),
+    );
     if let Some(cluster) = &member.member_list.current().cluster_version {
         // Major and minor only, as in etcd.
-        let major_minor = cluster.rsplit_once('.').map_or(&**cluster, |(prefix, _)| prefix);
-        add_info("etcd_cluster_version", "cluster_version", major_minor.to_owned());
+        let major_minor = cluster
+            .rsplit_once('.')
+            .map_or(&**cluster, |(prefix, _)| prefix);
+        add_info(
+            "etcd_cluster_version",
+            "cluster_version",
+            major_minor.to_owned(),
+        );
     }
     families.add_labelled(
         "metastore_build_info",
@@ -81,7 +108,10 @@ fn collect_identity(member: &Member, families: &mut Families) {
         "etcd_server_feature_enabled",
         member.options.features.iter().map(|feature| {
             let stage = if feature.is_alpha { "ALPHA" } else { "BETA" };
-            let labels = vec![("name", feature.name.to_owned()), ("stage", stage.to_owned())];
+            let labels = vec![
+                ("name", feature.name.to_owned()),
+                ("stage", stage.to_owned()),
+            ];
             (labels, to_gauge(feature.is_enabled))
         }),
     );
@@ -89,31 +119,56 @@ fn collect_identity(member: &Member, families: &mut Families) {
 
 fn collect_leadership(member: &Member, families: &mut Families) {
     let leader = member.replication.leader();
-    let committed = member.replication.status().committed.map_or(0, |last| last.index.0 + 1);
+    let committed = member
+        .replication
+        .status()
+        .committed
+        .map_or(0, |last| last.index.0 + 1);
     let applied = member.applied_index();
     // The Raft status may be stale. The commit index is never below the applied index.
     let committed = committed.max(applied);
-    let quota = member.keyspace.space().quota_bytes().map_or(-1.0, |bytes| bytes as f64);
+    let quota = member
+        .keyspace
+        .space()
+        .quota_bytes()
+        .map_or(-1.0, |bytes| bytes as f64);
     families.add("etcd_server_has_leader", to_gauge(leader.is_some()));
-    families.add("etcd_server_is_leader", to_gauge(leader == Some(member.replication.member_id)));
+    families.add(
+        "etcd_server_is_leader",
+        to_gauge(leader == Some(member.replication.member_id)),
+    );
     families.add("etcd_server_is_learner", to_gauge(member.is_learner()));
     families.add("etcd_server_proposals_committed_total", committed as f64);
     families.add("etcd_server_proposals_applied_total", applied as f64);
-    families.add("metastore_apply_backlog_entries", (committed - applied) as f64);
+    families.add(
+        "metastore_apply_backlog_entries",
+        (committed - applied) as f64,
+    );
     families.add("etcd_server_quota_backend_bytes", quota);
 }
 
 fn peer_labels(member: &Member, other: MemberId) -> Labels {
-    vec![("Local", hex(member.replication.member_id)), ("Remote", hex(other))]
+    vec![
+        ("Local", hex(member.replication.member_id)),
+        ("Remote", hex(other)),
+    ]
 }
 
 fn collect_peers(member: &Member, families: &mut Families) {
     let member_list = member.member_list.current();
     families.add_all(
         "etcd_network_known_peers",
-        member_list.members.keys().map(|id| (peer_labels(member, *id), 1.0)),
+        member_list
+            .members
+            .keys()
+            .map(|id| (peer_labels(member, *id), 1.0)),
     );
-    let others = || member_list.members.keys().filter(|id| **id != member.replication.member_id);
+    let others = || {
+        member_list
+            .members
+            .keys()
+            .filter(|id| **id != member.replication.member_id)
+    };
     families.add_all(
         "etcd_network_active_peers",
         others().map(|id| {
@@ -121,31 +176,68 @@ fn collect_peers(member: &Member, families: &mut Families) {
             (peer_labels(member, *id), to_gauge(active))
         }),
     );
-    let last = member.replication.status().last_log.map_or(0, |last| last.index.0 + 1);
+    let last = member
+        .replication
+        .status()
+        .last_log
+        .map_or(0, |last| last.index.0 + 1);
     families.add_all(
         "metastore_peer_match_lag_entries",
-        member.replication.consensus.progress().into_iter().map(|peer| {
-            let matched = peer.matched.map_or(0, |position| position.index.0 + 1);
-            (vec![("To", hex(peer.id))], last.saturating_sub(matched) as f64)
-        }),
+        member
+            .replication
+            .consensus
+            .progress()
+            .into_iter()
+            .map(|peer| {
+                let matched = peer.matched.map_or(0, |position| position.index.0 + 1);
+                (
+                    vec![("To", hex(peer.id))],
+                    last.saturating_sub(matched) as f64,
+                )
+            }),
     );
 }
 
 fn collect_consensus(counters: &CounterValues, families: &mut Families) {
-    families.add("etcd_server_leader_changes_seen_total", counters.leader_changes as f64);
-    families.add("etcd_server_heartbeat_send_failures_total", counters.late_heartbeats as f64);
-    families.add("etcd_server_read_indexes_failed_total", counters.read_index_failures as f64);
-    families.add("metastore_entries_appended_total", counters.entries_appended as f64);
-    families.add("metastore_read_index_rounds_total", counters.read_index_rounds as f64);
-    families.add("metastore_snapshots_built_total", counters.snapshots_built as f64);
-    families.add("metastore_peer_connections_rejected_total", counters.connections_rejected as f64);
+    families.add(
+        "etcd_server_leader_changes_seen_total",
+        counters.leader_changes as f64,
+    );
+    families.add(
+        "etcd_server_heartbeat_send_failures_total",
+        counters.late_heartbeats as f64,
+    );
+    families.add(
+        "etcd_server_read_indexes_failed_total",
+        counters.read_index_failures as f64,
+    );
+    families.add(
+        "metastore_entries_appended_total",
+        counters.entries_appended as f64,
+    );
+    families.add(
+        "metastore_read_index_rounds_total",
+        counters.read_index_rounds as f64,
+    );
+    families.add(
+        "metastore_snapshots_built_total",
+        counters.snapshots_built as f64,
+    );
+    families.add(
+        "metastore_peer_connections_rejected_total",
+        counters.connections_rejected as f64,
+    );
     for (member, peer) in &counters.peers {
         let to = || vec![("To", hex(*member))];
         let from = || vec![("From", hex(*member))];
         let failures = peer.append_failures + peer.connect_failures;
         for (name, labels, value) in [
             ("etcd_network_peer_sent_bytes_total", to(), peer.bytes_sent),
-            ("etcd_network_peer_received_bytes_total", from(), peer.bytes_received),
+            (
+                "etcd_network_peer_received_bytes_total",
+                from(),
+                peer.bytes_received,
+            ),
             ("etcd_network_peer_sent_failures_total", to(), failures),
             ("metastore_peer_entries_sent_total", to(), peer.entries_sent),
         ] {
@@ -170,7 +262,12 @@ fn collect_snapshot_transfers(
     labels: &dyn Fn() -> Labels,
     families: &mut Families,
 ) {
-    let SnapshotTransferStats { in_flight, failed, buckets, total } = transfers;
+    let SnapshotTransferStats {
+        in_flight,
+        failed,
+        buckets,
+        total,
+    } = transfers;
     let succeeded: u64 = buckets.iter().sum();
     let name = |suffix: &str| format!("etcd_network_snapshot_{direction}_{suffix}");
     if succeeded + failed + in_flight > 0 {
@@ -198,14 +295,32 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
     families.add("etcd_mvcc_put_total", counters.puts as f64);
     families.add("etcd_mvcc_delete_total", counters.deletes as f64);
     families.add("etcd_mvcc_txn_total", counters.transactions as f64);
-    families.add("etcd_debugging_mvcc_total_put_size_in_bytes", counters.put_bytes as f64);
-    families.add("etcd_debugging_mvcc_db_compaction_keys_total", counters.collected_records as f64);
-    families.add("etcd_mvcc_db_total_size_in_bytes", size.physical_bytes as f64);
-    families.add("etcd_mvcc_db_total_size_in_use_in_bytes", size.used_bytes as f64);
+    families.add(
+        "etcd_debugging_mvcc_total_put_size_in_bytes",
+        counters.put_bytes as f64,
+    );
+    families.add(
+        "etcd_debugging_mvcc_db_compaction_keys_total",
+        counters.collected_records as f64,
+    );
+    families.add(
+        "etcd_mvcc_db_total_size_in_bytes",
+        size.physical_bytes as f64,
+    );
+    families.add(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        size.used_bytes as f64,
+    );
     families.add("metastore_quota_used_bytes", size.logical_bytes as f64);
     families.add("etcd_debugging_mvcc_keys_total", reader.key_count()? as f64);
-    families.add("etcd_debugging_mvcc_current_revision", reader.revision() as f64);
-    families.add("etcd_debugging_mvcc_compact_revision", reader.compact_revision() as f64);
+    families.add(
+        "etcd_debugging_mvcc_current_revision",
+        reader.revision() as f64,
+    );
+    families.add(
+        "etcd_debugging_mvcc_compact_revision",
+        reader.compact_revision() as f64,
+    );
     if let Some(disk) = member.disk_space() {
         families.add("metastore_disk_free_bytes", disk.free as f64);
         families.add("metastore_disk_size_bytes", disk.total as f64);
@@ -215,12 +330,33 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
 
 fn collect_watches(member: &Member, families: &mut Families) {
     let statistics = member.keyspace.hub().statistics();
-    families.add("etcd_debugging_mvcc_watch_stream_total", statistics.streams as f64);
-    families.add("etcd_debugging_mvcc_watcher_total", statistics.watchers as f64);
-    families.add("etcd_debugging_mvcc_slow_watcher_total", statistics.slow_watchers as f64);
-    families.add("etcd_debugging_mvcc_pending_events_total", statistics.queued_events as f64);
-    families.add("metastore_watch_queued_bytes", statistics.queued_bytes as f64);
+    families.add(
+        "etcd_debugging_mvcc_watch_stream_total",
+        statistics.streams as f64,
+    );
+    families.add(
+        "etcd_debugging_mvcc_watcher_total",
+        statistics.watchers as f64,
+    );
+    families.add(
+        "etcd_debugging_mvcc_slow_watcher_total",
+        statistics.slow_watchers as f64,
+    );
+    families.add(
+        "etcd_debugging_mvcc_pending_events_total",
+        statistics.queued_events as f64,
+    );
+    families.add(
+        "metastore_watch_queued_bytes",
+        statistics.queued_bytes as f64,
+    );
     families.add("metastore_watch_inbox_bytes", statistics.inbox_bytes as f64);
-    families.add("metastore_watch_recent_bytes", statistics.recent_bytes as f64);
-    families.add("metastore_watch_responses_total", statistics.responses_sent as f64);
+    families.add(
+        "metastore_watch_recent_bytes",
+        statistics.recent_bytes as f64,
+    );
+    families.add(
+        "metastore_watch_responses_total",
+        statistics.responses_sent as f64,
+    );
 }

@@ -1,6 +1,7 @@
 //! Recent metrics and events of all members, sampled every five seconds.
 //!
-//! Each member stores its own samples. The member that serves `/recent.json` collects them from its peers.
+//! Each member stores its own samples. The member that serves `/recent.json` collects them from its
+//! peers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,8 +28,9 @@ const SAMPLES_MAX: usize = 181;
 /// Timeout for fetching a peer's samples. On timeout, `/recent.json` has no samples for that peer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Unix time, requests per second, p50 and p99 request latency, p99 log sync latency, bytes in use, watchers, CPU cores
-/// in use, revision. Latencies are in seconds, or NaN (`null` in JSON) without data.
+/// Unix time, requests per second, p50 and p99 request latency, p99 log sync latency, bytes in use,
+/// watchers, CPU cores in use, revision. Latencies are in seconds, or NaN (`null` in JSON) without
+/// data.
 type Sample = [f64; 9];
 
 #[derive(Debug, Default)]
@@ -107,11 +109,13 @@ impl Member {
         })
     }
 
-    /// Returns the cluster's status, and each member's samples and events from the last `seconds`. Unresponsive members
-    /// have no samples. An anonymous client gets only what `/metrics` and `/health` of this member reveal.
+    /// Returns the cluster's status, and each member's samples and events from the last `seconds`.
+    /// Unresponsive members have no samples. An anonymous client gets only what `/metrics` and
+    /// `/health` of this member reveal.
     ///
     /// # Errors
-    /// An [`EngineError`] other than corruption, if the key count cannot be read. Return it to the client.
+    /// An [`EngineError`] other than corruption, if the key count cannot be read. Return it to the
+    /// client.
     pub async fn cluster_overview(
         &self,
         seconds: u32,
@@ -121,10 +125,14 @@ impl Member {
         let mut members = self.member_list.list();
         // Until it has joined, a member is missing from its own copy of the member list.
         if members.iter().all(|record| record.id() != id) {
-            members.push(MemberRecord { id: id.0, ..MemberRecord::default() });
+            members.push(MemberRecord {
+                id: id.0,
+                ..MemberRecord::default()
+            });
         }
-        let members =
-            members.iter().map(|record| self.member_overview(record, seconds, is_anonymous));
+        let members = members
+            .iter()
+            .map(|record| self.member_overview(record, seconds, is_anonymous));
         let members = futures::future::join_all(members).await;
         let keyspace = &self.keyspace;
         let alarms = keyspace.alarms().list(0).into_iter();
@@ -186,7 +194,10 @@ impl Member {
             let call = PeerCall::RecentMetricsAndEvents as u32;
             let response = consensus.call_peer(record.id(), call, request, PEER_TIMEOUT);
             // Older versions do not support this call.
-            response.await.ok().and_then(|response| serde_json::from_slice(&response).ok())
+            response
+                .await
+                .ok()
+                .and_then(|response| serde_json::from_slice(&response).ok())
         } else {
             None
         };

@@ -89,7 +89,9 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             continue;
         }
 
-        let log = member.health.log_condition(replication.consensus.log_state().last);
+        let log = member
+            .health
+            .log_condition(replication.consensus.log_state().last);
         let mut situation = Situation {
             is_running: true,
             lacks_space: member.lacks_space_for_purge(),
@@ -148,7 +150,8 @@ pub fn prepare_restart(
 }
 
 /// Repairs what made the previous process restart, or waits for a while if that is not possible.
-/// The member must then try to run. `find_leader` calls [`Member::find_repair_source`] on the peers.
+/// The member must then try to run. `find_leader` calls [`Member::find_repair_source`] on the
+/// peers.
 ///
 /// # Errors
 /// [`RepairError::Unrepairable`] if a single member needs its administrator, or a log, engine or
@@ -160,7 +163,10 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
     find_leader: impl Fn() -> F,
 ) -> Result<(), RepairError> {
     let restart = storage.health.take_restart();
-    let Some(corruption) = storage.health.corruption().filter(|_| !storage.force_new_cluster)
+    let Some(corruption) = storage
+        .health
+        .corruption()
+        .filter(|_| !storage.force_new_cluster)
     else {
         return Ok(());
     };
@@ -175,7 +181,9 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
                 .filter(|restart| *restart != Restart::ForRepair || corruption.has_wrong_values())
         }
     };
-    let Some(restart) = restart else { return Ok(()) };
+    let Some(restart) = restart else {
+        return Ok(());
+    };
 
     // Starting is the verification.
     if let State::Suspect(io_errors) = corruption.state {
@@ -204,22 +212,40 @@ async fn replace_from_leader<F: Future<Output = Vec<RepairSource>>>(
     election_timeout: Duration,
     find_leader: impl Fn() -> F,
 ) -> Result<(), RepairError> {
-    let Corruption { kind, state, reason, .. } = pending.corruption.clone();
+    let Corruption {
+        kind,
+        state,
+        reason,
+        ..
+    } = pending.corruption.clone();
     let must_not_run = pending.corruption.has_wrong_values();
     let can_run = restart == Restart::ForRepair && kind == CorruptionKind::Store;
     let wait = WAIT_ELECTION_TIMEOUTS * election_timeout;
-    let deadline = Instant::now() + if restart == Restart::Failed { wait } else { Duration::ZERO };
+    let deadline = Instant::now()
+        + if restart == Restart::Failed {
+            wait
+        } else {
+            Duration::ZERO
+        };
     let (mut has_waited, mut logged) = (false, None);
     loop {
         let mut situation = Situation {
-            is_rate_limited: storage.health.situation(kind, pending.situation.log).is_rate_limited,
+            is_rate_limited: storage
+                .health
+                .situation(kind, pending.situation.log)
+                .is_rate_limited,
             ..pending.situation
         };
         if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
             let sources = find_leader().await.into_iter();
             let newest =
                 sources.max_by_key(|source| (source.leader.last.0, source.leader.is_verified));
-            if let Some(RepairSource { leader, voters, up_to_date }) = newest {
+            if let Some(RepairSource {
+                leader,
+                voters,
+                up_to_date,
+            }) = newest
+            {
                 // Another member may have stopped since this one decided to restart.
                 let member = storage.log_identity.member_id.0;
                 // Of two voters, the leader has no quorum while this one is stopped.
@@ -244,7 +270,11 @@ async fn replace_from_leader<F: Future<Output = Vec<RepairSource>>>(
         }
         if logged.is_none_or(|(last, at): (_, Instant)| last != obstacle || at.elapsed() >= wait) {
             logged = Some((obstacle, Instant::now()));
-            tracing::warn!(reason, advice, "cannot repair the storage yet; keeping all files");
+            tracing::warn!(
+                reason,
+                advice,
+                "cannot repair the storage yet; keeping all files"
+            );
         }
 
         has_waited |= obstacle != Obstacle::UnverifiedLeader;
@@ -264,11 +294,18 @@ impl Member {
         }
 
         let member_list = self.member_list.current();
-        let others = voters.iter().filter(|id| **id != self.replication.member_id);
+        let others = voters
+            .iter()
+            .filter(|id| **id != self.replication.member_id);
         let peers = others.map(|id| {
             let member = member_list.members.get(id)?;
             let (name, peer_urls) = (member.name.clone(), member.peer_urls.clone());
-            Some(SeedMember { id: *id, name, peer_urls, is_learner: false })
+            Some(SeedMember {
+                id: *id,
+                name,
+                peer_urls,
+                is_learner: false,
+            })
         });
         // The applied member list may still lack a voter that is already in the Raft log.
         if let Some(peers) = peers.collect() {
@@ -279,10 +316,16 @@ impl Member {
     /// A RocksDB snapshot only flushes and links files, but the memory engine writes all its data.
     fn lacks_space_for_purge(&self) -> bool {
         let reader = self.keyspace.reader();
-        let copied = if reader.engine().is_persistent() { None } else { reader.size().ok() };
+        let copied = if reader.engine().is_persistent() {
+            None
+        } else {
+            reader.size().ok()
+        };
         let needed = HEADROOM_BYTES + copied.map_or(0, |size| size.physical_bytes);
         self.free_store_bytes().is_some_and(|free| free < needed)
-            || self.disk_space().is_some_and(|space| space.free < HEADROOM_BYTES)
+            || self
+                .disk_space()
+                .is_some_and(|space| space.free < HEADROOM_BYTES)
     }
 
     /// Fetches a snapshot from the leader, and verifies it.
@@ -302,7 +345,9 @@ impl Member {
 
     async fn try_fetch_replacement(&self) -> io::Result<()> {
         let replication = &self.replication;
-        let leader = replication.leader().filter(|id| *id != replication.member_id);
+        let leader = replication
+            .leader()
+            .filter(|id| *id != replication.member_id);
         let leader = leader.ok_or_else(|| io::Error::other("no other member is the leader"))?;
         let free = self.free_store_bytes();
         let free = free.ok_or_else(|| io::Error::other("cannot read the disk's free space"))?;
@@ -312,11 +357,16 @@ impl Member {
         }
 
         let state_machine = Arc::clone(&self.state_machine);
-        let directory =
-            state_machine.engines().unfinished_replacement().map_err(io::Error::other)?;
+        let directory = state_machine
+            .engines()
+            .unfinished_replacement()
+            .map_err(io::Error::other)?;
         let must_stop = async {
-            let has_wrong_values =
-                || self.health.corruption().is_some_and(|it| it.has_wrong_values());
+            let has_wrong_values = || {
+                self.health
+                    .corruption()
+                    .is_some_and(|it| it.has_wrong_values())
+            };
             while !has_wrong_values() && !replication.is_leader() {
                 sleep(POLL_INTERVAL).await;
             }
@@ -327,8 +377,13 @@ impl Member {
         };
 
         let verify = move || {
-            state_machine.verify_snapshot(&directory, &applied).map_err(io::Error::other)?;
-            state_machine.engines().complete_replacement(&applied).map_err(io::Error::other)
+            state_machine
+                .verify_snapshot(&directory, &applied)
+                .map_err(io::Error::other)?;
+            state_machine
+                .engines()
+                .complete_replacement(&applied)
+                .map_err(io::Error::other)
         };
         tokio::task::spawn_blocking(verify).await?
     }
@@ -344,7 +399,9 @@ impl Member {
     /// Whether a member responds, and reports neither corruption nor a repair. Its `/readyz` and
     /// the operator go by the same report.
     pub async fn is_healthy(&self, member: MemberId) -> bool {
-        self.member_status(member).await.is_ok_and(|status| is_intact(&status.errors))
+        self.member_status(member)
+            .await
+            .is_ok_and(|status| is_intact(&status.errors))
     }
 
     async fn transfer_to_intact_voter(&self) {
@@ -374,8 +431,15 @@ impl Member {
     /// Finds out whether the others can spare this running member, and if so, asks the leader.
     async fn look_for_replacement(self: &Arc<Self>, situation: &mut Situation) {
         let member = self.replication.member_id.0;
-        let voters: Vec<_> = self.replication.consensus.voters().iter().map(|id| id.0).collect();
-        // Damaged members take turns, lowest ID first. Until its turn, each keeps its log and votes.
+        let voters: Vec<_> = self
+            .replication
+            .consensus
+            .voters()
+            .iter()
+            .map(|id| id.0)
+            .collect();
+        // Damaged members take turns, lowest ID first. Until its turn, each keeps its log and
+        // votes.
         let checks = voters.iter().copied().map(|id| async move {
             let status = self.member_status(MemberId(id)).await.ok()?;
             (id > member || is_intact(&status.errors)).then_some(id)
@@ -396,13 +460,19 @@ impl Member {
     /// The leader starts a scrub unless it has just passed one.
     pub async fn find_repair_source(self: &Arc<Self>) -> Option<RepairSource> {
         let replication = &self.replication;
-        let Some(leader) = replication.leader().filter(|id| *id != replication.member_id) else {
+        let Some(leader) = replication
+            .leader()
+            .filter(|id| *id != replication.member_id)
+        else {
             return self.report_as_repair_source().await;
         };
 
         // Do not use `call_member`: it needs the member list, which is empty during a repair.
         let (call, timeout) = (PeerCall::RepairSource as u32, replication.status_timeout());
-        let response = replication.consensus.call_peer(leader, call, Bytes::new(), timeout).await;
+        let response = replication
+            .consensus
+            .call_peer(leader, call, Bytes::new(), timeout)
+            .await;
         serde_json::from_slice(&response.ok()?).ok()?
     }
 
@@ -410,7 +480,11 @@ impl Member {
     pub(crate) async fn report_as_repair_source(self: &Arc<Self>) -> Option<RepairSource> {
         let consensus = &self.replication.consensus;
         let up_to_date = self.up_to_date_members().await;
-        let read = if consensus.is_leader() { consensus.read_index().await.ok() } else { None };
+        let read = if consensus.is_leader() {
+            consensus.read_index().await.ok()
+        } else {
+            None
+        };
         let last = consensus.leader_log_end().await?;
         if self.health.problem().is_some() {
             return None;
@@ -422,21 +496,30 @@ impl Member {
             is_verified: self.verify_as_repair_source()?,
         };
         let voters = consensus.voters().iter().map(|id| id.0).collect();
-        Some(RepairSource { leader, voters, up_to_date })
+        Some(RepairSource {
+            leader,
+            voters,
+            up_to_date,
+        })
     }
 
     /// This leader, and the members that respond and soon have the log that it has now.
     async fn up_to_date_members(&self) -> Vec<u64> {
         let replication = &self.replication;
-        let (last, timeout) =
-            (replication.consensus.log_state().last, replication.election_timeout());
+        let (last, timeout) = (
+            replication.consensus.log_state().last,
+            replication.election_timeout(),
+        );
         let deadline = Instant::now() + CATCH_UP_WAIT;
         loop {
             let mut peers = replication.consensus.progress();
             peers.retain(|peer| peer.last_contact.is_some_and(|age| age < timeout));
             if peers.iter().all(|peer| peer.matched >= last) || Instant::now() >= deadline {
                 let up_to_date = peers.iter().filter(|peer| peer.matched >= last);
-                return up_to_date.map(|peer| peer.id.0).chain([replication.member_id.0]).collect();
+                return up_to_date
+                    .map(|peer| peer.id.0)
+                    .chain([replication.member_id.0])
+                    .collect();
             }
             sleep(CATCH_UP_WAIT / 10).await;
         }

@@ -1,8 +1,8 @@
 //! Reserved disk space, so that a member with a full disk can still restart, delete and compact.
 //!
-//! The reserve is a preallocated file that is deleted at startup if the disk is full. Until the reserve can be
-//! recreated, puts may be rejected so that clients do not use up the freed space. See
-//! docs/decisions/2026-12-26-disk-reserve.md.
+//! The reserve is a preallocated file that is deleted at startup if the disk is full. Until the
+//! reserve can be recreated, puts may be rejected so that clients do not use up the freed space.
+//! See docs/decisions/2026-12-26-disk-reserve.md.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,10 +18,11 @@ use crate::Member;
 use crate::status::DISK_IS_LOW;
 
 const FILE_NAME: &str = "reserve";
-/// The free disk space that a member needs to run: enough for a Raft log segment and a memtable flush.
+/// The free disk space that a member needs to run: enough for a Raft log segment and a memtable
+/// flush.
 pub(crate) const HEADROOM_BYTES: u64 = 128 << 20;
-/// With more free disk space than this, the reserve file is not created: it would only enlarge copies of the data
-/// directory.
+/// With more free disk space than this, the reserve file is not created: it would only enlarge
+/// copies of the data directory.
 const AMPLE_FREE_BYTES: u64 = 4 << 30;
 /// How often the free space is checked.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -29,8 +30,15 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Returns the bytes that this process can still write, and the intended size of the reserve.
 pub(crate) fn free_and_reserve_bytes(directory: &Path) -> io::Result<(u64, u64)> {
     let disk = statvfs(directory)?;
-    let free = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
-    Ok((free * disk.f_frsize, HEADROOM_BYTES.min(disk.f_blocks * disk.f_frsize / 4)))
+    let free = if rustix::process::geteuid().is_root() {
+        disk.f_bfree
+    } else {
+        disk.f_bavail
+    };
+    Ok((
+        free * disk.f_frsize,
+        HEADROOM_BYTES.min(disk.f_blocks * disk.f_frsize / 4),
+    ))
 }
 
 /// Frees the reserve if the disk is nearly full. Call it at startup, before any write.
@@ -46,7 +54,8 @@ pub fn release_if_needed(member_directory: &Path) {
     }
 }
 
-/// Creates the reserve if it is needed and fits. Returns whether the disk is nearly full and has no reserve.
+/// Creates the reserve if it is needed and fits. Returns whether the disk is nearly full and has no
+/// reserve.
 fn replenish(member_directory: &Path) -> io::Result<bool> {
     let path = member_directory.join(FILE_NAME);
     // A crash may have left an empty file.
@@ -55,13 +64,18 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
     }
     let (free, reserve_bytes) = free_and_reserve_bytes(member_directory)?;
     if (reserve_bytes + HEADROOM_BYTES..AMPLE_FREE_BYTES).contains(&free) {
-        fallocate(File::create(&path)?, FallocateFlags::empty(), 0, reserve_bytes)?;
+        fallocate(
+            File::create(&path)?,
+            FallocateFlags::empty(),
+            0,
+            reserve_bytes,
+        )?;
     }
     Ok(free < reserve_bytes / 4 * 3)
 }
 
-/// Maintains the reserve file. Makes this member reject puts while its own disk is nearly full, unless a quorum of
-/// voters still has enough disk space.
+/// Maintains the reserve file. Makes this member reject puts while its own disk is nearly full,
+/// unless a quorum of voters still has enough disk space.
 pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
     let space = member.keyspace.space();
     let mut has_warned = false;
@@ -76,7 +90,9 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
         });
         space.disk_is_low.store(is_low, Ordering::Relaxed);
         let quorum_lacks_space = is_low && !quorum_has_space(&member).await;
-        if !space.quorum_lacks_space.swap(quorum_lacks_space, Ordering::Relaxed)
+        if !space
+            .quorum_lacks_space
+            .swap(quorum_lacks_space, Ordering::Relaxed)
             && quorum_lacks_space
         {
             tracing::warn!("the disk is nearly full: rejecting puts until there is space");

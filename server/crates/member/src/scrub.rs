@@ -1,4 +1,5 @@
-//! Scrubbing: reads the store, the snapshot and the log from disk, to detect corruption in data that no client reads.
+//! Scrubbing: reads the store, the snapshot and the log from disk, to detect corruption in data
+//! that no client reads.
 
 use std::io;
 use std::sync::Arc;
@@ -28,10 +29,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Interval between warnings while a repair is waiting for a leader.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// Free space needed, in multiples of the old store's size: to run a repair, and to keep the quarantined files.
+/// Free space needed, in multiples of the old store's size: to run a repair, and to keep the
+/// quarantined files.
 const REPAIR_SPACE_FACTOR: u64 = 2;
 const KEEP_QUARANTINE_SPACE_FACTOR: u64 = 4;
-/// Bytes charged to the rate limit for each row on top of its size, to also bound the CPU time spent on small rows.
+/// Bytes charged to the rate limit for each row on top of its size, to also bound the CPU time
+/// spent on small rows.
 const ROW_COST_BYTES: usize = 64;
 /// Bytes read between sleeps. A request on the same CPU core may be delayed by a whole burst.
 const BURST_BYTES: usize = 16 * 1024;
@@ -50,15 +53,18 @@ pub enum ScrubRate {
 pub(crate) struct ScrubState {
     /// Held during a scrub.
     running: parking_lot::Mutex<()>,
-    /// The number of running or queued urgent scrubs. While it is nonzero, the running scrub is not throttled.
+    /// The number of running or queued urgent scrubs. While it is nonzero, the running scrub is
+    /// not throttled.
     urgent_count: AtomicUsize,
 }
 
 impl Member {
-    /// Runs a scrub, once any scrub in progress has finished. Corruption is reported in the response.
+    /// Runs a scrub, once any scrub in progress has finished. Corruption is reported in the
+    /// response.
     ///
     /// # Errors
-    /// An engine error or `Unknown` on an I/O failure, or `Stopped` if the scrub thread has died. Safe to retry.
+    /// An engine error or `Unknown` on an I/O failure, or `Stopped` if the scrub thread has died.
+    /// Safe to retry.
     pub async fn scrub(self: &Arc<Self>, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
         if !self.options.use_os_threads {
             return self.scrub_blocking(ScrubRate::Urgent);
@@ -74,12 +80,16 @@ impl Member {
 
     fn scrub_blocking(&self, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
         let urgent_increment = usize::from(rate == ScrubRate::Urgent);
-        self.scrubs.urgent_count.fetch_add(urgent_increment, Ordering::Relaxed);
+        self.scrubs
+            .urgent_count
+            .fetch_add(urgent_increment, Ordering::Relaxed);
         let running = self.scrubs.running.lock();
         let (started, known_corruption) = (Instant::now(), self.health.corruption());
         let result = self.verify_storage(known_corruption.as_ref(), &mut self.rate_limiter());
         drop(running);
-        self.scrubs.urgent_count.fetch_sub(urgent_increment, Ordering::Relaxed);
+        self.scrubs
+            .urgent_count
+            .fetch_sub(urgent_increment, Ordering::Relaxed);
         match &result {
             Ok(None) => {
                 self.health.record_clean_scrub();
@@ -88,7 +98,9 @@ impl Member {
             Ok(Some(corruption)) => tracing::error!(corruption, "a scrub found corruption"),
             Err(error) => tracing::warn!(%error, "cannot complete a scrub"),
         }
-        Ok(ScrubResponse { corruption: result?.unwrap_or_default() })
+        Ok(ScrubResponse {
+            corruption: result?.unwrap_or_default(),
+        })
     }
 
     /// Records and returns the first corruption found. A corrupt snapshot is rebuilt immediately.
@@ -126,7 +138,10 @@ impl Member {
         let reason = match engines.verify(&snapshot.directory, throttle) {
             Ok(actual) if actual == snapshot.applied => return Ok(None),
             Ok(actual) => {
-                format!("its applied state is {actual:?} instead of {:?}", snapshot.applied)
+                format!(
+                    "its applied state is {actual:?} instead of {:?}",
+                    snapshot.applied
+                )
             }
             Err(EngineError::Corrupt(reason)) => reason,
             Err(error) => return Err(error.into()),
@@ -147,7 +162,9 @@ impl Member {
             if cost < BURST_BYTES {
                 return;
             }
-            METRICS.scrub_bytes.inc_by(std::mem::take(&mut bytes_read) as u64);
+            METRICS
+                .scrub_bytes
+                .inc_by(std::mem::take(&mut bytes_read) as u64);
             if rate > 0 && self.scrubs.urgent_count.load(Ordering::Relaxed) == 0 {
                 let budget = Duration::from_secs_f64(cost as f64 / rate as f64);
                 thread::sleep(budget.saturating_sub(burst_started.elapsed()));
@@ -156,8 +173,8 @@ impl Member {
         }
     }
 
-    /// Removes the corrupt files that repairs have quarantined (moved aside). Keeps the files of the latest repair,
-    /// unless `include_latest`.
+    /// Removes the corrupt files that repairs have quarantined (moved aside). Keeps the files of
+    /// the latest repair, unless `include_latest`.
     async fn remove_quarantined_files(&self, include_latest: bool) {
         let parents = self.options.quarantine_directories.iter();
         let directories =
@@ -176,20 +193,28 @@ impl Member {
         let parents = self.options.quarantine_directories.iter();
         let directories =
             parents.flat_map(|parent| quarantine_directories(&self.health, parent, true));
-        let bytes: u64 = directories.map(|directory| file_bytes(&directory.join("store"))).sum();
-        bytes > 0 && self.disk_space().is_some_and(|space| space.free < factor * bytes)
+        let bytes: u64 = directories
+            .map(|directory| file_bytes(&directory.join("store")))
+            .sum();
+        bytes > 0
+            && self
+                .disk_space()
+                .is_some_and(|space| space.free < factor * bytes)
     }
 }
 
 /// Frees disk space for the repair in progress, and cleans up once it has finished.
 pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
-    let Some(kind) =
-        member.health.kind_of_latest_repair().filter(|_| member.options.use_os_threads)
+    let Some(kind) = member
+        .health
+        .kind_of_latest_repair()
+        .filter(|_| member.options.use_os_threads)
     else {
         return;
     };
-    // The incoming snapshot may need the disk space of the quarantined files. Delete them only after the leader has
-    // passed a scrub, because they may be the best copy of the data if the leader is corrupt too.
+    // The incoming snapshot may need the disk space of the quarantined files. Delete them only
+    // after the leader has passed a scrub, because they may be the best copy of the data if the
+    // leader is corrupt too.
     let mut needs_space = member.is_short_of_space(REPAIR_SPACE_FACTOR);
     let mut warned_at = tokio::time::Instant::now();
     while member.health.recovery().is_some() {
@@ -200,7 +225,9 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
                  or salvage the data as docs/self-healing.md describes"
             );
         }
-        let log = member.health.log_condition(member.replication.consensus.log_state().last);
+        let log = member
+            .health
+            .log_condition(member.replication.consensus.log_state().last);
         if needs_space
             && let Some(source) = member.find_repair_source().await
             && source.leader.check_replaces(log).is_ok()
@@ -232,7 +259,8 @@ pub(crate) async fn run(member: Arc<Member>) {
             Duration::from_secs(age) >= interval
                 && last_attempt.is_none_or(|at| now - at >= interval.min(RETRY_INTERVAL))
         });
-        // Even confirmed damage can go away, for example when a volume returns. Recheck it with exponential backoff.
+        // Even confirmed damage can go away, for example when a volume returns. Recheck it with
+        // exponential backoff.
         if member.health.corruption().is_none() {
             (rechecked_at, recheck_delay) = (now, RECHECK_INTERVAL_MIN);
         }

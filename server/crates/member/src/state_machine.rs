@@ -1,7 +1,7 @@
 //! The replicated state machine: decodes committed entries and applies them in batches.
 //!
-//! Runs only on the apply thread. Keyspace changes, membership changes and the applied position share one engine
-//! batch, so they are atomic with respect to crashes.
+//! Runs only on the apply thread. Keyspace changes, membership changes and the applied position
+//! share one engine batch, so they are atomic with respect to crashes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -63,8 +63,9 @@ enum Payload {
 /// Decodes a message that all members must apply identically.
 ///
 /// # Errors
-/// `Damaged` or `UnknownFields`. Skipping unknown fields, as prost does, would make this member diverge. Members write
-/// a canonical encoding, so a message had unknown fields if re-encoding it yields fewer bytes.
+/// `Damaged` or `UnknownFields`. Skipping unknown fields, as prost does, would make this member
+/// diverge. Members write a canonical encoding, so a message had unknown fields if re-encoding it
+/// yields fewer bytes.
 fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandError> {
     let length = bytes.len();
     let message = M::decode(bytes).map_err(CommandError::Damaged)?;
@@ -77,8 +78,8 @@ fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandErr
 /// Decodes a command from the Raft log.
 ///
 /// # Errors
-/// `Damaged` if the command is malformed, or `UnknownFields` or `UnknownKeyspace` if it needs a newer version. Never
-/// skip a committed command.
+/// `Damaged` if the command is malformed, or `UnknownFields` or `UnknownKeyspace` if it needs a
+/// newer version. Never skip a committed command.
 pub(crate) fn decode_command(bytes: Bytes) -> Result<Command, CommandError> {
     let command: Command = decode_replicated(bytes)?;
     check_keyspace(command.keyspace)?;
@@ -129,8 +130,8 @@ impl Entry {
 
 /// How many of the entries can be applied, and made visible to readers, as one batch.
 ///
-/// An auth change gets its own batch. A request reads the permissions before the keys, so it must not combine
-/// permissions from before the auth change with keys that were written after it.
+/// An auth change gets its own batch. A request reads the permissions before the keys, so it must
+/// not combine permissions from before the auth change with keys that were written after it.
 fn batch_len(entries: &[Entry]) -> usize {
     match entries.iter().position(Entry::changes_auth) {
         Some(0) => 1,
@@ -143,7 +144,8 @@ impl StateMachine {
     /// Opens the state machine on the engine that `keyspace` already uses.
     ///
     /// # Errors
-    /// A fatal [`EngineError`] if the snapshots, the applied position or the member list are unreadable or corrupt.
+    /// A fatal [`EngineError`] if the snapshots, the applied position or the member list are
+    /// unreadable or corrupt.
     pub fn open(
         member_id: MemberId,
         engines: EngineDirectory,
@@ -179,8 +181,10 @@ impl StateMachine {
         entries: Vec<CommittedEntry>,
         memberships: Vec<Bytes>,
     ) -> Result<(), EngineError> {
-        let mut remaining =
-            entries.into_iter().map(Entry::decode).collect::<Result<Vec<_>, _>>()?;
+        let mut remaining = entries
+            .into_iter()
+            .map(Entry::decode)
+            .collect::<Result<Vec<_>, _>>()?;
         let mut memberships = memberships.into_iter();
         while !remaining.is_empty() {
             let rest = remaining.split_off(batch_len(&remaining));
@@ -196,7 +200,9 @@ impl StateMachine {
         memberships: &mut impl Iterator<Item = Bytes>,
     ) -> Result<(), EngineError> {
         METRICS.apply_batch_entries.observe(entries.len() as f64);
-        let mut batch = self.keyspace.begin(entries.iter().filter_map(Entry::command))?;
+        let mut batch = self
+            .keyspace
+            .begin(entries.iter().filter_map(Entry::command))?;
         let mut state = AppliedState::clone(&self.applied.load());
         let mut responders = Vec::with_capacity(entries.len());
         let mut results = Vec::new();
@@ -204,7 +210,9 @@ impl StateMachine {
         for entry in entries {
             let position = entry.position;
             assert!(
-                state.position.is_none_or(|applied| applied.index.0 + 1 == position.index.0),
+                state
+                    .position
+                    .is_none_or(|applied| applied.index.0 + 1 == position.index.0),
                 "entry {position:?} does not follow the applied {:?}: the log and the state \
                  machine of this member are inconsistent",
                 state.position
@@ -284,8 +292,8 @@ impl StateMachine {
         self.keyspace.reader().engine()
     }
 
-    /// Compares `snapshot` with the current snapshot, keeps the newer and removes the older. A snapshot from the leader
-    /// may have been installed while `snapshot` was being built.
+    /// Compares `snapshot` with the current snapshot, keeps the newer and removes the older. A
+    /// snapshot from the leader may have been installed while `snapshot` was being built.
     fn retain_newer_snapshot(&self, snapshot: SnapshotFiles) {
         let mut current = self.snapshot.lock();
         let older = match &*current {
@@ -304,12 +312,14 @@ impl StateMachine {
         self.keyspace.replace(engine)?;
         let reader = self.keyspace.reader();
         self.member_list.replace(MemberList::load(&reader)?);
-        self.applied.store(Arc::new(applied_position::read(&reader)?));
+        self.applied
+            .store(Arc::new(applied_position::read(&reader)?));
         Ok(())
     }
 }
 
-/// Records a command's apply duration. To save a clock read, the end time is reused as the next command's start time.
+/// Records a command's apply duration. To save a clock read, the end time is reused as the next
+/// command's start time.
 fn observe_apply(
     kind: Option<metrics::RequestKind>,
     rejection: Option<EtcdError>,
@@ -319,7 +329,9 @@ fn observe_apply(
     let elapsed = now - std::mem::replace(started, now);
     if let Some(kind) = kind {
         let success = matches!(rejection, None | Some(EtcdError::Compacted));
-        METRICS.apply_duration.observe(kind, success, elapsed.as_secs_f64());
+        METRICS
+            .apply_duration
+            .observe(kind, success, elapsed.as_secs_f64());
     }
 }
 
@@ -333,7 +345,8 @@ impl state_machine::StateMachine for StateMachine {
         entries: Vec<CommittedEntry>,
         memberships: Vec<Bytes>,
     ) -> Result<(), StateMachineError> {
-        self.apply_all(entries, memberships).map_err(|error| self.report_error(&error))
+        self.apply_all(entries, memberships)
+            .map_err(|error| self.report_error(&error))
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError> {
@@ -341,7 +354,11 @@ impl state_machine::StateMachine for StateMachine {
     }
 
     fn snapshot_write_bytes(&self) -> u64 {
-        if self.engine().is_persistent() { 0 } else { self.keyspace.reader().logical_bytes() }
+        if self.engine().is_persistent() {
+            0
+        } else {
+            self.keyspace.reader().logical_bytes()
+        }
     }
 
     fn current_snapshot(&self) -> Option<SnapshotFiles> {
@@ -351,7 +368,9 @@ impl state_machine::StateMachine for StateMachine {
     }
 
     fn incoming_directory(&self) -> Result<PathBuf, StateMachineError> {
-        self.engines.incoming_directory().map_err(|error| self.report_error(&error))
+        self.engines
+            .incoming_directory()
+            .map_err(|error| self.report_error(&error))
     }
 
     fn verify_snapshot(
@@ -377,13 +396,20 @@ impl state_machine::StateMachine for StateMachine {
         applied: AppliedState,
     ) -> Result<(), StateMachineError> {
         let started = Instant::now();
-        let index = applied.position.map(|position| tracing::field::display(position.index));
-        tracing::info!("incoming-leader-snapshot-index" = index, "applying snapshot");
+        let index = applied
+            .position
+            .map(|position| tracing::field::display(position.index));
+        tracing::info!(
+            "incoming-leader-snapshot-index" = index,
+            "applying snapshot"
+        );
         METRICS.snapshot_apply_in_progress.set(1);
         let result = self.install(directory);
         METRICS.snapshot_apply_in_progress.set(0);
         result.map_err(|error| self.report_error(&error))?;
-        METRICS.received_snapshot_install.observe(started.elapsed().as_secs_f64());
+        METRICS
+            .received_snapshot_install
+            .observe(started.elapsed().as_secs_f64());
         tracing::info!("incoming-leader-snapshot-index" = index, "applied snapshot");
         let installed = self.applied();
         assert!(

@@ -12,8 +12,9 @@ use metastore_raft_client::PeerCall;
 
 use crate::Member;
 
-/// Reported in `Status.errors` if the disk is nearly full and no reserve file (see [`crate::reserve`]) is left to
-/// delete. Peers match on this text, so it must not change between versions.
+/// Reported in `Status.errors` if the disk is nearly full and no reserve file (see
+/// [`crate::reserve`]) is left to delete. Peers match on this text, so it must not change between
+/// versions.
 pub(crate) const DISK_IS_LOW: &str = "the disk is nearly full, and has no reserve";
 
 impl Member {
@@ -47,7 +48,10 @@ impl Member {
             db_size: size.physical_bytes.cast_signed(),
             leader: status.leader.unwrap_or_default().0,
             // The Raft status may be stale. The commit index is never below the applied index.
-            raft_index: status.committed.map_or(0, |position| position.index.0 + 1).max(applied),
+            raft_index: status
+                .committed
+                .map_or(0, |position| position.index.0 + 1)
+                .max(applied),
             raft_term: keyspace.mirror().term(status.term),
             raft_applied_index: applied,
             errors,
@@ -70,12 +74,14 @@ impl Member {
     /// Returns the status of the given member, or of this member if the ID is 0.
     ///
     /// # Errors
-    /// `MemberNotFound`, an engine error, or `Unknown` if the member is unreachable, which can be retried.
+    /// `MemberNotFound`, an engine error, or `Unknown` if the member is unreachable, which can be
+    /// retried.
     pub async fn member_status(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
         if self.is_this_member(member) {
             return self.status();
         }
         let timeout = self.replication.status_timeout();
-        self.call_member(member, PeerCall::Status, Bytes::new(), timeout).await
+        self.call_member(member, PeerCall::Status, Bytes::new(), timeout)
+            .await
     }
 }

@@ -30,7 +30,8 @@ use crate::{Member, corruption, defragment, durability, recent, scrub};
 const LEASE_TICK: Duration = Duration::from_millis(500);
 /// Maximum revocations per tick, for a rate limit of 1000 per second.
 const REVOKES_PER_TICK: usize = 500;
-/// How often expired tokens are removed. A token is rejected as soon as it expires, even before its removal.
+/// How often expired tokens are removed. A token is rejected as soon as it expires, even before its
+/// removal.
 const TOKEN_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times per progress interval the watch hub checks for due notifications.
 const PROGRESS_TICKS: u32 = 10;
@@ -97,8 +98,10 @@ pub fn start_threads(
         })?;
     }
     let state = Arc::clone(member.keyspace.state());
-    let (batch_revisions, sleep_interval) =
-        (member.options.compaction_batch_revisions, member.options.compaction_sleep_interval);
+    let (batch_revisions, sleep_interval) = (
+        member.options.compaction_batch_revisions,
+        member.options.compaction_sleep_interval,
+    );
     let thread = thread::Builder::new().name("compaction".to_owned());
     thread.spawn(move || state.run_compaction(batch_revisions, sleep_interval, on_fatal_error))?;
     Ok(())
@@ -115,7 +118,8 @@ async fn propose_until_done(member: &Arc<Member>, request: Request, what: &str) 
     }
 }
 
-/// Reacts to leader changes: logs them, promotes or demotes the lessor, and bootstraps a new cluster.
+/// Reacts to leader changes: logs them, promotes or demotes the lessor, and bootstraps a new
+/// cluster.
 pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap>) {
     let mut status = member.replication.watch_status();
     let mut leader_term = None;
@@ -163,11 +167,15 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
     }
 }
 
-/// Records the event that this member became leader. `lost_leader_at` is when the previous leader, if any, was lost.
+/// Records the event that this member became leader. `lost_leader_at` is when the previous leader,
+/// if any, was lost.
 fn record_leadership(member: &Member, lost_leader_at: Option<tokio::time::Instant>) {
     let id = member.replication.member_id;
     let gap = lost_leader_at.map_or_else(String::new, |lost| {
-        format!(", after {:.1} s without a leader", lost.elapsed().as_secs_f64())
+        format!(
+            ", after {:.1} s without a leader",
+            lost.elapsed().as_secs_f64()
+        )
     });
     event(Level::Info, format!("{id:x} became leader{gap}"));
 }
@@ -189,8 +197,8 @@ async fn begin_leadership(member: &Arc<Member>, term: Term, bootstrap: Option<Bo
     tokio::join!(abort_stale_rollback(member, term), promote_lessor);
 }
 
-/// Aborts a live migration rollback that an earlier leader started, so that this cluster stays authoritative.
-/// Aborting needs no connection to the rollback's target cluster.
+/// Aborts a live migration rollback that an earlier leader started, so that this cluster stays
+/// authoritative. Aborting needs no connection to the rollback's target cluster.
 async fn abort_stale_rollback(member: &Member, term: Term) {
     let (replication, keyspace) = (&member.replication, &member.keyspace);
     while replication.term() == term && !replication.is_stopping() {
@@ -247,9 +255,12 @@ pub async fn publish(member: Arc<Member>) {
     while !member.replication.is_stopping() {
         let is_published = {
             let member_list = member.member_list.current();
-            member_list.members.get(&member.replication.member_id).map(|member| {
-                member.name == desired.name && member.client_urls == desired.client_urls
-            })
+            member_list
+                .members
+                .get(&member.replication.member_id)
+                .map(|member| {
+                    member.name == desired.name && member.client_urls == desired.client_urls
+                })
         };
         match is_published {
             Some(true) => {
@@ -268,8 +279,8 @@ pub async fn publish(member: Arc<Member>) {
     }
 }
 
-/// Waits until this member has caught up with the leader and, unless it is a learner, can vote. Returns false on
-/// shutdown.
+/// Waits until this member has caught up with the leader and, unless it is a learner, can vote.
+/// Returns false on shutdown.
 pub async fn catch_up(member: &Member) -> bool {
     while member.replication.catch_up_with_leader().await.is_err() || member.is_pending_voter() {
         if !member.replication.sleep(RETRY_INTERVAL).await {
@@ -363,7 +374,9 @@ pub async fn notify_watch_progress(member: Arc<Member>) {
         ticks.tick().await;
         let tick_started = tokio::time::Instant::now();
         member.keyspace.hub().tick(started.elapsed());
-        METRICS.watch_progress.observe(tick_started.elapsed().as_secs_f64());
+        METRICS
+            .watch_progress
+            .observe(tick_started.elapsed().as_secs_f64());
     }
 }
 

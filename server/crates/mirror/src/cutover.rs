@@ -1,4 +1,5 @@
-//! Makes this cluster authoritative instead of the source (the cluster it mirrors), with one short write pause.
+//! Makes this cluster authoritative instead of the source (the cluster it mirrors), with one short
+//! write pause.
 //!
 //! ```text
 //! BEGIN            client writes are paused
@@ -7,9 +8,9 @@
 //! COMMIT           writes resume, and this cluster is authoritative
 //! ```
 //!
-//! Until COMMIT is applied, the cutover can be undone by proposing ABORT and disarming the alarm. Every acknowledged write
-//! precedes the alarm in the source's log, so it is mirrored before COMMIT. Writes that the source rejected because of the
-//! alarm are executed on this cluster.
+//! Until COMMIT is applied, the cutover can be undone by proposing ABORT and disarming the alarm.
+//! Every acknowledged write precedes the alarm in the source's log, so it is mirrored before
+//! COMMIT. Writes that the source rejected because of the alarm are executed on this cluster.
 
 use std::time::{Duration, Instant};
 
@@ -40,9 +41,11 @@ const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 pub struct CutoverOptions {
     /// The cutover is aborted if it pauses writes for longer than this.
     pub max_pause: Duration,
-    /// Proceed without the source, which must not respond at all. Writes that have not been mirrored are lost.
+    /// Proceed without the source, which must not respond at all. Writes that have not been
+    /// mirrored are lost.
     pub accepts_data_loss: bool,
-    /// Proceed even if some clients still write directly to the source. Their writes will fail after the cutover.
+    /// Proceed even if some clients still write directly to the source. Their writes will fail
+    /// after the cutover.
     pub accepts_direct_writers: bool,
 }
 
@@ -89,7 +92,8 @@ fn comparison_error(error: &dyn std::fmt::Display) -> ComparisonError {
     ComparisonError::Failed(error.to_string())
 }
 
-/// Generates a nonzero cutover id. It is also the member id of the source's CORRUPT alarm, where 0 means all members.
+/// Generates a nonzero cutover id. It is also the member id of the source's CORRUPT alarm, where 0
+/// means all members.
 pub(crate) fn new_cutover_id() -> u64 {
     rand::random::<u64>().max(1)
 }
@@ -179,7 +183,8 @@ impl Mirror {
         }
     }
 
-    /// Returns the used bytes and quota of each other member that responds. One member at its quota blocks all writes.
+    /// Returns the used bytes and quota of each other member that responds. One member at its quota
+    /// blocks all writes.
     async fn peer_quotas(&self) -> Vec<(u64, Option<u64>)> {
         let replication = self.keyspace.replication();
         let status = replication.status();
@@ -200,7 +205,8 @@ impl Mirror {
         Ok(voters.count())
     }
 
-    /// Resyncs users and roles if they may have diverged. Returns whether they match on both clusters.
+    /// Resyncs users and roles if they may have diverged. Returns whether they match on both
+    /// clusters.
     async fn resync_auth(&self) -> Result<bool, IngestError> {
         if self.has_replayed_auth_changes() {
             self.copy_auth().await?;
@@ -219,7 +225,8 @@ impl Mirror {
         if self.source.endpoints().len() > 1 {
             let announced = self.announce_busy_endpoint(&endpoint).await;
             announced.map_err(|error| comparison_error(&error))?;
-            // Hashing will keep this source endpoint busy. Give all members time to switch to the other endpoints.
+            // Hashing will keep this source endpoint busy. Give all members time to switch to the
+            // other endpoints.
             tokio::time::sleep(2 * HEALTH_CHECK_INTERVAL).await;
         }
         // Hashes only match if both histories start at the same revision.
@@ -227,7 +234,8 @@ impl Mirror {
             Ok(()) => self.compare_hashes_at(0, &endpoint).await,
             Err(error) => Err(comparison_error(&error)),
         };
-        // If this fails or the future is dropped, the only effect is that members keep preferring the other endpoints.
+        // If this fails or the future is dropped, the only effect is that members keep preferring
+        // the other endpoints.
         let _ = self.announce_busy_endpoint("").await;
         comparison
     }
@@ -240,8 +248,8 @@ impl Mirror {
         .await
     }
 
-    /// Compares the history up to a revision that both clusters have (0: the latest local one). This keeps `endpoint`
-    /// busy for a long time.
+    /// Compares the history up to a revision that both clusters have (0: the latest local one).
+    /// This keeps `endpoint` busy for a long time.
     pub(crate) async fn compare_hashes_at(
         &self,
         revision: i64,
@@ -250,8 +258,11 @@ impl Mirror {
         let endpoint = Some(endpoint);
         let local = self.keyspace.hash_kv(revision).await;
         let local = local.map_err(|error| comparison_error(&error))?;
-        let request = HashKvRequest { revision: local.hash_revision };
-        // Make the source member catch up with a linearizable read, because it cannot hash a revision that it lacks.
+        let request = HashKvRequest {
+            revision: local.hash_revision,
+        };
+        // Make the source member catch up with a linearizable read, because it cannot hash a
+        // revision that it lacks.
         let caught_up = self.source.header_at(endpoint).await;
         caught_up.map_err(|error| comparison_error(&error))?;
         let remote: HashKvResponse = self
@@ -260,7 +271,9 @@ impl Mirror {
             .await
             .map_err(|error| comparison_error(&error))?;
         if remote.compact_revision != local.compact_revision {
-            return Err(comparison_error(&"one cluster was just compacted, try again"));
+            return Err(comparison_error(
+                &"one cluster was just compacted, try again",
+            ));
         }
         if remote.hash == local.hash {
             *self.last_comparison.lock() = Some((local.hash_revision, Instant::now()));
@@ -273,8 +286,8 @@ impl Mirror {
     /// Cuts over: this cluster replaces the source as the authoritative cluster.
     ///
     /// # Errors
-    /// After [`CutoverError::OutcomeUnknown`] or [`CutoverError::InProgress`], poll the status. After any other
-    /// error, nothing has changed and the call can be retried.
+    /// After [`CutoverError::OutcomeUnknown`] or [`CutoverError::InProgress`], poll the status.
+    /// After any other error, nothing has changed and the call can be retried.
     pub async fn cutover(&self, options: CutoverOptions) -> Result<CutoverResult, CutoverError> {
         if !self.keyspace.replication().is_leader() {
             return Err(CutoverError::NotLeader);
@@ -283,7 +296,10 @@ impl Mirror {
             return Err(CutoverError::Rejected(self.describe_authority()));
         }
         // An earlier cutover may still be running, even if its client has disconnected.
-        let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::InProgress)?;
+        let _guard = self
+            .cutover_lock
+            .try_lock()
+            .map_err(|_| CutoverError::InProgress)?;
         if options.accepts_data_loss {
             let signs = self.signs_of_a_running_source().await;
             if !signs.is_empty() {
@@ -307,12 +323,16 @@ impl Mirror {
                 self.fence_and_finish(cutover_id).await
             }
         };
-        let begin = CutoverStep { step: Step::Begin as i32, cutover_id, ..CutoverStep::default() };
+        let begin = CutoverStep {
+            step: Step::Begin as i32,
+            cutover_id,
+            ..CutoverStep::default()
+        };
         self.switch_authority(begin, options.max_pause, steps).await
     }
 
-    /// Proposes `begin`, then runs the `steps` that change which cluster is authoritative. Aborts if they fail or
-    /// exceed `max_pause`.
+    /// Proposes `begin`, then runs the `steps` that change which cluster is authoritative. Aborts
+    /// if they fail or exceed `max_pause`.
     pub(crate) async fn switch_authority(
         &self,
         begin: CutoverStep,
@@ -342,8 +362,9 @@ impl Mirror {
                     Err(CutoverError::Aborted(reason))
                 }
                 Ok(true) => Err(CutoverError::Rejected(self.describe_authority())),
-                // The switch completed, and writes have resumed. A rollback does not record its last revision, so
-                // report the current revision as an upper bound for it.
+                // The switch completed, and writes have resumed. A rollback does not record its
+                // last revision, so report the current revision as an upper bound
+                // for it.
                 Ok(false) => match self.keyspace.mirror().record() {
                     Some(record) if record.last_revision > 0 => Ok(record.last_revision),
                     _ => Ok(self.keyspace.reader().revision()),
@@ -352,7 +373,10 @@ impl Mirror {
             },
         };
         *self.active_cutover.lock() = None;
-        outcome.map(|last_revision| CutoverResult { last_revision, pause: started.elapsed() })
+        outcome.map(|last_revision| CutoverResult {
+            last_revision,
+            pause: started.elapsed(),
+        })
     }
 
     fn is_latest_cutover(&self, cutover_id: u64) -> bool {
@@ -365,13 +389,19 @@ impl Mirror {
         let response = self.call_alarm(AlarmAction::Activate, cutover_id, AlarmType::Corrupt);
         let header = response.await?.header.unwrap_or_default();
         let last_revision = header.revision;
-        self.keyspace.mirror().wait_for_revision(last_revision).await;
+        self.keyspace
+            .mirror()
+            .wait_for_revision(last_revision)
+            .await;
         // The source can no longer change, so this sync is final.
         self.sync_compactions().await?;
         self.sync_leases().await?;
-        // Check that our alarm is still the only one. A script that disarms all alarms would have unfenced the source,
-        // and a second alarm could mean that another mirror of the same source is cutting over.
-        let alarm_list = self.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
+        // Check that our alarm is still the only one. A script that disarms all alarms would have
+        // unfenced the source, and a second alarm could mean that another mirror of the
+        // same source is cutting over.
+        let alarm_list = self
+            .call_alarm(AlarmAction::Get, 0, AlarmType::None)
+            .await?;
         if !matches!(alarm_list.alarms.as_slice(), [alarm] if alarm.member_id == cutover_id) {
             let reason = "another client has raised or disarmed an alarm".to_owned();
             return Err(IngestError::Rejected(reason));
@@ -412,12 +442,13 @@ impl Mirror {
         if is_authoritative {
             return Ok(true);
         }
-        self.call_alarm(AlarmAction::Deactivate, cutover_id, AlarmType::Corrupt).await?;
+        self.call_alarm(AlarmAction::Deactivate, cutover_id, AlarmType::Corrupt)
+            .await?;
         Ok(true)
     }
 
-    /// Aborts a cutover whose leader is gone. Also disarms the CORRUPT alarm again, since a paused former leader may
-    /// raise it long after the abort.
+    /// Aborts a cutover whose leader is gone. Also disarms the CORRUPT alarm again, since a paused
+    /// former leader may raise it long after the abort.
     pub(crate) async fn abort_orphaned_cutover(&self) -> Result<(), RequestError> {
         let record = self.keyspace.mirror().record().unwrap_or_default();
         let is_active = *self.active_cutover.lock() == Some(record.cutover_id);
@@ -446,7 +477,11 @@ impl Mirror {
     /// Proposes a step and returns whether it took effect.
     pub(crate) async fn propose_step(&self, step: CutoverStep) -> Result<bool, RequestError> {
         let request = Request::CutoverStep(step);
-        match self.keyspace.propose_locally(request, &Credentials::None).await? {
+        match self
+            .keyspace
+            .propose_locally(request, &Credentials::None)
+            .await?
+        {
             CommandOutput::Cutover(took_effect) => Ok(took_effect),
             other => unreachable!("unexpected response to a cutover step: {other:?}"),
         }
@@ -458,7 +493,11 @@ impl Mirror {
         member_id: u64,
         alarm: AlarmType,
     ) -> Result<AlarmResponse, RequestError> {
-        let request = AlarmRequest { action: action as i32, member_id, alarm: alarm as i32 };
+        let request = AlarmRequest {
+            action: action as i32,
+            member_id,
+            alarm: alarm as i32,
+        };
         self.source.invoke(&rpc::ALARM, &request).await
     }
 }

@@ -78,7 +78,11 @@ impl Mirror {
             is_problem.then(|| format!("{endpoint}: {error}"))
         });
         let errors = join_all(errors).await.into_iter().flatten();
-        let details = wrong_cluster.into_iter().chain(errors).collect::<Vec<_>>().join("; ");
+        let details = wrong_cluster
+            .into_iter()
+            .chain(errors)
+            .collect::<Vec<_>>()
+            .join("; ");
 
         let reason = if details.is_empty() {
             return None;
@@ -107,7 +111,10 @@ impl Mirror {
     pub async fn problems(&self) -> Vec<String> {
         let reports = self.reports(REPORT_TIMEOUT).await;
         let stall = self.keyspace.mirror().stall().map(|stall| stall.reason);
-        stall.into_iter().chain(describe_problems(reports)).collect()
+        stall
+            .into_iter()
+            .chain(describe_problems(reports))
+            .collect()
     }
 
     /// The problems that members have with their endpoints, unless they end shortly.
@@ -164,8 +171,10 @@ impl Mirror {
                 let is_running = replication.peer_health.active_for(member).is_some();
                 return is_running.then(|| (member, Some("its status is unknown".to_owned())));
             };
-            let problem =
-                status.errors.iter().find_map(|error| error.strip_prefix(ENDPOINT_PROBLEM_PREFIX));
+            let problem = status
+                .errors
+                .iter()
+                .find_map(|error| error.strip_prefix(ENDPOINT_PROBLEM_PREFIX));
             Some((member, problem.map(str::to_owned)))
         });
         join_all(reports).await.into_iter().flatten().collect()

@@ -63,8 +63,9 @@ impl SourceIdentity {
         expected: ExpectedCluster,
     ) -> Result<(), Status> {
         let endpoint = connection.endpoint;
-        let status: StatusResponse =
-            connection.invoke(rpc::STATUS.path(), &StatusRequest::default()).await?;
+        let status: StatusResponse = connection
+            .invoke(rpc::STATUS.path(), &StatusRequest::default())
+            .await?;
         let header = status.header.unwrap_or_default();
         if header.cluster_id != expected.id {
             return Err(wrong_cluster(&format!(
@@ -77,7 +78,9 @@ impl SourceIdentity {
         if status.is_mirroring {
             return Err(wrong_cluster(&format!("{endpoint} is itself a mirror")));
         }
-        let Some(keyspace) = self.keyspace() else { return Ok(()) };
+        let Some(keyspace) = self.keyspace() else {
+            return Ok(());
+        };
         if expected.has_known_history {
             return verify_history(&connection, &keyspace).await;
         }
@@ -86,7 +89,9 @@ impl SourceIdentity {
         let (members, member) = (keyspace.replication().status(), MemberId(header.member_id));
         let is_member = members.voters.contains(&member) || members.learners.contains(&member);
         if is_member && header.cluster_id == keyspace.cluster_id() {
-            return Err(wrong_cluster(&format!("{endpoint} is a member of this cluster")));
+            return Err(wrong_cluster(&format!(
+                "{endpoint} is a member of this cluster"
+            )));
         }
         Ok(())
     }
@@ -97,15 +102,22 @@ impl Verifier for SourceIdentity {
         let keyspace = self.keyspace();
         if let Some(keyspace) = keyspace.as_ref().filter(|keyspace| keyspace.is_mirroring()) {
             let id = keyspace.source_cluster_id();
-            return Some(ExpectedCluster { id, has_known_history: true });
+            return Some(ExpectedCluster {
+                id,
+                has_known_history: true,
+            });
         }
 
         // Without a source, a read may find out which cluster the endpoints lead to. A write was
         // forwarded just before the cutover, and may only go to the former source.
-        let former_id =
-            keyspace.filter(|_| !is_idempotent).map(|keyspace| keyspace.source_cluster_id());
+        let former_id = keyspace
+            .filter(|_| !is_idempotent)
+            .map(|keyspace| keyspace.source_cluster_id());
         let id = self.pinned_id.lock().or(former_id)?;
-        Some(ExpectedCluster { id, has_known_history: false })
+        Some(ExpectedCluster {
+            id,
+            has_known_history: false,
+        })
     }
 
     fn verify<'a>(
@@ -137,8 +149,12 @@ async fn verify_history(
     for change in changes {
         let revision = change.revision.main;
         let keys_only = connection.is_repeated || change.key_value.0.len() > COMPARED_BYTES_MAX;
-        let request =
-            RangeRequest { key: change.key, revision, keys_only, ..RangeRequest::default() };
+        let request = RangeRequest {
+            key: change.key,
+            revision,
+            keys_only,
+            ..RangeRequest::default()
+        };
         let response: Result<RangeResponse, _> =
             connection.invoke(rpc::RANGE.path(), &request).await;
         let has_change = match response {

@@ -51,8 +51,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LEASE_SYNC_TICKS: u32 = 10;
 /// The replication lag above which the mirror counts as behind.
 const LAG_MAX: Duration = Duration::from_secs(2);
-/// How long a watch may be idle while the source has newer revisions. etcd takes seconds to fragment a revision of many
-/// megabytes, and longer under load, so the timeout doubles with each retry.
+/// How long a watch may be idle while the source has newer revisions. etcd takes seconds to
+/// fragment a revision of many megabytes, and longer under load, so the timeout doubles with each
+/// retry.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many times [`WATCH_IDLE_TIMEOUT`] may double.
 const IDLE_TIMEOUT_DOUBLINGS_MAX: u32 = 5;
@@ -154,13 +155,17 @@ impl Mirror {
 
     async fn report_health(&self, problem: String, is_permanent: bool) -> Result<(), IngestError> {
         self.propose(MirrorBatch {
-            health: Some(MirrorHealth { problem, is_permanent }),
+            health: Some(MirrorHealth {
+                problem,
+                is_permanent,
+            }),
             ..MirrorBatch::default()
         })
         .await
     }
 
-    /// Volunteers to become leader while the mirror is stalled and this member can reach the source.
+    /// Volunteers to become leader while the mirror is stalled and this member can reach the
+    /// source.
     async fn volunteer_as_leader(&self) {
         let replication = self.keyspace.replication();
         while replication.sleep(POLL_INTERVAL).await {
@@ -170,15 +175,18 @@ impl Mirror {
                 && is_voter
                 && self.check_source().await.is_ok()
             {
-                let offer =
-                    MirrorBatch { candidate: replication.member_id.0, ..MirrorBatch::default() };
+                let offer = MirrorBatch {
+                    candidate: replication.member_id.0,
+                    ..MirrorBatch::default()
+                };
                 // Ignore errors: the offer is repeated after the next poll interval.
                 let _ = self.propose(offer).await;
             }
         }
     }
 
-    /// Waits for a volunteer, and transfers leadership to it if this member cannot reach the source.
+    /// Waits for a volunteer, and transfers leadership to it if this member cannot reach the
+    /// source.
     async fn transfer_to_volunteer(&self) {
         let replication = self.keyspace.replication();
         let mut candidates = self.keyspace.mirror().leader_candidates();
@@ -212,7 +220,11 @@ impl Mirror {
         }
         if let Err(error) = self.check_history().await {
             let is_history_error = is_history_error(&error.to_string());
-            let lost = if is_history_error { self.lost_history().await } else { None };
+            let lost = if is_history_error {
+                self.lost_history().await
+            } else {
+                None
+            };
             return Err(lost.map_or(error, IngestError::Permanent));
         }
         let revision = self.keyspace.reader().revision();
@@ -264,8 +276,13 @@ impl Mirror {
                     Status::unavailable("no events received although the source has changes");
                 return Err(IngestError::Watch(status));
             }
-            let lag = if is_caught_up { "" } else { "the mirror is behind the source" };
-            self.report_health(lost_authority.unwrap_or(lag).to_owned(), false).await?;
+            let lag = if is_caught_up {
+                ""
+            } else {
+                "the mirror is behind the source"
+            };
+            self.report_health(lost_authority.unwrap_or(lag).to_owned(), false)
+                .await?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -294,7 +311,8 @@ impl Mirror {
         }
     }
 
-    /// Verifies that the source responds, and is not behind this cluster. Returns its latest revision.
+    /// Verifies that the source responds, and is not behind this cluster. Returns its latest
+    /// revision.
     async fn check_source(&self) -> Result<i64, IngestError> {
         let local_revision = self.keyspace.reader().revision();
         let header = self.source.header().await?;
@@ -309,29 +327,52 @@ impl Mirror {
 
     /// Why the source no longer has the newest data, although it responds.
     async fn lost_authority(&self) -> Result<Option<&'static str>, RequestError> {
-        let status: StatusResponse =
-            self.source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
+        let status: StatusResponse = self
+            .source
+            .invoke(&rpc::STATUS, &StatusRequest::default())
+            .await?;
         if status.is_mirroring {
             return Ok(Some("the source cluster has become a mirror itself"));
         }
         // Listing the alarms costs etcd a log entry, so look at the status first.
-        if !status.errors.iter().any(|error| error.contains(AlarmType::Corrupt.as_str_name())) {
+        if !status
+            .errors
+            .iter()
+            .any(|error| error.contains(AlarmType::Corrupt.as_str_name()))
+        {
             return Ok(None);
         }
 
         // A cutover's alarm has the id of the cutover. etcd's own have a member's id, or 0.
-        let alarms = self.call_alarm(AlarmAction::Get, 0, AlarmType::Corrupt).await?.alarms;
-        let list: MemberListResponse =
-            self.source.invoke(&rpc::MEMBER_LIST, &MemberListRequest::default()).await?;
-        let own_cutover = self.keyspace.mirror().record().unwrap_or_default().cutover_id;
-        let known_ids: HashSet<u64> =
-            list.members.iter().map(|member| member.id).chain([0, own_cutover]).collect();
-        let is_fenced = alarms.iter().any(|alarm| !known_ids.contains(&alarm.member_id));
+        let alarms = self
+            .call_alarm(AlarmAction::Get, 0, AlarmType::Corrupt)
+            .await?
+            .alarms;
+        let list: MemberListResponse = self
+            .source
+            .invoke(&rpc::MEMBER_LIST, &MemberListRequest::default())
+            .await?;
+        let own_cutover = self
+            .keyspace
+            .mirror()
+            .record()
+            .unwrap_or_default()
+            .cutover_id;
+        let known_ids: HashSet<u64> = list
+            .members
+            .iter()
+            .map(|member| member.id)
+            .chain([0, own_cutover])
+            .collect();
+        let is_fenced = alarms
+            .iter()
+            .any(|alarm| !known_ids.contains(&alarm.member_id));
         Ok(is_fenced.then_some("another cluster has cut over from the source, and fenced it"))
     }
 
-    /// Verifies that the source has this cluster's latest changes. Comparing revisions is not enough: after a restore
-    /// from a backup, new writes may have taken the source past this cluster's revision.
+    /// Verifies that the source has this cluster's latest changes. Comparing revisions is not
+    /// enough: after a restore from a backup, new writes may have taken the source past this
+    /// cluster's revision.
     async fn check_history(&self) -> Result<(), IngestError> {
         self.check_source().await?;
 
@@ -347,7 +388,10 @@ impl Mirror {
                 }
                 Err(RequestError::Etcd(EtcdError::Compacted)) if revision < newest => {}
                 Err(RequestError::Etcd(EtcdError::Compacted)) => {
-                    return Err(IngestError::Rejected(describe_compaction(newest + 1, newest)));
+                    return Err(IngestError::Rejected(describe_compaction(
+                        newest + 1,
+                        newest,
+                    )));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -361,7 +405,11 @@ impl Mirror {
         change: StoredEvent,
     ) -> Result<bool, RequestError> {
         let (key, revision) = (change.key, change.revision.main);
-        let request = RangeRequest { key, revision, ..RangeRequest::default() };
+        let request = RangeRequest {
+            key,
+            revision,
+            ..RangeRequest::default()
+        };
         let response: RangeResponse = self.source.invoke(&rpc::RANGE, &request).await?;
         Ok(response.kvs.first() == (!change.tombstone).then_some(&change.key_value))
     }
@@ -393,11 +441,13 @@ impl Mirror {
             bytes += response.events.iter().map(event_bytes).sum::<usize>();
             events.extend(response.events);
             next = if response.fragment {
-                // A fragment's last revision may continue in the next response. Earlier revisions are complete.
+                // A fragment's last revision may continue in the next response. Earlier revisions
+                // are complete.
                 if bytes >= BATCH_BYTES {
                     let incomplete = events.split_off(start_of_last_revision(&events));
                     bytes = incomplete.iter().map(event_bytes).sum();
-                    self.propose_changes(std::mem::replace(&mut events, incomplete), term).await?;
+                    self.propose_changes(std::mem::replace(&mut events, incomplete), term)
+                        .await?;
                 }
                 let next = queue.recv().await;
                 Some(next.unwrap_or_else(|| Err(Status::unavailable("the watch ended"))))
@@ -417,8 +467,12 @@ impl Mirror {
         self.idle_watch_timeouts.store(0, Ordering::Relaxed);
         let granted_leases = self.fetch_unknown_leases(&events).await?;
         self.is_applying.store(true, Ordering::Relaxed);
-        let proposal =
-            self.propose(MirrorBatch { events, granted_leases, term, ..MirrorBatch::default() });
+        let proposal = self.propose(MirrorBatch {
+            events,
+            granted_leases,
+            term,
+            ..MirrorBatch::default()
+        });
         let result = proposal.await;
         self.is_applying.store(false, Ordering::Relaxed);
         result
@@ -427,7 +481,11 @@ impl Mirror {
     pub(crate) async fn propose(&self, batch: MirrorBatch) -> Result<(), IngestError> {
         check_size(&batch, COMMAND_BYTES_MAX)?;
         let request = Request::MirrorBatch(Box::new(batch));
-        match self.keyspace.propose_locally(request, &Credentials::None).await? {
+        match self
+            .keyspace
+            .propose_locally(request, &Credentials::None)
+            .await?
+        {
             CommandOutput::MirrorBatch(outcome) => Ok(outcome?),
             other => {
                 unreachable!("unexpected result of applying a mirror batch: {other:?}")
@@ -446,7 +504,11 @@ impl Mirror {
         let reader = self.keyspace.reader();
         let mut granted = Vec::new();
         for id in leases {
-            if reader.lease(LeaseId(id)).map_err(RequestError::from)?.is_none() {
+            if reader
+                .lease(LeaseId(id))
+                .map_err(RequestError::from)?
+                .is_none()
+            {
                 granted.extend(self.fetch_lease(id).await?);
             }
         }
@@ -456,9 +518,14 @@ impl Mirror {
     /// Fetches a lease from the source. Returns `None` if it has expired or been revoked.
     async fn fetch_lease(&self, id: i64) -> Result<Option<LeaseGrantRequest>, IngestError> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
-        let lease: LeaseTimeToLiveResponse =
-            self.source.invoke(&rpc::LEASE_TIME_TO_LIVE, &request).await?;
-        Ok((lease.ttl >= 0).then_some(LeaseGrantRequest { id, ttl: lease.granted_ttl }))
+        let lease: LeaseTimeToLiveResponse = self
+            .source
+            .invoke(&rpc::LEASE_TIME_TO_LIVE, &request)
+            .await?;
+        Ok((lease.ttl >= 0).then_some(LeaseGrantRequest {
+            id,
+            ttl: lease.granted_ttl,
+        }))
     }
 
     pub(crate) async fn sync_compactions(&self) -> Result<(), IngestError> {
@@ -466,22 +533,34 @@ impl Mirror {
         let Some(compact_revision) = self.source.compact_revision_after(local).await? else {
             return Ok(());
         };
-        self.propose(MirrorBatch { compact_revision, ..MirrorBatch::default() }).await
+        self.propose(MirrorBatch {
+            compact_revision,
+            ..MirrorBatch::default()
+        })
+        .await
     }
 
     pub(crate) async fn sync_leases(&self) -> Result<(), IngestError> {
-        // Read local leases first, so that a lease granted between the two reads does not appear to be revoked.
-        let local: HashSet<i64> =
-            self.keyspace.leases().ids_by_expiry().iter().map(|id| id.0).collect();
-        let response: LeaseLeasesResponse =
-            self.source.invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
+        // Read local leases first, so that a lease granted between the two reads does not appear to
+        // be revoked.
+        let local: HashSet<i64> = self
+            .keyspace
+            .leases()
+            .ids_by_expiry()
+            .iter()
+            .map(|id| id.0)
+            .collect();
+        let response: LeaseLeasesResponse = self
+            .source
+            .invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {})
+            .await?;
         let remote: HashSet<i64> = response.leases.iter().map(|lease| lease.id).collect();
         let mut granted_leases = Vec::new();
         for id in remote.difference(&local) {
             granted_leases.extend(self.fetch_lease(*id).await?);
         }
-        // A lagging source member may lack the newest leases, so confirm each missing lease with LeaseTimeToLive, which
-        // the source's leader serves.
+        // A lagging source member may lack the newest leases, so confirm each missing lease with
+        // LeaseTimeToLive, which the source's leader serves.
         let missing: Vec<i64> = local.difference(&remote).copied().collect();
         let mut revoked_leases = Vec::new();
         for ids in missing.chunks(LEASE_CONCURRENCY) {
@@ -492,7 +571,12 @@ impl Mirror {
         if granted_leases.is_empty() && revoked_leases.is_empty() {
             return Ok(());
         }
-        self.propose(MirrorBatch { granted_leases, revoked_leases, ..MirrorBatch::default() }).await
+        self.propose(MirrorBatch {
+            granted_leases,
+            revoked_leases,
+            ..MirrorBatch::default()
+        })
+        .await
     }
 
     /// Copies users and roles if they have changed.
@@ -500,8 +584,8 @@ impl Mirror {
         if self.is_auth_in_sync().await? {
             return Ok(());
         }
-        // Wait before downloading a snapshot: a forwarded auth change is replayed here soon after the source applies
-        // it.
+        // Wait before downloading a snapshot: a forwarded auth change is replayed here soon after
+        // the source applies it.
         tokio::time::sleep(POLL_INTERVAL).await;
         if self.is_auth_in_sync().await? {
             return Ok(());
@@ -509,15 +593,16 @@ impl Mirror {
         self.copy_auth().await
     }
 
-    /// Copies all users and roles from a snapshot, which is the only way to get the password hashes.
+    /// Copies all users and roles from a snapshot, which is the only way to get the password
+    /// hashes.
     pub(crate) async fn copy_auth(&self) -> Result<(), IngestError> {
         let copy_error = |error: &dyn std::fmt::Display| {
             RequestError::Unknown(format!("cannot copy the source's users and roles: {error}"))
         };
         let _guard = self.auth_copy_lock.lock().await;
         let disk = rustix::fs::statvfs(&self.directory).map_err(|error| copy_error(&error))?;
-        // Use at most half the free space, so that the Raft log and the store can grow: a full disk makes a member
-        // exit.
+        // Use at most half the free space, so that the Raft log and the store can grow: a full disk
+        // makes a member exit.
         let bytes_max = disk.f_bavail * disk.f_frsize / 2;
         let snapshot = self.source.save_snapshot(&self.directory, bytes_max);
         let snapshot = snapshot.await?;
@@ -531,17 +616,23 @@ impl Mirror {
             auth_rows(&database, &RestoredAuth::Unchanged).map_err(|error| copy_error(&error))
         });
         let rows = rows.await.map_err(|error| copy_error(&error))??;
-        let rows = rows.into_iter().map(|(key, value): (Bytes, Bytes)| Row { key, value });
+        let rows = rows
+            .into_iter()
+            .map(|(key, value): (Bytes, Bytes)| Row { key, value });
         self.propose(MirrorBatch {
-            users: Some(UserTable { rows: rows.collect() }),
+            users: Some(UserTable {
+                rows: rows.collect(),
+            }),
             ..MirrorBatch::default()
         })
         .await
     }
 
     pub(crate) async fn is_auth_in_sync(&self) -> Result<bool, IngestError> {
-        let remote: AuthStatusResponse =
-            self.source.invoke(&rpc::AUTH_STATUS, &AuthStatusRequest {}).await?;
+        let remote: AuthStatusResponse = self
+            .source
+            .invoke(&rpc::AUTH_STATUS, &AuthStatusRequest {})
+            .await?;
         let local = self.keyspace.auth().state();
         Ok((remote.enabled, remote.auth_revision) == (local.enabled, local.revision))
     }
@@ -601,10 +692,16 @@ mod tests {
 
     #[test]
     fn an_oversized_batch_stalls_the_mirror_permanently() {
-        let batch = MirrorBatch { events: vec![Event::default(); 3], ..MirrorBatch::default() };
+        let batch = MirrorBatch {
+            events: vec![Event::default(); 3],
+            ..MirrorBatch::default()
+        };
         let bytes = batch.encoded_len();
         check_size(&batch, bytes).unwrap();
         let result = check_size(&batch, bytes - 1);
-        assert!(matches!(result, Err(IngestError::Permanent(_))), "{result:?}");
+        assert!(
+            matches!(result, Err(IngestError::Permanent(_))),
+            "{result:?}"
+        );
     }
 }

@@ -9,8 +9,8 @@
 //! rollback  copies missing changes to a new etcd, makes it authoritative, and mirrors it
 //! ```
 //!
-//! The replicated state and the routing of requests are in `metastore_keyspace`. The source may also be another
-//! MetaStore.
+//! The replicated state and the routing of requests are in `metastore_keyspace`. The source may
+//! also be another MetaStore.
 
 mod cutover;
 mod endpoints;
@@ -35,7 +35,8 @@ pub use self::source::{SnapshotFile, SourceCluster};
 
 /// Concurrency limit for lease calls to the source, which may have very many leases.
 const LEASE_CONCURRENCY: usize = 100;
-/// How often a member checks whether the mirror is keeping up, and which source endpoint is busy computing a hash.
+/// How often a member checks whether the mirror is keeping up, and which source endpoint is busy
+/// computing a hash.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a member reports the writes it has forwarded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,18 +62,21 @@ pub struct Mirror {
     idle_watch_timeouts: AtomicU32,
     /// Whether the leader is waiting for a batch of mirrored key changes to be applied.
     is_applying: AtomicBool,
-    /// The revision up to which both histories matched at the last comparison, and when that comparison ran.
+    /// The revision up to which both histories matched at the last comparison, and when that
+    /// comparison ran.
     last_comparison: Mutex<Option<(i64, Instant)>>,
     /// Held during a cutover or rollback.
     cutover_lock: tokio::sync::Mutex<()>,
     /// Where snapshots of the source are stored temporarily.
     directory: PathBuf,
-    /// Held while users and roles are copied from the source, because every copy downloads to the same snapshot file.
+    /// Held while users and roles are copied from the source, because every copy downloads to the
+    /// same snapshot file.
     auth_copy_lock: tokio::sync::Mutex<()>,
 }
 
 impl Mirror {
-    /// Starts mirroring `source` whenever this cluster is not authoritative. `directory` is `<data-dir>/member`.
+    /// Starts mirroring `source` whenever this cluster is not authoritative. `directory` is
+    /// `<data-dir>/member`.
     pub fn start(
         keyspace: Arc<Keyspace>,
         source: Arc<SourceCluster>,
@@ -103,14 +107,19 @@ impl Mirror {
 
     async fn check_for_stall(self: Arc<Self>) {
         let tracker = self.keyspace.mirror();
-        while self.keyspace.replication().sleep(HEALTH_CHECK_INTERVAL).await {
+        while self
+            .keyspace
+            .replication()
+            .sleep(HEALTH_CHECK_INTERVAL)
+            .await
+        {
             tracker.check_for_stall();
             self.source.deprioritize(&tracker.busy_endpoint());
         }
     }
 
-    /// Tells all members which writes this member has forwarded to the source, so that they are not mistaken for writes
-    /// that clients sent directly to the source.
+    /// Tells all members which writes this member has forwarded to the source, so that they are not
+    /// mistaken for writes that clients sent directly to the source.
     async fn report_forwarded(self: Arc<Self>) {
         let replication = self.keyspace.replication();
         let tracker = self.keyspace.mirror();
@@ -121,7 +130,10 @@ impl Mirror {
             if unreported.is_empty() {
                 continue;
             }
-            let batch = MirrorBatch { forwarded: unreported.clone(), ..MirrorBatch::default() };
+            let batch = MirrorBatch {
+                forwarded: unreported.clone(),
+                ..MirrorBatch::default()
+            };
             match self.propose(batch).await {
                 Ok(()) => unreported.clear(),
                 Err(error) => tracing::debug!(%error, "cannot report the forwarded writes"),

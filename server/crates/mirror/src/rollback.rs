@@ -1,11 +1,13 @@
-//! Rolls back a live migration: makes another cluster (the *target*) authoritative while clients keep running.
+//! Rolls back a live migration: makes another cluster (the *target*) authoritative while clients
+//! keep running.
 //!
-//! The target was restored from a snapshot of this cluster. Later changes are replayed on it, one transaction per
-//! revision, so that both have the same history. Then writes are paused, the last revisions are replayed, and this
-//! cluster starts mirroring the target. In this module, `Mirror::source` is therefore the client for the target.
+//! The target was restored from a snapshot of this cluster. Later changes are replayed on it, one
+//! transaction per revision, so that both have the same history. Then writes are paused, the last
+//! revisions are replayed, and this cluster starts mirroring the target. In this module,
+//! `Mirror::source` is therefore the client for the target.
 //!
-//! Each transaction is guarded by the previous mod revisions of its keys, so a delayed transaction cannot overwrite
-//! writes that the target accepts after the rollback.
+//! Each transaction is guarded by the previous mod revisions of its keys, so a delayed transaction
+//! cannot overwrite writes that the target accepts after the rollback.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -38,7 +40,8 @@ use crate::{LEASE_CONCURRENCY, Mirror};
 
 /// Bytes of events to read at a time.
 const READ_BYTES: usize = 1 << 20;
-/// The final write pause does not begin until the target is within this many revisions of this cluster.
+/// The final write pause does not begin until the target is within this many revisions of this
+/// cluster.
 const LAG_REVISIONS_MAX: i64 = 200;
 /// Replay is abandoned after this many rounds without reducing the lag.
 const STALLED_ROUNDS_MAX: u32 = 100;
@@ -46,7 +49,8 @@ const STALLED_ROUNDS_MAX: u32 = 100;
 const TXN_OPERATIONS_MAX: usize = 128;
 /// How often the target's leases are renewed: several times within etcd's minimum TTL.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-/// The TTL in seconds to grant on the target if a replayed put uses a lease that this cluster has since revoked.
+/// The TTL in seconds to grant on the target if a replayed put uses a lease that this cluster has
+/// since revoked.
 const REVOKED_LEASE_TTL: i64 = 600;
 
 /// The state of the target during replay.
@@ -63,8 +67,8 @@ impl Mirror {
     /// Makes the cluster at `--mirror-endpoints` authoritative and starts mirroring it.
     ///
     /// # Errors
-    /// After [`CutoverError::OutcomeUnknown`] or [`CutoverError::InProgress`], poll the status. After any other
-    /// error, this cluster is still authoritative.
+    /// After [`CutoverError::OutcomeUnknown`] or [`CutoverError::InProgress`], poll the status.
+    /// After any other error, this cluster is still authoritative.
     pub async fn rollback(&self, max_pause: Duration) -> Result<CutoverResult, CutoverError> {
         if !self.keyspace.replication().is_leader() {
             return Err(CutoverError::NotLeader);
@@ -73,9 +77,16 @@ impl Mirror {
             return Err(CutoverError::Rejected(self.describe_authority()));
         }
         // An earlier rollback may still be running, even if its client has disconnected.
-        let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::InProgress)?;
+        let _guard = self
+            .cutover_lock
+            .try_lock()
+            .map_err(|_| CutoverError::InProgress)?;
         let not_started = |error: IngestError| CutoverError::Rejected(error.to_string());
-        let _pinned = self.source.pin().await.map_err(|error| not_started(error.into()))?;
+        let _pinned = self
+            .source
+            .pin()
+            .await
+            .map_err(|error| not_started(error.into()))?;
         let mut replay = Replay::begin(self).await.map_err(not_started)?;
         let leases = Arc::clone(&replay.leases);
         let rollback = async {
@@ -131,19 +142,24 @@ impl<'a> Replay<'a> {
     async fn begin(mirror: &'a Mirror) -> Result<Self, IngestError> {
         let target = &mirror.source;
         let header = target.header().await?;
-        let alarms = mirror.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
+        let alarms = mirror
+            .call_alarm(AlarmAction::Get, 0, AlarmType::None)
+            .await?;
         if !alarms.alarms.is_empty() {
             let reason =
                 "the rollback target has an alarm; recreate it from a snapshot of this cluster";
             return Err(rejected(reason));
         }
-        let leases: LeaseLeasesResponse =
-            target.invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
+        let leases: LeaseLeasesResponse = target
+            .invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {})
+            .await?;
         let replay = Self {
             mirror,
             cluster_id: header.cluster_id,
             revision: header.revision,
-            leases: Arc::new(Mutex::new(leases.leases.iter().map(|lease| lease.id).collect())),
+            leases: Arc::new(Mutex::new(
+                leases.leases.iter().map(|lease| lease.id).collect(),
+            )),
         };
         replay.check_history().await?;
         replay.check_auth().await?;
@@ -191,7 +207,10 @@ impl<'a> Replay<'a> {
         self.replay_until_nearly_caught_up().await?;
         self.copy_compaction(true).await?;
         let endpoint = self.mirror.source.least_loaded_endpoint().await;
-        let comparison = self.mirror.compare_hashes_at(self.revision, &endpoint).await;
+        let comparison = self
+            .mirror
+            .compare_hashes_at(self.revision, &endpoint)
+            .await;
         comparison.map_err(|error| rejected(error.to_string()))?;
         self.replay_until_nearly_caught_up().await
     }
@@ -223,7 +242,9 @@ impl<'a> Replay<'a> {
         let read = tokio::task::spawn_blocking(move || {
             reader.events(from, newest, READ_BYTES, &|_| true, false)
         });
-        let scan = read.await.map_err(|_| RequestError::from(EtcdError::Stopped))?;
+        let scan = read
+            .await
+            .map_err(|_| RequestError::from(EtcdError::Stopped))?;
         let scan = scan.map_err(|error| match RequestError::from(error) {
             RequestError::Etcd(EtcdError::Compacted) => rejected(format!(
                 "the rollback target needs revision {from}, which is compacted; recreate the target from a new snapshot"
@@ -272,11 +293,16 @@ impl<'a> Replay<'a> {
                     ..PutRequest::default()
                 })
             };
-            request.success.push(RequestOp { request: Some(operation) });
+            request.success.push(RequestOp {
+                request: Some(operation),
+            });
         }
         let response: TxnResponse = self.mirror.source.invoke(&rpc::TXN, &request).await?;
         let actual = response.header.map_or(0, |header| header.revision);
-        self.advance(changes.revision, if response.succeeded { actual } else { 0 })
+        self.advance(
+            changes.revision,
+            if response.succeeded { actual } else { 0 },
+        )
     }
 
     fn advance(&mut self, expected: i64, actual: i64) -> Result<(), IngestError> {
@@ -290,8 +316,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// The lease whose revocation created this revision, if the lease had more keys than fit in one etcd transaction.
-    /// Revoking the lease on the target creates the same revision.
+    /// The lease whose revocation created this revision, if the lease had more keys than fit in one
+    /// etcd transaction. Revoking the lease on the target creates the same revision.
     async fn revoked_lease(&self, changes: &RevisionEvents) -> Result<Option<i64>, IngestError> {
         let events = &changes.events;
         if events.len() <= TXN_OPERATIONS_MAX || events.iter().any(|event| !event.tombstone) {
@@ -299,7 +325,9 @@ impl<'a> Replay<'a> {
         }
         let reader = self.mirror.keyspace.reader();
         let previous = reader.previous_key_value(events[0].previous);
-        let pair = previous.map_err(RequestError::from)?.map(|pair| pair.decode());
+        let pair = previous
+            .map_err(RequestError::from)?
+            .map(|pair| pair.decode());
         let Some(Ok(KeyValue { lease: id, .. })) = pair else {
             return Ok(None);
         };
@@ -325,8 +353,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Grants and revokes leases until they match on both clusters. All revisions have been replayed, so revoking
-    /// deletes no keys.
+    /// Grants and revokes leases until they match on both clusters. All revisions have been
+    /// replayed, so revoking deletes no keys.
     async fn copy_leases(&self) -> Result<(), IngestError> {
         let local = self.mirror.keyspace.leases().ids_by_expiry();
         let local: HashSet<i64> = local.iter().map(|id| id.0).collect();
@@ -351,7 +379,8 @@ impl<'a> Replay<'a> {
         Ok(response.header.map_or(0, |header| header.revision))
     }
 
-    /// Replays the latest compaction. With `physical`, waits until the target has deleted the old revisions.
+    /// Replays the latest compaction. With `physical`, waits until the target has deleted the old
+    /// revisions.
     async fn copy_compaction(&self, physical: bool) -> Result<(), IngestError> {
         let revision = self.mirror.keyspace.reader().compact_revision();
         if revision <= 0 || revision > self.revision {
@@ -376,7 +405,10 @@ impl<'a> Replay<'a> {
         self.check_auth().await?;
         let target_revision = self.mirror.source.header().await?.revision;
         let is_complete = target_revision == self.revision
-            && self.mirror.step(Step::Commit, cutover_id, target_revision).await?;
+            && self
+                .mirror
+                .step(Step::Commit, cutover_id, target_revision)
+                .await?;
         if is_complete {
             Ok(target_revision)
         } else {

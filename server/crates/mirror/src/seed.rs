@@ -69,11 +69,12 @@ pub struct Seed<'a> {
     pub engine: EngineKind,
 }
 
-/// Creates the member's data directory from a snapshot of the source, keeping the source's cluster id.
+/// Creates the member's data directory from a snapshot of the source, keeping the source's cluster
+/// id.
 ///
 /// # Errors
-/// [`SeedError::CredentialsMissing`] and [`SeedError::Corrupt`] need a configuration change. Other errors may be
-/// transient.
+/// [`SeedError::CredentialsMissing`] and [`SeedError::Corrupt`] need a configuration change. Other
+/// errors may be transient.
 pub async fn seed(source: &SourceCluster, seed: Seed<'_>) -> Result<(), SeedError> {
     let started = Instant::now();
     let _pinned = source.pin().await?;
@@ -83,13 +84,18 @@ pub async fn seed(source: &SourceCluster, seed: Seed<'_>) -> Result<(), SeedErro
         revision = header.revision,
         "copying the source cluster"
     );
-    let request = AlarmRequest { alarm: AlarmType::Corrupt as i32, ..AlarmRequest::default() };
+    let request = AlarmRequest {
+        alarm: AlarmType::Corrupt as i32,
+        ..AlarmRequest::default()
+    };
     let response: AlarmResponse = source.invoke(&rpc::ALARM, &request).await?;
     if !response.alarms.is_empty() {
         return Err(SeedError::Corrupt);
     }
     // No size limit: the member cannot start without the snapshot anyway.
-    let snapshot = source.save_snapshot(seed.member_directory, u64::MAX).await?;
+    let snapshot = source
+        .save_snapshot(seed.member_directory, u64::MAX)
+        .await?;
     let revision = import_file(snapshot.path(), &seed, &header)?;
     tracing::info!(revision, took = ?started.elapsed(), "copied the source cluster");
     Ok(())
@@ -108,7 +114,10 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         ..MemberRecord::default()
     };
     // Start as if the first Raft log entry had added the member.
-    let position = LogPosition { term: Term(1), index: LogIndex(0) };
+    let position = LogPosition {
+        term: Term(1),
+        index: LogIndex(0),
+    };
     let member = NewMember {
         identity: Identity {
             cluster_id: header.cluster_id,

@@ -43,8 +43,8 @@ use crate::identity::{PinnedCluster, SourceIdentity, is_history_error};
 
 /// A nonexistent key, which is read only to get the response header.
 const MISSING_KEY: &[u8] = b"\0metastore/mirror";
-/// Length of a new user's placeholder password. etcd's UserAdd accepts no password hash, so a second request sets the
-/// real hash.
+/// Length of a new user's placeholder password. etcd's UserAdd accepts no password hash, so a
+/// second request sets the real hash.
 const PASSWORD_LENGTH: usize = 32;
 /// Timeout for calls to the source. Longer than etcd's own request timeout of 7 s.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -63,7 +63,8 @@ pub struct SourceCluster {
     identity: Arc<SourceIdentity>,
     endpoints: Vec<String>,
     options: DialOptions,
-    /// A client for each other URL that the source's members last advertised. Only used for probes.
+    /// A client for each other URL that the source's members last advertised. Only used for
+    /// probes.
     advertised: Mutex<BTreeMap<String, Cluster>>,
     next_revision_request: Mutex<Option<RevisionRequest>>,
     /// Allows only one [`RevisionRequest`] in flight.
@@ -86,7 +87,10 @@ impl EndpointCheck {
     /// Whether every endpoint that failed was restored or compacted.
     pub(crate) fn has_only_history_errors(&self) -> bool {
         let errors = self.errors.iter().map(|(_, error)| error);
-        self.wrong_endpoints.iter().chain(errors).all(|error| is_history_error(error))
+        self.wrong_endpoints
+            .iter()
+            .chain(errors)
+            .all(|error| is_history_error(error))
     }
 
     pub(crate) fn wrong_cluster_error(&self) -> Option<RequestError> {
@@ -121,14 +125,17 @@ impl Drop for SnapshotFile {
 type RevisionRequest = Shared<BoxFuture<'static, Result<i64, EtcdError>>>;
 
 impl SourceCluster {
-    /// Connects lazily. If the source has authentication enabled, the configured user or client certificate must have
-    /// the root role.
+    /// Connects lazily. If the source has authentication enabled, the configured user or client
+    /// certificate must have the root role.
     ///
     /// # Errors
     /// A [`DialError`] if an endpoint is invalid. Fix the configuration.
     pub fn new(endpoints: &[String], options: DialOptions) -> Result<Arc<Self>, DialError> {
         let identity = Arc::new(SourceIdentity::default());
-        let options = DialOptions { verifier: Some(Arc::clone(&identity) as _), ..options };
+        let options = DialOptions {
+            verifier: Some(Arc::clone(&identity) as _),
+            ..options
+        };
         let cluster = Cluster::new(endpoints, options.clone())?;
         Ok(Arc::new_cyclic(|weak_self| Self {
             cluster,
@@ -144,7 +151,9 @@ impl SourceCluster {
 
     /// Restricts the client to the source that this keyspace mirrors.
     pub fn restrict_to_source_of(&self, keyspace: &Arc<Keyspace>) {
-        self.identity.keyspace.get_or_init(|| Arc::downgrade(keyspace));
+        self.identity
+            .keyspace
+            .get_or_init(|| Arc::downgrade(keyspace));
     }
 
     /// Restricts the client to the cluster that is at the endpoints now, and will become the
@@ -166,8 +175,8 @@ impl SourceCluster {
     /// Makes a unary call.
     ///
     /// # Errors
-    /// The source's error, `Timeout`, or `Unavailable` if the request was never sent. A write that times out may still
-    /// be applied.
+    /// The source's error, `Timeout`, or `Unavailable` if the request was never sent. A write that
+    /// times out may still be applied.
     pub async fn invoke<Req: Message, Resp: Message + Default>(
         &self,
         rpc: &Rpc,
@@ -179,7 +188,8 @@ impl SourceCluster {
     /// Makes a unary call with a timeout, trying `endpoint` first.
     ///
     /// # Errors
-    /// The source's error, `Unavailable` if the request was never sent (safe to retry), or `Timeout` (outcome unknown).
+    /// The source's error, `Unavailable` if the request was never sent (safe to retry), or
+    /// `Timeout` (outcome unknown).
     pub async fn invoke_at<Req: Message, Resp: Message + Default>(
         &self,
         endpoint: Option<&str>,
@@ -197,8 +207,8 @@ impl SourceCluster {
         response.map_err(|status| to_request_error(&status))
     }
 
-    /// Picks the endpoint best suited for slow work: neither the one serving the watch, nor the leader, which renews
-    /// leases.
+    /// Picks the endpoint best suited for slow work: neither the one serving the watch, nor the
+    /// leader, which renews leases.
     pub async fn least_loaded_endpoint(&self) -> String {
         let endpoints = self.cluster.endpoints_without_watches();
         for endpoint in &endpoints {
@@ -217,7 +227,11 @@ impl SourceCluster {
     /// verifies connections that have passed before.
     pub(crate) async fn check_endpoints(&self, verify_again: bool) -> EndpointCheck {
         let mut check = EndpointCheck::default();
-        for (endpoint, result) in self.cluster.check_endpoints(CHECK_TIMEOUT, verify_again).await {
+        for (endpoint, result) in self
+            .cluster
+            .check_endpoints(CHECK_TIMEOUT, verify_again)
+            .await
+        {
             let Err(status) = result else {
                 check.has_usable_endpoint = true;
                 continue;
@@ -237,10 +251,14 @@ impl SourceCluster {
 
     /// Remembers the client URLs of the source's members, because the endpoints may omit some.
     pub(crate) async fn update_advertised_urls(&self) -> Result<(), RequestError> {
-        let list: MemberListResponse =
-            self.invoke(&rpc::MEMBER_LIST, &MemberListRequest::default()).await?;
-        let mut urls: Vec<String> =
-            list.members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+        let list: MemberListResponse = self
+            .invoke(&rpc::MEMBER_LIST, &MemberListRequest::default())
+            .await?;
+        let mut urls: Vec<String> = list
+            .members
+            .into_iter()
+            .flat_map(|member| member.client_ur_ls)
+            .collect();
         urls.retain(|url| !self.endpoints.contains(url));
 
         let is_plaintext = |url: &String| url.starts_with("http://");
@@ -269,13 +287,20 @@ impl SourceCluster {
 
     /// Describes each endpoint and advertised URL at which the source may be running.
     pub(crate) async fn signs_of_life(&self) -> Vec<String> {
-        let configured = self.endpoints.iter().map(|name| self.cluster.sign_of_life(name));
+        let configured = self
+            .endpoints
+            .iter()
+            .map(|name| self.cluster.sign_of_life(name));
         let advertised = self.advertised.lock().clone();
         let advertised = advertised.into_iter().map(|(url, client)| async move {
             let sign = client.sign_of_life(&url).await?;
             // This cluster may have taken over the address, and `localhost` can lead anywhere.
             let (_, result) = client.check_endpoints(CHECK_TIMEOUT, true).await.pop()?;
-            let is_another_cluster = result.as_ref().err().and_then(wrong_cluster_reason).is_some();
+            let is_another_cluster = result
+                .as_ref()
+                .err()
+                .and_then(wrong_cluster_reason)
+                .is_some();
             (!is_another_cluster).then(|| format!("{sign}, and the source has advertised it"))
         });
 
@@ -296,19 +321,23 @@ impl SourceCluster {
     /// A fresh response header with the source's ids and latest revision.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
+    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication
+    /// error, fix the credentials.
     pub async fn header(&self) -> Result<ResponseHeader, RequestError> {
         self.header_at(None).await
     }
 
-    /// Like [`SourceCluster::header`], but tries `endpoint` first. The responding member has applied the revision in
-    /// the header.
+    /// Like [`SourceCluster::header`], but tries `endpoint` first. The responding member has
+    /// applied the revision in the header.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
+    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication
+    /// error, fix the credentials.
     pub async fn header_at(&self, endpoint: Option<&str>) -> Result<ResponseHeader, RequestError> {
-        let request =
-            RangeRequest { key: Bytes::from_static(MISSING_KEY), ..RangeRequest::default() };
+        let request = RangeRequest {
+            key: Bytes::from_static(MISSING_KEY),
+            ..RangeRequest::default()
+        };
         let response = self.invoke_at(endpoint, CALL_TIMEOUT, &rpc::RANGE, &request);
         let response: RangeResponse = response.await?;
         let no_header = || RequestError::Unknown("the source's response has no header".to_owned());
@@ -318,7 +347,8 @@ impl SourceCluster {
     /// Watches all keys, starting at this revision.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
+    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication
+    /// error, fix the credentials.
     pub async fn watch(&self, start_revision: i64) -> Result<ClusterWatch, RequestError> {
         self.open_watch(WatchCreateRequest {
             key: Bytes::from_static(b"\0"),
@@ -331,8 +361,8 @@ impl SourceCluster {
     }
 
     async fn open_watch(&self, create: WatchCreateRequest) -> Result<ClusterWatch, RequestError> {
-        // Refresh the auth token with a unary call first: on a watch, an expired token cannot be told apart from other
-        // failures.
+        // Refresh the auth token with a unary call first: on a watch, an expired token cannot be
+        // told apart from other failures.
         self.header().await?;
         let watch = self.cluster.watch(&HeaderMap::new(), create).await;
         watch.map_err(|status| to_request_error(&status))
@@ -341,7 +371,8 @@ impl SourceCluster {
     /// The source's compact revision, if it is later than `known`.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
+    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication
+    /// error, fix the credentials.
     pub async fn compact_revision_after(&self, known: i64) -> Result<Option<i64>, RequestError> {
         let known = known.max(1);
         let request = RangeRequest {
@@ -354,7 +385,8 @@ impl SourceCluster {
             Err(RequestError::Etcd(EtcdError::Compacted)) => {}
             Err(error) => return Err(error),
         }
-        // A watch that starts at a compacted revision is cancelled, and that response has the compact revision.
+        // A watch that starts at a compacted revision is cancelled, and that response has the
+        // compact revision.
         let create = WatchCreateRequest {
             key: Bytes::from_static(MISSING_KEY),
             start_revision: known,
@@ -363,19 +395,25 @@ impl SourceCluster {
         let mut watch = self.open_watch(create).await?;
         let cancelled = async {
             loop {
-                let response = watch.next().await.map_err(|status| to_request_error(&status))?;
+                let response = watch
+                    .next()
+                    .await
+                    .map_err(|status| to_request_error(&status))?;
                 if response.compact_revision > 0 {
                     return Ok(Some(response.compact_revision));
                 }
             }
         };
-        tokio::time::timeout(CANCEL_TIMEOUT, cancelled).await.map_err(|_| EtcdError::Timeout)?
+        tokio::time::timeout(CANCEL_TIMEOUT, cancelled)
+            .await
+            .map_err(|_| EtcdError::Timeout)?
     }
 
     /// Downloads a snapshot into this directory.
     ///
     /// # Errors
-    /// The source's error, or `Unknown` if the file cannot be written or would exceed `bytes_max`. Safe to retry.
+    /// The source's error, or `Unknown` if the file cannot be written or would exceed `bytes_max`.
+    /// Safe to retry.
     pub async fn save_snapshot(
         &self,
         directory: &Path,
@@ -410,8 +448,8 @@ impl SourceCluster {
         Ok(snapshot)
     }
 
-    /// Gets the source's latest revision from a request that is sent after this call. Concurrent callers share one
-    /// request, like the reads of one read index round.
+    /// Gets the source's latest revision from a request that is sent after this call. Concurrent
+    /// callers share one request, like the reads of one read index round.
     fn batched_revision(&self) -> RevisionRequest {
         let mut next = self.next_revision_request.lock();
         if let Some(request) = &*next {
@@ -421,7 +459,8 @@ impl SourceCluster {
         let request = async move {
             let source = weak_self.upgrade().ok_or(EtcdError::Stopped)?;
             let _guard = source.request_lock.lock().await;
-            // Callers that arrive from now on need a new request, or they could get a stale revision.
+            // Callers that arrive from now on need a new request, or they could get a stale
+            // revision.
             source.next_revision_request.lock().take();
             match source.header().await {
                 Ok(header) => Ok(header.revision),
@@ -440,7 +479,10 @@ impl SourceCluster {
             ($rpc:ident, $request:expr, $variant:ident: $response:ty) => {{
                 let response: $response = self.invoke(&rpc::$rpc, &$request).await?;
                 let revision = header_revision(response.header.as_ref());
-                (CommandOutput::Store(CommandResponse::$variant(response)), revision)
+                (
+                    CommandOutput::Store(CommandResponse::$variant(response)),
+                    revision,
+                )
             }};
         }
         Ok(match request {
@@ -451,7 +493,10 @@ impl SourceCluster {
             Request::Txn(request) => invoke!(TXN, request, Txn: TxnResponse),
             Request::Compaction(request) => {
                 // With `physical`, the client waits for the local compaction, not for the source's.
-                let request = CompactionRequest { physical: false, ..request };
+                let request = CompactionRequest {
+                    physical: false,
+                    ..request
+                };
                 invoke!(COMPACT, request, Compaction: CompactionResponse)
             }
             Request::LeaseGrant(request) => {
@@ -486,7 +531,8 @@ impl SourceCluster {
                     hashed_password: STANDARD.encode(&user.password_hash),
                     ..AuthUserChangePasswordRequest::default()
                 };
-                self.change_auth(&rpc::USER_CHANGE_PASSWORD, &request).await?
+                self.change_auth(&rpc::USER_CHANGE_PASSWORD, &request)
+                    .await?
             }
             Request::AuthUserDelete(request) => {
                 self.change_auth(&rpc::USER_DELETE, &request).await?
@@ -502,10 +548,12 @@ impl SourceCluster {
                 self.change_auth(&rpc::ROLE_DELETE, &request).await?
             }
             Request::AuthRoleGrantPermission(request) => {
-                self.change_auth(&rpc::ROLE_GRANT_PERMISSION, &request).await?
+                self.change_auth(&rpc::ROLE_GRANT_PERMISSION, &request)
+                    .await?
             }
             Request::AuthRoleRevokePermission(request) => {
-                self.change_auth(&rpc::ROLE_REVOKE_PERMISSION, &request).await?
+                self.change_auth(&rpc::ROLE_REVOKE_PERMISSION, &request)
+                    .await?
             }
             other => {
                 return Err(RequestError::Unknown(format!(
@@ -523,7 +571,11 @@ impl SourceCluster {
         // All of these responses consist only of a header.
         let response: AuthEnableResponse = self.invoke(rpc, request).await?;
         let revision = header_revision(response.header.as_ref());
-        let applied = AuthApplied { index: LogIndex(0), auth_revision: 0, revision };
+        let applied = AuthApplied {
+            index: LogIndex(0),
+            auth_revision: 0,
+            revision,
+        };
         Ok((CommandOutput::Auth(applied), revision))
     }
 }
@@ -539,7 +591,8 @@ impl Source for SourceCluster {
             let mut response = self.execute_step(first).await?;
             for step in steps {
                 response = match self.execute_step(step).await {
-                    // `Unavailable` would tell the client that nothing was applied, but the earlier steps were.
+                    // `Unavailable` would tell the client that nothing was applied, but the earlier
+                    // steps were.
                     Err(RequestError::Unavailable(_)) => {
                         return Err(EtcdError::TimeoutDueToConnectionLost.into());
                     }

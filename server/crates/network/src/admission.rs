@@ -7,15 +7,16 @@ use std::time::Duration;
 use metastore_telemetry::metrics::process;
 use tokio::time::timeout;
 
-/// File descriptors that client connections must leave free: 150 for the Raft log and peers, as in etcd, plus 512 for
-/// the store. At most half of the process's open file limit is reserved.
+/// File descriptors that client connections must leave free: 150 for the Raft log and peers, as in
+/// etcd, plus 512 for the store. At most half of the process's open file limit is reserved.
 const RESERVED_DESCRIPTORS: u64 = 150 + 512;
 /// How often a listener that has stopped accepting connections checks for free file descriptors.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a listener may be blocked before a warning is logged.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
-/// Who connects to a listener, in ascending priority. Even peers must leave some file descriptors for storage.
+/// Who connects to a listener, in ascending priority. Even peers must leave some file descriptors
+/// for storage.
 #[derive(Clone, Copy, Debug)]
 pub enum ListenerKind {
     /// Clients, which are untrusted.
@@ -27,8 +28,8 @@ pub enum ListenerKind {
 }
 
 impl ListenerKind {
-    /// Waits until there are enough free descriptors for another connection. As in etcd, new connections queue in the
-    /// kernel's backlog meanwhile.
+    /// Waits until there are enough free descriptors for another connection. As in etcd, new
+    /// connections queue in the kernel's backlog meanwhile.
     pub async fn wait_for_capacity(self, listener: &impl AsFd) {
         let mut capacity = pin!(async {
             while !self.has_capacity(listener) {
@@ -49,8 +50,8 @@ impl ListenerKind {
             Self::Metrics => reserved * 15 / 16,
             Self::Peers => reserved / 4 * 3,
         };
-        // A new descriptor gets the lowest free number, so its number is a lower bound on the count of open
-        // descriptors.
+        // A new descriptor gets the lowest free number, so its number is a lower bound on the count
+        // of open descriptors.
         let duplicate = listener.as_fd().try_clone_to_owned();
         duplicate.is_ok_and(|fd| u64::from(fd.as_raw_fd().unsigned_abs()) < limit - reserved)
     }

@@ -28,7 +28,8 @@ pub enum ChannelError {
     Transport(String),
 }
 
-/// How long a caller waits for a new connection before trying another server. Connecting continues in the background.
+/// How long a caller waits for a new connection before trying another server. Connecting continues
+/// in the background.
 const FAILOVER_DELAY: Duration = Duration::from_millis(250);
 
 type ConnectResult = Result<OpenChannel, ChannelError>;
@@ -43,8 +44,8 @@ pub struct OpenChannel {
 
 /// A lazily opened connection that reconnects after it is lost.
 ///
-/// The connection counts as open once the server's first frame arrives. A member that is stalled, or waiting for its
-/// peers at startup, accepts connections but sends nothing.
+/// The connection counts as open once the server's first frame arrives. A member that is stalled,
+/// or waiting for its peers at startup, accepts connections but sends nothing.
 pub struct Connection {
     open: Box<dyn Fn() -> BoxFuture<'static, ConnectResult> + Send + Sync>,
     /// The latest attempt: open, in progress or failed.
@@ -71,14 +72,17 @@ impl Connection {
                 })
                 .boxed()
         };
-        Self { open: Box::new(open), latest_attempt: Mutex::new(None) }
+        Self {
+            open: Box::new(open),
+            latest_attempt: Mutex::new(None),
+        }
     }
 
     /// Returns the channel once it is open. Connecting continues if the caller stops waiting.
     ///
     /// # Errors
-    /// [`ChannelError::Transport`], or [`ChannelError::Timeout`] if the attempt is still in progress. Try another
-    /// server.
+    /// [`ChannelError::Transport`], or [`ChannelError::Timeout`] if the attempt is still in
+    /// progress. Try another server.
     pub async fn open(&self) -> Result<OpenChannel, ChannelError> {
         let latest_attempt = {
             let mut latest_attempt = self.latest_attempt.lock();
@@ -101,7 +105,8 @@ impl Connection {
     /// Sends a request.
     ///
     /// # Errors
-    /// A [`ChannelError`] if the connection fails. If the request body was consumed, the request may have taken effect.
+    /// A [`ChannelError`] if the connection fails. If the request body was consumed, the request
+    /// may have taken effect.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, ChannelError> {
         let channel = self.open().await?;
         self.send_on(&channel, request).await
@@ -140,7 +145,8 @@ async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<OpenChann
         }
     });
     let mut stream = Some(TokioIo::new(stream));
-    // tonic calls the connector again to reconnect. Fail that call, because `Connection` does the redialing.
+    // tonic calls the connector again to reconnect. Fail that call, because `Connection` does the
+    // redialing.
     let connector = tower::service_fn(move |_: Uri| {
         let stream = stream.take().ok_or(io::ErrorKind::NotConnected);
         std::future::ready(stream.map_err(io::Error::from))
@@ -148,7 +154,10 @@ async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<OpenChann
     let channel = transport.connect_with_connector(connector).await;
     let channel = channel.map_err(io::Error::other)?;
     match first_frame.await {
-        Ok(()) => Ok(OpenChannel { channel, id: NEXT_ID.fetch_add(1, Ordering::Relaxed) }),
+        Ok(()) => Ok(OpenChannel {
+            channel,
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+        }),
         Err(_) => Err(io::ErrorKind::UnexpectedEof.into()),
     }
 }

@@ -20,8 +20,8 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
 /// Connects to a host name or IP address, from `local` if given. The caller applies the timeout.
 ///
-/// Addresses are raced as in RFC 8305 (Happy Eyeballs). hyper's connector only races IPv4 against IPv6, so an
-/// unresponsive address would block the next one of the same family.
+/// Addresses are raced as in RFC 8305 (Happy Eyeballs). hyper's connector only races IPv4 against
+/// IPv6, so an unresponsive address would block the next one of the same family.
 ///
 /// # Errors
 /// The resolver's error, or that of the last attempt to fail. Safe to retry.
@@ -34,35 +34,54 @@ pub async fn connect(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
 /// Like [`connect`], for `host:port`.
 ///
 /// # Errors
-/// `InvalidInput` if the address has no port. Errors from resolving or connecting are safe to retry.
+/// `InvalidInput` if the address has no port. Errors from resolving or connecting are safe to
+/// retry.
 pub async fn connect_to(address: &str) -> io::Result<TcpStream> {
     let (host, port) = host_and_port(address)?;
     connect(&host, port, None).await
 }
 
-/// Like [`connect_to`], but honours `HTTPS_PROXY` and `NO_PROXY`. As in grpc-go, the proxy is also used for plaintext
-/// connections, but never for loopback addresses.
+/// Like [`connect_to`], but honours `HTTPS_PROXY` and `NO_PROXY`. As in grpc-go, the proxy is also
+/// used for plaintext connections, but never for loopback addresses.
 ///
 /// # Errors
-/// `InvalidInput` if the address has no port. Errors from connecting or from the proxy are safe to retry.
+/// `InvalidInput` if the address has no port. Errors from connecting or from the proxy are safe to
+/// retry.
 pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     let (host, _) = host_and_port(address)?;
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let env_var = |name: &str| {
         let values = [name.to_owned(), name.to_lowercase()].map(std::env::var);
-        values.into_iter().flatten().find(|value| !value.is_empty()).unwrap_or_default()
+        values
+            .into_iter()
+            .flatten()
+            .find(|value| !value.is_empty())
+            .unwrap_or_default()
     };
-    let rules = Matcher::builder().https(env_var("HTTPS_PROXY")).no(env_var("NO_PROXY")).build();
-    let target = format!("https://{address}").parse::<Uri>().ok().filter(|_| !is_local);
+    let rules = Matcher::builder()
+        .https(env_var("HTTPS_PROXY"))
+        .no(env_var("NO_PROXY"))
+        .build();
+    let target = format!("https://{address}")
+        .parse::<Uri>()
+        .ok()
+        .filter(|_| !is_local);
     let Some((proxy, target)) = target.and_then(|uri| Some((rules.intercept(&uri)?, uri))) else {
         return connect_to(address).await;
     };
     let uri = proxy.uri();
-    let proxy_address =
-        format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
+    let proxy_address = format!(
+        "{}:{}",
+        uri.host().unwrap_or_default(),
+        uri.port_u16().unwrap_or(80)
+    );
     let proxy_error =
         |error: &dyn std::fmt::Display| io::Error::other(format!("proxy {proxy_address}: {error}"));
-    let mut stream = Some(connect_to(&proxy_address).await.map_err(|error| proxy_error(&error))?);
+    let mut stream = Some(
+        connect_to(&proxy_address)
+            .await
+            .map_err(|error| proxy_error(&error))?,
+    );
     let connector = tower::service_fn(move |_: Uri| {
         let stream = stream.take().map(TokioIo::new);
         std::future::ready(stream.ok_or(io::Error::from(io::ErrorKind::NotConnected)))
@@ -71,7 +90,11 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     if let Some(credentials) = proxy.basic_auth() {
         tunnel = tunnel.with_auth(credentials.clone());
     }
-    Ok(tunnel.oneshot(target).await.map_err(|error| proxy_error(&error))?.into_inner())
+    Ok(tunnel
+        .oneshot(target)
+        .await
+        .map_err(|error| proxy_error(&error))?
+        .into_inner())
 }
 
 fn host_and_port(address: &str) -> io::Result<(String, u16)> {
@@ -114,7 +137,11 @@ async fn happy_eyeballs(
 }
 
 async fn attempt(remote: SocketAddr, local: Option<IpAddr>) -> io::Result<TcpStream> {
-    let socket = if remote.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if remote.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
     if let Some(local) = local {
         socket.bind((local, 0).into())?;
     }
@@ -129,13 +156,19 @@ mod tests {
     fn families_are_interleaved() {
         let addresses = ["[::1]:1", "[::2]:1", "[::3]:1", "10.0.0.1:1", "10.0.0.2:1"]
             .map(|text| text.parse::<SocketAddr>().expect(text));
-        assert_eq!(interleave(addresses.to_vec()), [0, 3, 1, 4, 2].map(|at| addresses[at]));
+        assert_eq!(
+            interleave(addresses.to_vec()),
+            [0, 3, 1, 4, 2].map(|at| addresses[at])
+        );
     }
 
     #[test]
     fn ipv6_zone_may_be_percent_encoded() {
         for address in ["[fe80::1%25eth0]:1", "[fe80::1%eth0]:1"] {
-            assert_eq!(host_and_port(address).expect(address), ("fe80::1%eth0".to_owned(), 1));
+            assert_eq!(
+                host_and_port(address).expect(address),
+                ("fe80::1%eth0".to_owned(), 1)
+            );
         }
     }
 }

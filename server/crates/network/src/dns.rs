@@ -45,7 +45,8 @@ impl fmt::Display for SrvRecord {
 /// Looks up `_<service>._tcp.<domain>` and returns the records sorted by priority.
 ///
 /// # Errors
-/// [`DnsError::Lookup`] if the query fails or finds nothing (retry), or [`DnsError::Resolver`] (fix `resolv.conf`).
+/// [`DnsError::Lookup`] if the query fails or finds nothing (retry), or [`DnsError::Resolver`] (fix
+/// `resolv.conf`).
 pub fn lookup<'a>(
     service: &'a str,
     domain: &'a str,
@@ -61,7 +62,10 @@ async fn query(service: &str, domain: &str) -> Result<Vec<SrvRecord>, DnsError> 
     let response = resolver
         .srv_lookup(name.as_str())
         .await
-        .map_err(|error| DnsError::Lookup { name: name.clone(), reason: error.to_string() })?;
+        .map_err(|error| DnsError::Lookup {
+            name: name.clone(),
+            reason: error.to_string(),
+        })?;
     let mut targets: Vec<SrvRecord> = response
         .answers()
         .iter()
@@ -87,7 +91,8 @@ pub fn service(service: &str, name: &str) -> String {
     }
 }
 
-/// Returns a domain's client URLs: `_etcd-client-ssl` (`https`) first, then `_etcd-client` (`http`).
+/// Returns a domain's client URLs: `_etcd-client-ssl` (`https`) first, then `_etcd-client`
+/// (`http`).
 ///
 /// # Errors
 /// [`DnsError::NoService`] if both lookups fail. Check the SRV records, or retry.
@@ -120,7 +125,11 @@ mod tests {
 
     #[test]
     fn ipv6_addresses_have_brackets() {
-        let target = |host: &str| SrvRecord { priority: 0, host: host.to_owned(), port: 2379 };
+        let target = |host: &str| SrvRecord {
+            priority: 0,
+            host: host.to_owned(),
+            port: 2379,
+        };
         assert_eq!(target("a.example").to_string(), "a.example:2379");
         assert_eq!(target("::1").to_string(), "[::1]:2379");
     }

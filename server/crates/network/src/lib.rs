@@ -1,7 +1,7 @@
 //! URLs, sockets, DNS and TLS, for both servers and clients.
 //!
-//! This crate is independent of the protocol on top: it turns a URL and TLS settings into a byte stream. The exception
-//! is `channel`, which manages a gRPC client connection.
+//! This crate is independent of the protocol on top: it turns a URL and TLS settings into a byte
+//! stream. The exception is `channel`, which manages a gRPC client connection.
 
 mod admission;
 pub mod channel;

@@ -42,8 +42,8 @@ impl Address {
     /// The bind address for a URL.
     ///
     /// # Errors
-    /// `InvalidInput` if the host is not an IP address or `localhost`, or the resolver's error for an unknown zone. Fix
-    /// the URL.
+    /// `InvalidInput` if the host is not an IP address or `localhost`, or the resolver's error for
+    /// an unknown zone. Fix the URL.
     pub fn from_url(url: &ListenUrl) -> io::Result<Self> {
         if let Some(path) = url.socket_path() {
             return Ok(Self::Unix(PathBuf::from(path)));
@@ -64,7 +64,8 @@ impl Address {
     }
 }
 
-/// A listening socket that is not registered with a runtime yet. Dropping it removes a Unix socket's file.
+/// A listening socket that is not registered with a runtime yet. Dropping it removes a Unix
+/// socket's file.
 #[derive(Debug)]
 pub struct BoundSocket {
     address: Address,
@@ -86,22 +87,34 @@ impl BoundSocket {
     /// Binds and starts listening.
     ///
     /// # Errors
-    /// The OS error, such as `AddrInUse`, with the address in its message. Free the address or choose another.
+    /// The OS error, such as `AddrInUse`, with the address in its message. Free the address or
+    /// choose another.
     pub fn bind(address: &Address, reuse_port: bool) -> io::Result<Self> {
         let bind_error = |network: &str, error: io::Error| {
             let reason = errno_text(&error);
-            io::Error::new(error.kind(), format!("listen {network} {address}: bind: {reason}"))
+            io::Error::new(
+                error.kind(),
+                format!("listen {network} {address}: bind: {reason}"),
+            )
         };
         match address {
             Address::Tcp(requested) => {
                 let socket =
                     bind_tcp(*requested, reuse_port).map_err(|error| bind_error("tcp", error))?;
                 let address = socket.local_addr()?.as_socket().unwrap_or(*requested);
-                Ok(Self { address: Address::Tcp(address), socket, file: None })
+                Ok(Self {
+                    address: Address::Tcp(address),
+                    socket,
+                    file: None,
+                })
             }
             Address::Unix(path) => {
                 let socket = bind_unix(path).map_err(|error| bind_error("unix", error))?;
-                Ok(Self { address: address.clone(), socket, file: Some(SocketFile(path.clone())) })
+                Ok(Self {
+                    address: address.clone(),
+                    socket,
+                    file: Some(SocketFile(path.clone())),
+                })
             }
         }
     }
@@ -112,14 +125,17 @@ impl BoundSocket {
         &self.address
     }
 
-    /// Closes every incoming connection while this future is polled, so that callers fail fast during startup instead
-    /// of timing out.
+    /// Closes every incoming connection while this future is polled, so that callers fail fast
+    /// during startup instead of timing out.
     ///
     /// # Errors
     /// An I/O error if the socket cannot be duplicated or registered. Treat it as fatal.
     pub async fn refuse_connections(&self) -> io::Result<Infallible> {
-        let socket =
-            Self { address: self.address.clone(), socket: self.socket.try_clone()?, file: None };
+        let socket = Self {
+            address: self.address.clone(),
+            socket: self.socket.try_clone()?,
+            file: None,
+        };
         let socket = socket.register(ListenerKind::Peers)?;
         loop {
             if socket.accept().await.is_err() {
@@ -137,7 +153,11 @@ impl BoundSocket {
             Address::Tcp(_) => Listener::Tcp(TcpListener::from_std(self.socket.into())?),
             Address::Unix(_) => Listener::Unix(UnixListener::from_std(self.socket.into())?),
         };
-        Ok(Socket { listener, kind, _file: self.file })
+        Ok(Socket {
+            listener,
+            kind,
+            _file: self.file,
+        })
     }
 }
 
@@ -157,7 +177,10 @@ fn errno_text(error: &io::Error) -> String {
 /// # Errors
 /// The address cannot be resolved, or none of its IP addresses can be bound.
 pub async fn listen(address: impl tokio::net::ToSocketAddrs) -> io::Result<TcpListener> {
-    let mut socket = Err(io::Error::new(io::ErrorKind::InvalidInput, "the host has no address"));
+    let mut socket = Err(io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "the host has no address",
+    ));
     for address in tokio::net::lookup_host(address).await? {
         socket = socket.or_else(|_| bind_tcp(address, false));
     }
@@ -177,8 +200,11 @@ fn bind_tcp(requested: SocketAddr, reuse_port: bool) -> io::Result<socket2::Sock
 }
 
 fn bind_exact(address: SocketAddr, reuse_port: bool) -> io::Result<socket2::Socket> {
-    let socket =
-        socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = socket2::Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
     // Let a restarted member rebind its port immediately.
     socket.set_reuse_address(true)?;
     if reuse_port {
@@ -238,7 +264,8 @@ impl Socket {
     /// Accepts the next connection once there are enough file descriptors. Cancel safe.
     ///
     /// # Errors
-    /// An I/O error if descriptors run out or the connection was reset. Retry after [`ACCEPT_RETRY_INTERVAL`].
+    /// An I/O error if descriptors run out or the connection was reset. Retry after
+    /// [`ACCEPT_RETRY_INTERVAL`].
     pub async fn accept(&self) -> io::Result<StreamSocket> {
         self.wait_for_capacity().await;
         match &self.listener {

@@ -67,13 +67,13 @@ impl Scheme {
 pub struct ListenUrl {
     /// The scheme.
     pub scheme: Scheme,
-    /// A host name or an address without brackets. For Unix sockets, the part of the path before the first slash,
-    /// which is usually empty.
+    /// A host name or an address without brackets. For Unix sockets, the part of the path before
+    /// the first slash, which is usually empty.
     pub host: String,
     /// The port; 0 lets the system choose. Always 0 for Unix sockets.
     pub port: u16,
-    /// `host:port` or the socket path, exactly as written. It must not be normalized, because the member ID is a hash
-    /// of it.
+    /// `host:port` or the socket path, exactly as written. It must not be normalized, because the
+    /// member ID is a hash of it.
     authority: String,
 }
 
@@ -110,13 +110,25 @@ impl ListenUrl {
                 let Some((host, port)) = split_host_port(address) else {
                     return Err(UrlError::Address(text.to_owned()));
                 };
-                let Ok(port) = (if port.is_empty() { Ok(0) } else { port.parse::<u16>() }) else {
-                    return Err(UrlError::Port { url: text.to_owned(), port: format!(":{port}") });
+                let Ok(port) = (if port.is_empty() {
+                    Ok(0)
+                } else {
+                    port.parse::<u16>()
+                }) else {
+                    return Err(UrlError::Port {
+                        url: text.to_owned(),
+                        port: format!(":{port}"),
+                    });
                 };
                 if !path.is_empty() {
                     return Err(UrlError::Path(text.to_owned()));
                 }
-                Ok(Self { scheme, host: decode_zone(host), port, authority: address.to_owned() })
+                Ok(Self {
+                    scheme,
+                    host: decode_zone(host),
+                    port,
+                    authority: address.to_owned(),
+                })
             }
         }
     }
@@ -126,7 +138,10 @@ impl ListenUrl {
     /// # Errors
     /// The [`UrlError`] of the first invalid URL. Fix the list.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, UrlError> {
-        let mut urls = text.split(',').map(Self::parse).collect::<Result<Vec<Self>, UrlError>>()?;
+        let mut urls = text
+            .split(',')
+            .map(Self::parse)
+            .collect::<Result<Vec<Self>, UrlError>>()?;
         urls.sort_by_cached_key(ToString::to_string);
         Ok(urls)
     }
@@ -134,9 +149,17 @@ impl ListenUrl {
     /// Builds a URL from its parts.
     #[must_use]
     pub fn from_parts(scheme: Scheme, host: &str, port: u16) -> Self {
-        let authority =
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        Self { scheme, host: host.to_owned(), port, authority }
+        let authority = if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        };
+        Self {
+            scheme,
+            host: host.to_owned(),
+            port,
+            authority,
+        }
     }
 
     /// `host:port` as written (an IPv6 address keeps its brackets); the path for Unix sockets.
@@ -157,8 +180,8 @@ impl ListenUrl {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs)
     }
 
-    /// The IP address to bind to. `localhost` maps to 127.0.0.1 without a lookup. Returns `None` for Unix sockets and
-    /// for other host names.
+    /// The IP address to bind to. `localhost` maps to 127.0.0.1 without a lookup. Returns `None`
+    /// for Unix sockets and for other host names.
     #[must_use]
     pub fn bind_address(&self) -> Option<IpAddr> {
         if self.is_unix() {
@@ -166,7 +189,10 @@ impl ListenUrl {
         }
         match self.host.as_str() {
             "localhost" => Some(IpAddr::from([127, 0, 0, 1])),
-            host => host.split('%').next().and_then(|address| address.parse().ok()),
+            host => host
+                .split('%')
+                .next()
+                .and_then(|address| address.parse().ok()),
         }
     }
 }
@@ -180,7 +206,10 @@ impl fmt::Display for ListenUrl {
 /// Formats URLs as a comma-separated list.
 #[must_use]
 pub fn join(urls: &[ListenUrl]) -> String {
-    urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    urls.iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Splits off the scheme as Go's `url.Parse` does; `None` when there is none.
@@ -196,7 +225,9 @@ fn split_scheme(text: &str) -> Result<Option<(&str, &str)>, UrlError> {
         return Ok(None);
     }
     let is_scheme = scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-        && scheme.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
+        && scheme
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
     if !is_scheme {
         return Err(UrlError::ColonInPath(text.to_owned()));
     }
@@ -249,7 +280,10 @@ mod tests {
                 "mailto://127.0.0.1:2379",
                 "URL scheme must be http, https, unix, or unixs: mailto://127.0.0.1:2379",
             ),
-            ("localhost:1234", "URL scheme must be http, https, unix, or unixs: localhost:1234"),
+            (
+                "localhost:1234",
+                "URL scheme must be http, https, unix, or unixs: localhost:1234",
+            ),
             (
                 "http://127.0.0.1",
                 "URL address does not have the form \"host:port\": http://127.0.0.1",
@@ -258,13 +292,22 @@ mod tests {
                 "http://127.0.0.1:2379/path",
                 "URL must not contain a path: http://127.0.0.1:2379/path",
             ),
-            ("http://127.0.0.1:2379/", "URL must not contain a path: http://127.0.0.1:2379/"),
-            ("://127.0.0.1:2379", "parse \"://127.0.0.1:2379\": missing protocol scheme"),
+            (
+                "http://127.0.0.1:2379/",
+                "URL must not contain a path: http://127.0.0.1:2379/",
+            ),
+            (
+                "://127.0.0.1:2379",
+                "parse \"://127.0.0.1:2379\": missing protocol scheme",
+            ),
             (
                 "127.0.0.1:1234",
                 "parse \"127.0.0.1:1234\": first path segment in URL cannot contain colon",
             ),
-            ("http://a:x", "parse \"http://a:x\": invalid port \":x\" after host"),
+            (
+                "http://a:x",
+                "parse \"http://a:x\": invalid port \":x\" after host",
+            ),
         ] {
             assert_eq!(ListenUrl::parse(text).expect_err(text).to_string(), message);
         }

@@ -1,5 +1,6 @@
-//! Compression and encryption of artifacts (snapshots in an object store). The name's suffixes give the format: `.zst`
-//! for Zstandard, then `.age` for age encryption. Both can be read with standard tools.
+//! Compression and encryption of artifacts (snapshots in an object store). The name's suffixes give
+//! the format: `.zst` for Zstandard, then `.age` for age encryption. Both can be read with standard
+//! tools.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -27,7 +28,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Uploads a file as an artifact. Returns the artifact's size and SHA-256.
 ///
 /// # Errors
-/// A missing or invalid key (fix the configuration), or an I/O or object store error (safe to retry).
+/// A missing or invalid key (fix the configuration), or an I/O or object store error (safe to
+/// retry).
 pub async fn upload(
     store: Arc<dyn ObjectStore>,
     name: String,
@@ -47,7 +49,8 @@ pub async fn upload(
 /// Downloads an artifact and writes its decoded content to a file.
 ///
 /// # Errors
-/// [`WrongDecryptionKey`], a checksum mismatch, or a decoding or I/O error. Discard the file; retry only I/O errors.
+/// [`WrongDecryptionKey`], a checksum mismatch, or a decoding or I/O error. Discard the file; retry
+/// only I/O errors.
 pub async fn download(
     store: &dyn ObjectStore,
     name: String,
@@ -72,7 +75,8 @@ pub async fn download(
     .await?
 }
 
-/// Compresses and encrypts a snapshot according to the suffixes of `name`. `key` is the output of `age-keygen`.
+/// Compresses and encrypts a snapshot according to the suffixes of `name`. `key` is the output of
+/// `age-keygen`.
 ///
 /// # Errors
 /// A missing or invalid key if `name` requires one, or an I/O error. Discard the output.
@@ -105,7 +109,8 @@ fn compress<W: Write>(mut snapshot: impl Read, name: &str, mut output: W) -> io:
 /// Decodes an artifact into the snapshot it contains.
 ///
 /// # Errors
-/// [`WrongDecryptionKey`], a missing or invalid key, a corrupt artifact, or an I/O error. Discard the output.
+/// [`WrongDecryptionKey`], a missing or invalid key, a corrupt artifact, or an I/O error. Discard
+/// the output.
 pub fn read(
     artifact: impl BufRead,
     name: &str,
@@ -117,8 +122,9 @@ pub fn read(
     };
     let identities = identities(key)?.into_identities()?;
     let identities = identities.iter().map(|identity| identity.as_ref() as _);
-    let decrypted =
-        Decryptor::new_buffered(artifact)?.decrypt(identities).context(WrongDecryptionKey)?;
+    let decrypted = Decryptor::new_buffered(artifact)?
+        .decrypt(identities)
+        .context(WrongDecryptionKey)?;
     Ok(decompress(BufReader::new(decrypted), name, snapshot)?)
 }
 
@@ -150,7 +156,11 @@ struct HashingIo<T> {
 
 impl<T> HashingIo<T> {
     fn new(inner: T) -> Self {
-        Self { inner, digest: Sha256::new(), bytes: 0 }
+        Self {
+            inner,
+            digest: Sha256::new(),
+            bytes: 0,
+        }
     }
 
     fn update(&mut self, chunk: &[u8]) {

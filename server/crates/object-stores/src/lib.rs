@@ -1,4 +1,5 @@
-//! Object storage for backups and history archives: opens buckets and directories, and compresses and encrypts files.
+//! Object storage for backups and history archives: opens buckets and directories, and compresses
+//! and encrypts files.
 
 pub mod artifact;
 #[cfg(test)]
@@ -15,10 +16,13 @@ use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{Certificate, ClientConfigKey, ClientOptions, ObjectStore};
 
-/// By default, `object_store` limits a whole request to 30 s, which is too short for a large download. These settings
-/// raise that limit, and detect stalled connections with a read timeout instead.
-const TIMEOUTS: [(ClientConfigKey, &str); 2] =
-    [(ClientConfigKey::Timeout, "24h"), (ClientConfigKey::ReadTimeout, "60s")];
+/// By default, `object_store` limits a whole request to 30 s, which is too short for a large
+/// download. These settings raise that limit, and detect stalled connections with a read timeout
+/// instead.
+const TIMEOUTS: [(ClientConfigKey, &str); 2] = [
+    (ClientConfigKey::Timeout, "24h"),
+    (ClientConfigKey::ReadTimeout, "60s"),
+];
 
 /// The storage provider.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +38,8 @@ pub enum Service {
     Directory,
 }
 
-/// A storage location. The provider's usual environment variables supply credentials, and defaults for empty fields.
+/// A storage location. The provider's usual environment variables supply credentials, and defaults
+/// for empty fields.
 ///
 /// ```no_run
 /// let store = metastore_object_stores::Location::parse("s3://backups/prod")?.open()?;
@@ -54,23 +59,34 @@ pub struct Location<'a> {
     pub region: &'a str,
     /// The Azure storage account.
     pub account: &'a str,
-    /// The CAs of a private S3 endpoint, in PEM format. If empty, the file in `AWS_CA_BUNDLE` is used.
+    /// The CAs of a private S3 endpoint, in PEM format. If empty, the file in `AWS_CA_BUNDLE` is
+    /// used.
     pub ca_bundle: &'a [u8],
     /// Credentials by the name of their environment variable. They override the environment.
     pub credentials: &'a [(&'a str, &'a str)],
 }
 
 impl<'a> Location<'a> {
-    /// Parses `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or a directory path.
+    /// Parses `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or a directory
+    /// path.
     ///
     /// # Errors
     /// If the URL has any other scheme. Report it as a usage error.
     pub fn parse(text: &'a str) -> anyhow::Result<Self> {
         let (scheme, path) = text.split_once("://").unwrap_or(("file", text));
         let service = match scheme {
-            // The guard keeps a URL mistyped with one slash, such as `s3:/bucket`, from being taken for a directory.
-            "file" if !path.split('/').next().is_some_and(|first| first.ends_with(':')) => {
-                return Ok(Self { bucket: path, ..Self::default() });
+            // The guard keeps a URL mistyped with one slash, such as `s3:/bucket`, from being taken
+            // for a directory.
+            "file"
+                if !path
+                    .split('/')
+                    .next()
+                    .is_some_and(|first| first.ends_with(':')) =>
+            {
+                return Ok(Self {
+                    bucket: path,
+                    ..Self::default()
+                });
             }
             "s3" => Service::S3,
             "gs" => Service::Gcs,
@@ -78,7 +94,12 @@ impl<'a> Location<'a> {
             _ => bail!("{text}: unsupported URL scheme; use s3://, gs://, az:// or a directory"),
         };
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        Ok(Self { service, bucket, prefix, ..Self::default() })
+        Ok(Self {
+            service,
+            bucket,
+            prefix,
+            ..Self::default()
+        })
     }
 
     /// The credentials that the provider with the configuration keys `K` knows.
@@ -102,7 +123,11 @@ impl<'a> Location<'a> {
             bail!("the CA bundle has no certificate in PEM format");
         }
         let options = ClientOptions::new();
-        Ok(Some(certificates.into_iter().fold(options, ClientOptions::with_root_certificate)))
+        Ok(Some(
+            certificates
+                .into_iter()
+                .fold(options, ClientOptions::with_root_certificate),
+        ))
     }
 
     /// Creates the object store client without sending a request.
@@ -121,20 +146,30 @@ impl<'a> Location<'a> {
         let store: Arc<dyn ObjectStore> = match self.service {
             Service::S3 => {
                 use AmazonS3ConfigKey::{Bucket, Client, Endpoint, Region};
-                let settings =
-                    [(Bucket, self.bucket), (Region, self.region), (Endpoint, self.endpoint)];
+                let settings = [
+                    (Bucket, self.bucket),
+                    (Region, self.region),
+                    (Endpoint, self.endpoint),
+                ];
                 // A token or an endpoint in the environment belongs to other credentials.
-                let has_key = self.credentials.iter().any(|(name, _)| *name == "AWS_ACCESS_KEY_ID");
-                let mut builder =
-                    if has_key { AmazonS3Builder::new() } else { AmazonS3Builder::from_env() };
+                let has_key = self
+                    .credentials
+                    .iter()
+                    .any(|(name, _)| *name == "AWS_ACCESS_KEY_ID");
+                let mut builder = if has_key {
+                    AmazonS3Builder::new()
+                } else {
+                    AmazonS3Builder::from_env()
+                };
                 if let Some(options) = self.options_with_private_ca()? {
                     builder = builder.with_client_options(options);
                     // That has replaced the client's settings from the environment.
                     for (name, value) in std::env::vars_os() {
                         let key = name.to_str().filter(|name| name.starts_with("AWS_"));
-                        if let (Some(Ok(key @ Client(_))), Some(value)) =
-                            (key.map(|key| key.to_ascii_lowercase().parse()), value.to_str())
-                        {
+                        if let (Some(Ok(key @ Client(_))), Some(value)) = (
+                            key.map(|key| key.to_ascii_lowercase().parse()),
+                            value.to_str(),
+                        ) {
                             builder = builder.with_config(key, value);
                         }
                     }
@@ -143,8 +178,10 @@ impl<'a> Location<'a> {
                     builder = builder.with_config(key, value);
                 }
                 let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
-                for (key, value) in
-                    settings.into_iter().filter(|(_, value)| !value.is_empty()).chain(timeouts)
+                for (key, value) in settings
+                    .into_iter()
+                    .filter(|(_, value)| !value.is_empty())
+                    .chain(timeouts)
                 {
                     builder = builder.with_config(key, value);
                 }
@@ -169,13 +206,20 @@ impl<'a> Location<'a> {
                     builder = builder.with_config(key, value);
                 }
                 let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
-                for (key, value) in
-                    settings.into_iter().filter(|(_, value)| !value.is_empty()).chain(timeouts)
+                for (key, value) in settings
+                    .into_iter()
+                    .filter(|(_, value)| !value.is_empty())
+                    .chain(timeouts)
                 {
                     builder = builder.with_config(key, value);
                 }
                 let is_http = is_http(builder.get_config_value(&Endpoint))?;
-                Arc::new(builder.with_allow_http(is_http).with_container_name(self.bucket).build()?)
+                Arc::new(
+                    builder
+                        .with_allow_http(is_http)
+                        .with_container_name(self.bucket)
+                        .build()?,
+                )
             }
             Service::Directory => {
                 std::fs::metadata(self.bucket)
@@ -201,9 +245,14 @@ mod tests {
         assert!(
             Location::parse("s3:/bucket/prefix").is_err() && Location::parse("ftp://host").is_err()
         );
-        assert_eq!(Location::parse("/a/b:").unwrap().service, Service::Directory);
-        let location =
-            Location { endpoint: "127.0.0.1:9000", ..Location::parse("s3://bucket/a/b").unwrap() };
+        assert_eq!(
+            Location::parse("/a/b:").unwrap().service,
+            Service::Directory
+        );
+        let location = Location {
+            endpoint: "127.0.0.1:9000",
+            ..Location::parse("s3://bucket/a/b").unwrap()
+        };
         assert_eq!((location.bucket, location.prefix), ("bucket", "a/b"));
         assert!(location.open().is_err());
     }

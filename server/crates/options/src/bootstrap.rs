@@ -1,7 +1,7 @@
 //! `--initial-cluster`, and its validation for a member that starts without data.
 //!
-//! As in etcd, a member with data ignores the bootstrap options: they become stale after the first membership change,
-//! but often stay in manifests for years.
+//! As in etcd, a member with data ignores the bootstrap options: they become stale after the first
+//! membership change, but often stay in manifests for years.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -41,7 +41,10 @@ impl InitialCluster {
         let mut members: BTreeMap<String, Vec<ListenUrl>> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let (name, url) = part.split_once('=').unwrap_or((part, ""));
-            members.entry(name.to_owned()).or_default().push(ListenUrl::parse(url)?);
+            members
+                .entry(name.to_owned())
+                .or_default()
+                .push(ListenUrl::parse(url)?);
         }
         for urls in members.values_mut() {
             urls.sort_by_cached_key(ToString::to_string);
@@ -53,7 +56,10 @@ impl InitialCluster {
     #[must_use]
     pub fn has_duplicate_url(&self) -> bool {
         let mut seen = BTreeSet::new();
-        self.members.values().flatten().any(|url| !seen.insert(url.to_string()))
+        self.members
+            .values()
+            .flatten()
+            .any(|url| !seen.insert(url.to_string()))
     }
 }
 
@@ -72,10 +78,12 @@ impl fmt::Display for InitialCluster {
 impl Config {
     /// Parses and validates `--initial-cluster`. Only call this for a member without data.
     ///
-    /// Host names are only resolved if this member's URLs differ textually from `--initial-advertise-peer-urls`.
+    /// Host names are only resolved if this member's URLs differ textually from
+    /// `--initial-advertise-peer-urls`.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member's entry is missing or wrong. Fatal.
+    /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member's entry is missing
+    /// or wrong. Fatal.
     pub fn initial_cluster(&self) -> Result<InitialCluster, ConfigError> {
         self.check_cluster(&self.initial_cluster_text)
     }
@@ -83,7 +91,8 @@ impl Config {
     /// Like [`Config::initial_cluster`], for a discovered member list.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member's entry is missing or wrong. Fatal.
+    /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member's entry is missing
+    /// or wrong. Fatal.
     pub fn check_cluster(&self, text: &str) -> Result<InitialCluster, ConfigError> {
         let cluster = InitialCluster::parse(text).map_err(|error| {
             ConfigError::invalid(format!("error setting up initial cluster: {error}"))
@@ -112,10 +121,16 @@ impl Config {
         };
         let name = &self.name;
         let with_name = |urls: &[ListenUrl]| {
-            urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
+            urls.iter()
+                .map(|url| format!("{name}={url}"))
+                .collect::<Vec<_>>()
+                .join(",")
         };
-        let missing: Vec<_> =
-            local_urls.iter().filter(|url| !advertised.contains(url)).cloned().collect();
+        let missing: Vec<_> = local_urls
+            .iter()
+            .filter(|url| !advertised.contains(url))
+            .cloned()
+            .collect();
         if !missing.is_empty() {
             return Err(ConfigError::invalid(format!(
                 "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({reason})",
@@ -123,8 +138,11 @@ impl Config {
                 join(advertised)
             )));
         }
-        let missing: Vec<_> =
-            advertised.iter().filter(|url| !local_urls.contains(url)).cloned().collect();
+        let missing: Vec<_> = advertised
+            .iter()
+            .filter(|url| !local_urls.contains(url))
+            .cloned()
+            .collect();
         if !missing.is_empty() {
             return Err(ConfigError::invalid(format!(
                 "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
@@ -143,7 +161,8 @@ impl Config {
 /// Compares two sorted URL lists textually, then by resolved address.
 ///
 /// # Errors
-/// An [`AddressMismatch`] for the first difference. [`AddressMismatch::Unresolved`] may be temporary.
+/// An [`AddressMismatch`] for the first difference. [`AddressMismatch::Unresolved`] may be
+/// temporary.
 pub fn check_same_addresses(
     left: &[ListenUrl],
     right: &[ListenUrl],
@@ -151,7 +170,10 @@ pub fn check_same_addresses(
     let quote_list = |urls: &[ListenUrl]| {
         format!(
             "[{}]",
-            urls.iter().map(|url| format!("{:?}", url.to_string())).collect::<Vec<_>>().join(" ")
+            urls.iter()
+                .map(|url| format!("{:?}", url.to_string()))
+                .collect::<Vec<_>>()
+                .join(" ")
         )
     };
     if left.len() != right.len() {

@@ -6,7 +6,8 @@ use metastore_network::tls::TlsSettings;
 
 use super::options::Options;
 
-/// How to reach the discovery service: an etcd cluster through which the members of a new cluster find each other.
+/// How to reach the discovery service: an etcd cluster through which the members of a new cluster
+/// find each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiscoverySettings {
     /// `--discovery-token`: identifies the new cluster in the discovery service.

@@ -15,7 +15,8 @@ const NON_OPTION_VARIABLES: &[&str] = &["ETCD_UNSUPPORTED_ARCH", CONFIG_FILE_VAR
 /// Empty variables count as unset, as in etcd.
 ///
 /// # Errors
-/// [`ConfigError::Invalid`] for a bad value, or [`ConfigError::Conflict`] if a flag sets the same option. Fatal.
+/// [`ConfigError::Invalid`] for a bad value, or [`ConfigError::Conflict`] if a flag sets the same
+/// option. Fatal.
 pub fn apply(
     settings: &mut Settings,
     environment: &[(String, String)],
@@ -29,7 +30,9 @@ pub fn apply(
         }
         match key {
             Some(SettingKey::Option(option)) if from_flags.is_set(option.name) => {
-                return Err(ConfigError::Conflict { variable: variable.clone() });
+                return Err(ConfigError::Conflict {
+                    variable: variable.clone(),
+                });
             }
             Some(key) => {
                 settings.set_text(key, value).map_err(|error| {
@@ -39,7 +42,10 @@ pub fn apply(
                 notices.push(
                     Notice::info("recognized and used environment variable")
                         .with("variable-name", variable)
-                        .with("variable-value", if is_secret { "[REDACTED]" } else { value }),
+                        .with(
+                            "variable-value",
+                            if is_secret { "[REDACTED]" } else { value },
+                        ),
                 );
             }
             None if variable == "ETCD_VERSION" => notices.push(
@@ -47,8 +53,8 @@ pub fn apply(
                     .with("key", variable)
                     .with("value", value),
             ),
-            // Unknown METASTORE_ variables are fine: Kubernetes injects METASTORE_PORT and the like if a Service is
-            // named metastore.
+            // Unknown METASTORE_ variables are fine: Kubernetes injects METASTORE_PORT and the like
+            // if a Service is named metastore.
             None if variable.starts_with("ETCD_")
                 && !NON_OPTION_VARIABLES.contains(&variable.as_str()) =>
             {
@@ -68,11 +74,21 @@ fn setting_key(variable: &str) -> Option<SettingKey> {
     if !variable.starts_with("ETCD_") && !variable.starts_with("METASTORE_") {
         return None;
     }
-    if let Some(option) = OPTIONS.iter().find(|option| option.environment_variable() == variable) {
+    if let Some(option) = OPTIONS
+        .iter()
+        .find(|option| option.environment_variable() == variable)
+    {
         return Some(SettingKey::Option(option));
     }
-    let name = variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
+    let name = variable
+        .strip_prefix("ETCD_")?
+        .to_lowercase()
+        .replace('_', "-");
     let is_deprecated_name = name.starts_with("experimental-")
         || GATE_FLAG_ALIASES.iter().any(|(flag, _)| *flag == name);
-    if is_deprecated_name { SettingKey::find(&name) } else { None }
+    if is_deprecated_name {
+        SettingKey::find(&name)
+    } else {
+        None
+    }
 }

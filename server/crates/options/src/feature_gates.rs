@@ -34,23 +34,39 @@ pub struct FeatureGate {
 
 impl FeatureGate {
     const fn without_effect(self) -> Self {
-        Self { has_effect: false, ..self }
+        Self {
+            has_effect: false,
+            ..self
+        }
     }
 }
 
 /// An alpha gate, which is disabled by default.
 const fn alpha(name: &'static str, help: &'static str) -> FeatureGate {
-    FeatureGate { name, is_alpha: true, default: false, help, has_effect: true }
+    FeatureGate {
+        name,
+        is_alpha: true,
+        default: false,
+        help,
+        has_effect: true,
+    }
 }
 
 /// A beta gate, which is enabled by default.
 const fn beta(name: &'static str, help: &'static str) -> FeatureGate {
-    FeatureGate { is_alpha: false, default: true, ..alpha(name, help) }
+    FeatureGate {
+        is_alpha: false,
+        default: true,
+        ..alpha(name, help)
+    }
 }
 
 /// The gates of etcd 3.7, sorted by name.
 pub const FEATURE_GATES: &[FeatureGate] = &[
-    alpha("CompactHashCheck", "the leader compares the members' data after compactions"),
+    alpha(
+        "CompactHashCheck",
+        "the leader compares the members' data after compactions",
+    ),
     beta(
         "FastLeaseKeepAlive",
         "if disabled, a lease renewal waits until all committed entries are applied",
@@ -76,8 +92,11 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         "SetMemberLocalAddr",
         "connections to other members come from the first IP address in --initial-advertise-peer-urls that is not loopback",
     ),
-    alpha("StopGRPCServiceOnDefrag", "no effect: defragmentation does not block requests")
-        .without_effect(),
+    alpha(
+        "StopGRPCServiceOnDefrag",
+        "no effect: defragmentation does not block requests",
+    )
+    .without_effect(),
     beta(
         "TxnModeWriteWithSharedBuffer",
         "no effect: this gate controls a buffer in etcd's bbolt backend",
@@ -117,10 +136,14 @@ impl FeatureGates {
         Ok(self)
     }
 
-    /// Sets a gate. `AllAlpha` and `AllBeta` set all gates of that stage that were not set explicitly.
+    /// Sets a gate. `AllAlpha` and `AllBeta` set all gates of that stage that were not set
+    /// explicitly.
     pub(super) fn set(&mut self, name: &str, value: bool) -> Result<(), GateError> {
         if name == ALL_ALPHA || name == ALL_BETA {
-            for gate in FEATURE_GATES.iter().filter(|gate| gate.is_alpha == (name == ALL_ALPHA)) {
+            for gate in FEATURE_GATES
+                .iter()
+                .filter(|gate| gate.is_alpha == (name == ALL_ALPHA))
+            {
                 self.overrides.entry(gate.name.to_owned()).or_insert(value);
             }
         } else if !FEATURE_GATES.iter().any(|gate| gate.name == name) {
@@ -133,10 +156,11 @@ impl FeatureGates {
     /// Whether the gate is enabled, explicitly or by default.
     #[must_use]
     pub fn is_enabled(&self, name: &str) -> bool {
-        self.overrides
-            .get(name)
-            .copied()
-            .unwrap_or_else(|| FEATURE_GATES.iter().any(|gate| gate.name == name && gate.default))
+        self.overrides.get(name).copied().unwrap_or_else(|| {
+            FEATURE_GATES
+                .iter()
+                .any(|gate| gate.name == name && gate.default)
+        })
     }
 
     /// The gates that were set to a non-default value but have no effect.
@@ -152,8 +176,11 @@ impl FeatureGates {
 
 impl fmt::Display for FeatureGates {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pairs: Vec<_> =
-            self.overrides.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let pairs: Vec<_> = self
+            .overrides
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         formatter.write_str(&pairs.join(","))
     }
 }
@@ -169,11 +196,21 @@ mod tests {
         assert!(gates.is_enabled("InitialCorruptCheck"));
         assert!(!gates.is_enabled("CompactHashCheck"));
         assert!(gates.is_enabled("FastLeaseKeepAlive"), "on by default");
-        assert_eq!(gates.to_string(), "CompactHashCheck=false,InitialCorruptCheck=true");
-        assert!(FeatureGates::parse("AllAlpha=true").expect("valid").is_enabled("LeaseCheckpoint"));
+        assert_eq!(
+            gates.to_string(),
+            "CompactHashCheck=false,InitialCorruptCheck=true"
+        );
+        assert!(
+            FeatureGates::parse("AllAlpha=true")
+                .expect("valid")
+                .is_enabled("LeaseCheckpoint")
+        );
         let error = |text| FeatureGates::parse(text).unwrap_err().to_string();
         assert_eq!(error("Nmae=true"), "unrecognized feature gate: Nmae");
-        assert_eq!(error("InitialCorruptCheck"), "missing bool value for InitialCorruptCheck");
+        assert_eq!(
+            error("InitialCorruptCheck"),
+            "missing bool value for InitialCorruptCheck"
+        );
         assert!(FeatureGates::parse("InitialCorruptCheck=perhaps").is_err());
     }
 }

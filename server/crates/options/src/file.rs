@@ -11,8 +11,12 @@ use super::value::{Kind, Value};
 use super::{ConfigError, Notice};
 
 /// Keys that contain nested keys.
-const SECTIONS: &[&str] =
-    &["client-transport-security", "peer-transport-security", "discovery-config", "socket-options"];
+const SECTIONS: &[&str] = &[
+    "client-transport-security",
+    "peer-transport-security",
+    "discovery-config",
+    "socket-options",
+];
 
 /// Parses a configuration file.
 ///
@@ -22,7 +26,8 @@ pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, C
     if text.trim().is_empty() {
         return Ok(settings);
     }
-    // Accept duplicate keys and numbers like 010, as etcd's YAML library does. Keep file snippets out of the log.
+    // Accept duplicate keys and numbers like 010, as etcd's YAML library does. Keep file snippets
+    // out of the log.
     let options = serde_saphyr::options! {
         duplicate_keys: serde_saphyr::options::DuplicateKeyPolicy::LastWins,
         legacy_octal_numbers: true,
@@ -41,7 +46,10 @@ pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, C
         }
     };
     for (key, value) in &root {
-        if SECTIONS.iter().any(|section| section.eq_ignore_ascii_case(key)) {
+        if SECTIONS
+            .iter()
+            .any(|section| section.eq_ignore_ascii_case(key))
+        {
             apply_section(&mut settings, key, value, notices)?;
         } else {
             apply(&mut settings, key, value, notices)?;
@@ -79,10 +87,13 @@ fn apply_section(
 
 fn is_section(path: &str) -> bool {
     let prefix = format!("{}.", path.to_ascii_lowercase());
-    OPTIONS.iter().any(|option| option.file_key_path().starts_with(&prefix))
+    OPTIONS
+        .iter()
+        .any(|option| option.file_key_path().starts_with(&prefix))
 }
 
-/// Keys for v2 discovery. They are skipped in the file, as in etcd, whereas the equivalent flags are rejected.
+/// Keys for v2 discovery. They are skipped in the file, as in etcd, whereas the equivalent flags
+/// are rejected.
 const V2_ONLY_KEYS: &[&str] = &["discovery", "discovery-proxy"];
 
 fn apply(
@@ -117,8 +128,8 @@ fn apply(
     }
 }
 
-/// The option for a key, matched case-insensitively like Go's JSON decoder. An option that belongs in a section is
-/// unknown outside it.
+/// The option for a key, matched case-insensitively like Go's JSON decoder. An option that belongs
+/// in a section is unknown outside it.
 fn setting_key(path: &str) -> Option<SettingKey> {
     let path = path.to_ascii_lowercase();
     if V2_ONLY_KEYS.contains(&path.as_str()) {
@@ -205,11 +216,12 @@ fn signed(json: &Json) -> Option<i64> {
 }
 
 fn unsigned(json: &Json) -> Option<u64> {
-    json.as_u64().or_else(|| signed(json).and_then(|number| u64::try_from(number).ok()))
+    json.as_u64()
+        .or_else(|| signed(json).and_then(|number| u64::try_from(number).ok()))
 }
 
-/// YAML reads `name: off` as a boolean and `name: 010` as a number. Converting such a value back to a string would
-/// change its spelling, so only strings are accepted, as in etcd.
+/// YAML reads `name: off` as a boolean and `name: 010` as a number. Converting such a value back to
+/// a string would change its spelling, so only strings are accepted, as in etcd.
 fn as_string(json: &Json) -> Option<String> {
     json.as_str().map(str::to_owned)
 }
@@ -255,7 +267,11 @@ fn type_mismatch(path: &str, kind: Kind, json: &Json) -> ConfigError {
     };
     ConfigError::invalid(format!(
         "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {actual} into Go struct field {go_struct}.{path} of type {}{hint}",
-        if path == "host-whitelist" { "string" } else { kind.go_type() }
+        if path == "host-whitelist" {
+            "string"
+        } else {
+            kind.go_type()
+        }
     ))
 }
 
@@ -293,7 +309,10 @@ mod tests {
             assert_eq!(options.name, "a");
             assert_eq!(options.heartbeat_interval, Duration::from_millis(50));
             assert_eq!(options.log_outputs, ["stderr", "stdout"]);
-            assert_eq!(options.watch_progress_notify_interval, Duration::from_secs(5));
+            assert_eq!(
+                options.watch_progress_notify_interval,
+                Duration::from_secs(5)
+            );
             assert!(notices.is_empty(), "{notices:?}");
         }
     }
@@ -394,7 +413,10 @@ mod tests {
                 "peer-transport-security: 1",
                 "configYAML.configJSON.peer-transport-security of type embed.securityConfig",
             ),
-            ("feature-gates: Nmae=true", "unrecognized feature gate: Nmae"),
+            (
+                "feature-gates: Nmae=true",
+                "unrecognized feature gate: Nmae",
+            ),
             ("- a", "cannot unmarshal array into Go value"),
             ("a: [", "error converting YAML to JSON"),
         ] {

@@ -30,15 +30,19 @@ pub enum FlagError {
 /// Parses the arguments after the binary's name.
 ///
 /// # Errors
-/// [`FlagError::Help`] for `--help`, or [`FlagError::Invalid`] for the first unknown flag or missing or invalid value.
+/// [`FlagError::Help`] for `--help`, or [`FlagError::Invalid`] for the first unknown flag or
+/// missing or invalid value.
 pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
     let mut command_line = CommandLine::default();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let Some((name, value)) = split(argument)? else {
             // Either `--`, which ends the flags, or a positional argument.
-            command_line.positional =
-                if argument == "--" { rest.next().cloned() } else { Some(argument.clone()) };
+            command_line.positional = if argument == "--" {
+                rest.next().cloned()
+            } else {
+                Some(argument.clone())
+            };
             break;
         };
         let flag = Flag::find(name).ok_or_else(|| match name {
@@ -137,7 +141,12 @@ mod tests {
     use super::*;
 
     fn parse_args(arguments: &[&str]) -> Result<CommandLine, FlagError> {
-        parse(&arguments.iter().map(ToString::to_string).collect::<Vec<_>>())
+        parse(
+            &arguments
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -156,26 +165,56 @@ mod tests {
             (&["--pre-vote"][..], true),
             (&["--pre-vote=false"], false),
             (&["--pre-vote=0"], false),
-            (&["--experimental-peer-skip-client-san-verification", "--pre-vote"], true),
+            (
+                &[
+                    "--experimental-peer-skip-client-san-verification",
+                    "--pre-vote",
+                ],
+                true,
+            ),
         ] {
             let command_line = parse_args(arguments).expect("valid");
-            assert_eq!(command_line.settings.options().pre_vote, value, "{arguments:?}");
+            assert_eq!(
+                command_line.settings.options().pre_vote,
+                value,
+                "{arguments:?}"
+            );
         }
         // A boolean never takes the next argument.
         assert_eq!(
-            parse_args(&["--pre-vote", "false"]).expect("valid").positional.as_deref(),
+            parse_args(&["--pre-vote", "false"])
+                .expect("valid")
+                .positional
+                .as_deref(),
             Some("false")
         );
         assert_eq!(
-            parse_args(&["--", "-name"]).expect("valid").positional.as_deref(),
+            parse_args(&["--", "-name"])
+                .expect("valid")
+                .positional
+                .as_deref(),
             Some("-name")
         );
-        assert_eq!(parse_args(&["-"]).expect("valid").positional.as_deref(), Some("-"));
         assert_eq!(
-            parse_args(&["--name", "--pre-vote"]).expect("valid").settings.options().name,
+            parse_args(&["-"]).expect("valid").positional.as_deref(),
+            Some("-")
+        );
+        assert_eq!(
+            parse_args(&["--name", "--pre-vote"])
+                .expect("valid")
+                .settings
+                .options()
+                .name,
             "--pre-vote"
         );
-        assert_eq!(parse_args(&["--name="]).expect("valid").settings.options().name, "");
+        assert_eq!(
+            parse_args(&["--name="])
+                .expect("valid")
+                .settings
+                .options()
+                .name,
+            ""
+        );
         assert!(parse_args(&["--version"]).expect("valid").version);
     }
 
@@ -203,7 +242,9 @@ mod tests {
                 "invalid value \"localhost\" for flag -listen-client-urls: URL scheme must be http, https, unix, or unixs: localhost",
             ),
         ] {
-            let Err(FlagError::Invalid(error)) = parse_args(arguments) else { panic!("{text}") };
+            let Err(FlagError::Invalid(error)) = parse_args(arguments) else {
+                panic!("{text}")
+            };
             assert_eq!(error.lines().next(), Some(text));
         }
         assert_eq!(parse_args(&["--help"]).expect_err("help"), FlagError::Help);

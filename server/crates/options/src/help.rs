@@ -26,7 +26,10 @@ Commands:
 
 /// The subcommands that [`USAGE`] lists.
 pub fn commands<'a>() -> impl Iterator<Item = &'a str> {
-    let rows = USAGE.lines().skip_while(|line| *line != "Commands:").skip(1);
+    let rows = USAGE
+        .lines()
+        .skip_while(|line| *line != "Commands:")
+        .skip(1);
     rows.filter_map(|row| row.split_whitespace().next())
 }
 
@@ -95,7 +98,9 @@ other than the default prevents startup, because silently running without the fe
 }
 
 fn options_in(group: Group) -> impl Iterator<Item = &'static OptionSpec> {
-    OPTIONS.iter().filter(move |option| option.group == group && !is_legacy(option))
+    OPTIONS
+        .iter()
+        .filter(move |option| option.group == group && !is_legacy(option))
 }
 
 fn displayed_default(option: &OptionSpec) -> &'static str {
@@ -105,7 +110,8 @@ fn displayed_default(option: &OptionSpec) -> &'static str {
     }
 }
 
-/// Describes an option in one line: its help text, its unit, what an empty value means, and whether it is supported.
+/// Describes an option in one line: its help text, its unit, what an empty value means, and whether
+/// it is supported.
 fn description(option: &OptionSpec) -> String {
     let mut text = option.help.to_owned();
     if !option.unit.is_empty() {
@@ -120,7 +126,8 @@ fn description(option: &OptionSpec) -> String {
     text
 }
 
-/// Returns a sentence, with a leading space, on what 0 or an empty value means. Returns "" if neither is special.
+/// Returns a sentence, with a leading space, on what 0 or an empty value means. Returns "" if
+/// neither is special.
 fn empty_value_help(option: &OptionSpec) -> String {
     match option.when_empty {
         "" => String::new(),

@@ -1,4 +1,5 @@
-//! Hints that follow the terse errors of Go's flag package. Each is on a line of its own, so etcd's text stays intact.
+//! Hints that follow the terse errors of Go's flag package. Each is on a line of its own, so etcd's
+//! text stays intact.
 
 use super::options::OPTIONS;
 use super::value::Kind;
@@ -17,15 +18,21 @@ fn most_similar<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -
 
 /// Suggests the most similar flag, if there is one.
 pub fn for_unknown_flag(name: &str) -> String {
-    let flags = OPTIONS.iter().map(|option| option.name).chain(["config-file", "version", "help"]);
-    most_similar(name, flags)
-        .map_or_else(String::new, |flag| format!("\nHint: did you mean --{flag}?"))
+    let flags = OPTIONS
+        .iter()
+        .map(|option| option.name)
+        .chain(["config-file", "version", "help"]);
+    most_similar(name, flags).map_or_else(String::new, |flag| {
+        format!("\nHint: did you mean --{flag}?")
+    })
 }
 
 /// Suggests the most similar subcommand, if there is one.
 pub fn for_unknown_command(name: &str) -> String {
     most_similar(name, super::help::commands().chain(["--version", "--help"]))
-        .map_or_else(String::new, |command| format!("\nHint: did you mean `metastore {command}`?"))
+        .map_or_else(String::new, |command| {
+            format!("\nHint: did you mean `metastore {command}`?")
+        })
 }
 
 /// Describes a valid value of this kind.
@@ -52,8 +59,14 @@ mod tests {
     fn flag_errors_have_hints() {
         for (argument, hint) in [
             ("--datadir=x", Some("did you mean --data-dir?")),
-            ("--quota-backend-bytes=8GB", Some("an integer without a unit")),
-            ("--listen-client-urls=127.0.0.1:2379", Some("such as http://")),
+            (
+                "--quota-backend-bytes=8GB",
+                Some("an integer without a unit"),
+            ),
+            (
+                "--listen-client-urls=127.0.0.1:2379",
+                Some("such as http://"),
+            ),
             ("--initial-cluster-state=old", Some("`new` or `existing`")),
             ("--zzz", None),
         ] {
@@ -62,7 +75,12 @@ mod tests {
             };
             let actual = error.lines().nth(1);
             assert_eq!(actual.is_some(), hint.is_some(), "{error}");
-            assert!(actual.unwrap_or_default().contains(hint.unwrap_or_default()), "{error}");
+            assert!(
+                actual
+                    .unwrap_or_default()
+                    .contains(hint.unwrap_or_default()),
+                "{error}"
+            );
         }
     }
 }

@@ -7,9 +7,9 @@
 //!                    ─► help, reference page, startup dump
 //! ```
 //!
-//! The rules are etcd's: a configuration file replaces flags *and* environment, setting an option by both flag and
-//! variable is an error, and validation has the same order and messages. Parsing never opens the store, binds a socket
-//! or does a DNS lookup.
+//! The rules are etcd's: a configuration file replaces flags *and* environment, setting an option
+//! by both flag and variable is an error, and validation has the same order and messages. Parsing
+//! never opens the store, binds a socket or does a DNS lookup.
 
 mod bootstrap;
 mod discovery;
@@ -75,11 +75,19 @@ pub struct Notice {
 
 impl Notice {
     pub(crate) fn info(message: impl Into<String>) -> Self {
-        Self { level: log::Level::Info, message: message.into(), fields: Vec::new() }
+        Self {
+            level: log::Level::Info,
+            message: message.into(),
+            fields: Vec::new(),
+        }
     }
 
     pub(crate) fn warn(message: impl Into<String>) -> Self {
-        Self { level: log::Level::Warn, message: message.into(), fields: Vec::new() }
+        Self {
+            level: log::Level::Warn,
+            message: message.into(),
+            fields: Vec::new(),
+        }
     }
 
     pub(crate) fn with(mut self, name: &'static str, value: &str) -> Self {
@@ -89,8 +97,11 @@ impl Notice {
 
     /// Logs the notice.
     pub fn log(&self) {
-        let fields: Vec<_> =
-            self.fields.iter().map(|(name, value)| (*name, value.as_str().into())).collect();
+        let fields: Vec<_> = self
+            .fields
+            .iter()
+            .map(|(name, value)| (*name, value.as_str().into()))
+            .collect();
         log::record(self.level, log::here!(), &self.message, &fields);
     }
 }
@@ -122,7 +133,9 @@ pub enum ConfigError {
 
 impl ConfigError {
     fn invalid(message: impl ToString) -> Self {
-        Self::Invalid { message: message.to_string() }
+        Self::Invalid {
+            message: message.to_string(),
+        }
     }
 
     /// The exit status that etcd uses for this error.
@@ -169,21 +182,27 @@ pub fn read_password(path: &Path) -> Result<String, ConfigError> {
 }
 
 impl Config {
-    /// Reads a process's configuration from its arguments (including `argv[0]`), its environment, and the
-    /// configuration file if one is given.
+    /// Reads a process's configuration from its arguments (including `argv[0]`), its environment,
+    /// and the configuration file if one is given.
     ///
     /// # Errors
-    /// A [`ConfigError`]. Print it with [`ConfigError::report`] and exit with [`ConfigError::exit_code`].
+    /// A [`ConfigError`]. Print it with [`ConfigError::report`] and exit with
+    /// [`ConfigError::exit_code`].
     pub fn from_process(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Parsed, ConfigError> {
-        let arguments: Vec<String> =
-            arguments.into_iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
+        let arguments: Vec<String> = arguments
+            .into_iter()
+            .map(|argument| argument.to_string_lossy().into_owned())
+            .collect();
         let environment: Vec<(String, String)> = environment
             .into_iter()
             .map(|(name, value)| {
-                (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+                (
+                    name.to_string_lossy().into_owned(),
+                    value.to_string_lossy().into_owned(),
+                )
             })
             .collect();
         let (program, arguments) = match arguments.split_first() {
@@ -202,7 +221,10 @@ fn parse_config(
     let line = match flags::parse(arguments) {
         Ok(line) => line,
         Err(flags::FlagError::Help) => {
-            return Ok(Parsed::Print { stdout: help_text(), stderr: help::USAGE.to_owned() });
+            return Ok(Parsed::Print {
+                stdout: help_text(),
+                stderr: help::USAGE.to_owned(),
+            });
         }
         Err(flags::FlagError::Invalid(text)) => {
             return Err(ConfigError::Usage(format!("{text}\n{}", help::USAGE)));
@@ -210,7 +232,9 @@ fn parse_config(
     };
     if let Some(argument) = line.positional {
         let hint = hints::for_unknown_command(&argument);
-        return Err(ConfigError::invalid(format!("{argument:?} is not a valid flag{hint}")));
+        return Err(ConfigError::invalid(format!(
+            "{argument:?} is not a valid flag{hint}"
+        )));
     }
     if line.version {
         return Ok(Parsed::Print {
@@ -221,11 +245,15 @@ fn parse_config(
 
     let mut notices = Vec::new();
     let path_from_environment = || {
-        let (_, path) =
-            environment.iter().find(|(name, _)| name == environment::CONFIG_FILE_VARIABLE)?;
+        let (_, path) = environment
+            .iter()
+            .find(|(name, _)| name == environment::CONFIG_FILE_VARIABLE)?;
         Some(path.clone()).filter(|path| !path.is_empty())
     };
-    let path = line.config_file.filter(|path| !path.is_empty()).or_else(path_from_environment);
+    let path = line
+        .config_file
+        .filter(|path| !path.is_empty())
+        .or_else(path_from_environment);
     let (settings, has_file) = if let Some(path) = path {
         let settings = read_file(Path::new(&path), &mut notices)?;
         notices.push(
@@ -241,7 +269,10 @@ fn parse_config(
         (settings, false)
     };
     let config = validate::check(program, settings, has_file, &mut notices)?;
-    Ok(Parsed::Start { config: Box::new(config), notices })
+    Ok(Parsed::Start {
+        config: Box::new(config),
+        notices,
+    })
 }
 
 fn read_file(path: &Path, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {
@@ -257,8 +288,8 @@ pub mod fuzzing {
 
     use super::{Config, Parsed, file, validate};
 
-    /// Any command line (one argument per line) and environment (lines starting with `ETCD_`) yields a configuration
-    /// or an error message.
+    /// Any command line (one argument per line) and environment (lines starting with `ETCD_`)
+    /// yields a configuration or an error message.
     pub fn command_line(input: &[u8]) {
         let text = String::from_utf8_lossy(input).into_owned();
         // Do not let the fuzzer read files.

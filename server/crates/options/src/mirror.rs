@@ -13,7 +13,8 @@ use super::{ConfigError, Notice, tls};
 pub struct MirrorSettings {
     /// `--mirror-endpoints`: URLs, or `host:port`.
     pub endpoints: Vec<String>,
-    /// `--mirror-cacert`, `--mirror-cert` and `--mirror-key`, or `None` if no CA or certificate is set.
+    /// `--mirror-cacert`, `--mirror-cert` and `--mirror-key`, or `None` if no CA or certificate is
+    /// set.
     pub tls: Option<TlsSettings>,
     /// `--mirror-user` and `--mirror-password-file`.
     pub user: Option<(String, PathBuf)>,
@@ -52,17 +53,33 @@ pub(super) fn check_anonymous_access(
     let (client, peer) = (tls::client_settings(options), tls::peer_settings(options));
     let mut listeners = Vec::new();
     if has_certificate {
-        listeners.push(("--listen-client-urls", &options.listen_client_urls, &client, ""));
+        listeners.push((
+            "--listen-client-urls",
+            &options.listen_client_urls,
+            &client,
+            "",
+        ));
         let http_urls = &options.listen_client_http_urls;
         listeners.push(("--listen-client-http-urls", http_urls, &client, ""));
     }
-    listeners.push(("--listen-peer-urls", &options.listen_peer_urls, &peer, "peer-"));
+    listeners.push((
+        "--listen-peer-urls",
+        &options.listen_peer_urls,
+        &peer,
+        "peer-",
+    ));
 
-    let credentials = if has_certificate { "--mirror-cert" } else { "--mirror-user" };
+    let credentials = if has_certificate {
+        "--mirror-cert"
+    } else {
+        "--mirror-user"
+    };
     for (flag, urls, settings, prefix) in listeners {
         let is_open =
             |url: &&ListenUrl| !(url.scheme.is_secure() && settings.rejects_anonymous_clients());
-        let Some(url) = urls.iter().find(is_open) else { continue };
+        let Some(url) = urls.iter().find(is_open) else {
+            continue;
+        };
 
         let problem = format!(
             "anyone who can reach {url} in {flag} can read and write the source cluster with \

@@ -1,8 +1,9 @@
 //! The table of all options.
 //!
-//! Flags, environment variables, configuration file keys, `--help`, the reference page and the startup dump are all
-//! derived from it. Names, kinds and defaults are those of etcd 3.7, because manifests, operators and scripts rely on
-//! them. [`Status`] records whether MetaStore implements an option.
+//! Flags, environment variables, configuration file keys, `--help`, the reference page and the
+//! startup dump are all derived from it. Names, kinds and defaults are those of etcd 3.7, because
+//! manifests, operators and scripts rely on them. [`Status`] records whether MetaStore implements
+//! an option.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -163,22 +164,30 @@ impl OptionSpec {
         if self.default.is_empty() && matches!(self.kind, Kind::Urls) {
             return Value::Urls(Vec::new());
         }
-        self.kind.parse(self.default).expect("a test parses the default of every option")
+        self.kind
+            .parse(self.default)
+            .expect("a test parses the default of every option")
     }
 
     /// The environment variable: `ETCD_` for etcd's options, `METASTORE_` for our own.
     #[must_use]
     pub fn environment_variable(&self) -> String {
-        let prefix = if self.group == Group::MetaStore { "METASTORE" } else { "ETCD" };
+        let prefix = if self.group == Group::MetaStore {
+            "METASTORE"
+        } else {
+            "ETCD"
+        };
         format!("{prefix}_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
-    /// Whether the raw value must not be logged. This includes user options, which may hold `name:password`.
+    /// Whether the raw value must not be logged. This includes user options, which may hold
+    /// `name:password`.
     pub(crate) fn is_secret(&self) -> bool {
         self.name.ends_with("-password") || self.name.ends_with("-user")
     }
 
-    /// Whether the option is a password or a password file. The effective configuration omits these.
+    /// Whether the option is a password or a password file. The effective configuration omits
+    /// these.
     pub(crate) fn is_password(&self) -> bool {
         self.name.contains("password")
     }
@@ -186,17 +195,26 @@ impl OptionSpec {
     /// The path of the key in the configuration file.
     #[must_use]
     pub const fn file_key_path(&self) -> &'static str {
-        if self.file_key.is_empty() { self.name } else { self.file_key }
+        if self.file_key.is_empty() {
+            self.name
+        } else {
+            self.file_key
+        }
     }
 }
 
 /// Finds an option by its name or a deprecated name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static OptionSpec> {
-    OPTIONS.iter().find(|option| option.name == name).or_else(|| {
-        let stable_name = name.strip_prefix("experimental-")?;
-        OPTIONS.iter().find(|option| option.name == stable_name && option.group != Group::MetaStore)
-    })
+    OPTIONS
+        .iter()
+        .find(|option| option.name == name)
+        .or_else(|| {
+            let stable_name = name.strip_prefix("experimental-")?;
+            OPTIONS
+                .iter()
+                .find(|option| option.name == stable_name && option.group != Group::MetaStore)
+        })
 }
 
 pub(super) fn option_default(name: &str) -> &'static str {
@@ -208,11 +226,23 @@ pub(super) fn option_default(name: &str) -> &'static str {
 /// etcd 3.7 rejects them, but older manifests still have them, so MetaStore accepts them.
 pub const GATE_FLAG_ALIASES: &[(&str, &str)] = &[
     ("experimental-initial-corrupt-check", "InitialCorruptCheck"),
-    ("experimental-compact-hash-check-enabled", "CompactHashCheck"),
+    (
+        "experimental-compact-hash-check-enabled",
+        "CompactHashCheck",
+    ),
     ("experimental-enable-lease-checkpoint", "LeaseCheckpoint"),
-    ("experimental-enable-lease-checkpoint-persist", "LeaseCheckpointPersist"),
-    ("experimental-txn-mode-write-with-shared-buffer", "TxnModeWriteWithSharedBuffer"),
-    ("experimental-stop-grpc-service-on-defrag", "StopGRPCServiceOnDefrag"),
+    (
+        "experimental-enable-lease-checkpoint-persist",
+        "LeaseCheckpointPersist",
+    ),
+    (
+        "experimental-txn-mode-write-with-shared-buffer",
+        "TxnModeWriteWithSharedBuffer",
+    ),
+    (
+        "experimental-stop-grpc-service-on-defrag",
+        "StopGRPCServiceOnDefrag",
+    ),
     ("experimental-set-member-localaddr", "SetMemberLocalAddr"),
 ];
 
@@ -253,7 +283,9 @@ fn keepalive_interval(interval: Option<Duration>) -> Option<Duration> {
 }
 
 fn progress_interval(interval: Option<Duration>) -> Duration {
-    interval.unwrap_or(DEFAULT_PROGRESS_INTERVAL).max(PROGRESS_INTERVAL_MIN)
+    interval
+        .unwrap_or(DEFAULT_PROGRESS_INTERVAL)
+        .max(PROGRESS_INTERVAL_MIN)
 }
 
 fn compaction_batch_limit(revisions: i64) -> usize {
@@ -263,8 +295,8 @@ fn compaction_batch_limit(revisions: i64) -> usize {
     }
 }
 
-/// Defaults to half the cores, because each busy client thread generates more than one core's worth of work for Raft
-/// and storage.
+/// Defaults to half the cores, because each busy client thread generates more than one core's worth
+/// of work for Raft and storage.
 fn client_threads(threads: usize) -> usize {
     match threads {
         0 => std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),

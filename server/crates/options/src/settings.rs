@@ -9,7 +9,12 @@ use super::options::{FEATURE_GATES_OPTION, GATE_FLAG_ALIASES, OPTIONS, OptionSpe
 use super::value::{Kind, Value, ValueError};
 
 /// The values of `--v2-deprecation`.
-const V2_STAGES: &[&str] = &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
+const V2_STAGES: &[&str] = &[
+    "write-only",
+    "write-only-skip-check",
+    "write-only-drop-data",
+    "gone",
+];
 
 /// Options by name. Options that are not set have their default.
 #[derive(Clone, Debug, Default)]
@@ -60,14 +65,14 @@ impl Settings {
                 let value = if keeps_default {
                     option.default_value()
                 } else if text.is_empty() && option.name == "log-outputs" {
-                    // As with Go's `strings.Split`, an empty string yields one empty element. Validation rejects it
-                    // later.
+                    // As with Go's `strings.Split`, an empty string yields one empty element.
+                    // Validation rejects it later.
                     Value::List(vec![String::new()])
                 } else if option.name == FEATURE_GATES_OPTION {
                     Value::Gates(FeatureGates::from(self.value(option.name)).merge(text)?)
                 } else if option.name == "v2-deprecation" {
-                    // Not a `Kind::Choice`: etcd has a different error message for this flag, and accepts any value in
-                    // the configuration file.
+                    // Not a `Kind::Choice`: etcd has a different error message for this flag, and
+                    // accepts any value in the configuration file.
                     if let Some(stage) = text.split(',').find(|stage| !V2_STAGES.contains(stage)) {
                         return Err(ValueError::V2DeprecationStage(stage.to_owned()));
                     }
@@ -81,7 +86,8 @@ impl Settings {
                 let value = parse_boolean(text)?;
                 let mut gates = FeatureGates::from(self.value(FEATURE_GATES_OPTION));
                 gates.set(gate, value)?;
-                self.values.insert(FEATURE_GATES_OPTION, Value::Gates(gates));
+                self.values
+                    .insert(FEATURE_GATES_OPTION, Value::Gates(gates));
             }
         }
         Ok(())
@@ -100,14 +106,18 @@ impl Settings {
 
     /// The options that were set, in the order of `OPTIONS`.
     pub fn explicitly_set(&self) -> impl Iterator<Item = (&'static OptionSpec, &Value)> {
-        OPTIONS.iter().filter_map(|option| Some((option, self.values.get(option.name)?)))
+        OPTIONS
+            .iter()
+            .filter_map(|option| Some((option, self.values.get(option.name)?)))
     }
 
     /// The value of an option in `OPTIONS`.
     #[must_use]
     pub fn value(&self, name: &'static str) -> Value {
         self.values.get(name).cloned().unwrap_or_else(|| {
-            find(name).expect("the option is defined in OPTIONS").default_value()
+            find(name)
+                .expect("the option is defined in OPTIONS")
+                .default_value()
         })
     }
 

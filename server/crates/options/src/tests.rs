@@ -12,7 +12,9 @@ fn parse_as(
 ) -> Result<Parsed, ConfigError> {
     Config::from_process(
         [program].iter().chain(arguments).map(OsString::from),
-        environment.iter().map(|(name, value)| (OsString::from(name), OsString::from(value))),
+        environment
+            .iter()
+            .map(|(name, value)| (OsString::from(name), OsString::from(value))),
     )
 }
 
@@ -34,19 +36,32 @@ fn from_file(text: &str) -> Result<Parsed, ConfigError> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("metastore.yml");
     std::fs::write(&path, text).expect("the file can be written");
-    parse_as("metastore", &["--config-file", path.to_str().expect("UTF-8")], &[])
+    parse_as(
+        "metastore",
+        &["--config-file", path.to_str().expect("UTF-8")],
+        &[],
+    )
 }
 
 #[test]
 fn passwords_in_the_environment_are_not_logged() {
-    let variables = [("ETCD_DISCOVERY_PASSWORD", "hunter2"), ("ETCD_DISCOVERY_USER", "a:hunter2")];
+    let variables = [
+        ("ETCD_DISCOVERY_PASSWORD", "hunter2"),
+        ("ETCD_DISCOVERY_USER", "a:hunter2"),
+    ];
     assert!(!format!("{:?}", parse_ok(&[], &variables).1).contains("hunter2"));
 }
 
 #[test]
 fn feature_gates_accumulate() {
-    let flags = ["--experimental-initial-corrupt-check", "--feature-gates=LeaseCheckpoint=true"];
-    let gates = ("feature-gates", "InitialCorruptCheck=true,LeaseCheckpoint=true".to_owned());
+    let flags = [
+        "--experimental-initial-corrupt-check",
+        "--feature-gates=LeaseCheckpoint=true",
+    ];
+    let gates = (
+        "feature-gates",
+        "InitialCorruptCheck=true,LeaseCheckpoint=true".to_owned(),
+    );
     assert!(parse_ok(&flags, &[]).0.effective().contains(&gates));
 }
 
@@ -65,14 +80,23 @@ fn defaults_match_etcd() {
     assert_eq!(config.max_txn_ops, 128);
     assert_eq!(config.max_request_bytes, 1_572_864);
     assert_eq!(config.snapshot_count, None);
-    assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
+    assert_eq!(
+        config.watch_progress_notify_interval,
+        Duration::from_secs(600)
+    );
     assert_eq!(config.compaction_batch_limit, 1000);
-    assert_eq!(config.grpc_keepalive_interval, Some(Duration::from_secs(7200)));
+    assert_eq!(
+        config.grpc_keepalive_interval,
+        Some(Duration::from_secs(7200))
+    );
     assert_eq!(config.auto_compaction, AutoCompaction::Off);
     assert_eq!(config.engine, Engine::RocksDb);
     assert_eq!(
         config.client_threads,
-        std::thread::available_parallelism().unwrap().get().div_ceil(2)
+        std::thread::available_parallelism()
+            .unwrap()
+            .get()
+            .div_ceil(2)
     );
     assert!(config.pre_vote && config.strict_reconfig_check);
 }
@@ -88,7 +112,11 @@ fn the_default_directory_depends_on_member_and_binary_name() {
         let Ok(Parsed::Start { config, .. }) = parse_as(program, arguments, &[]) else {
             panic!("{program} should start")
         };
-        assert_eq!(config.data_dir.to_str(), Some(directory), "{program} {arguments:?}");
+        assert_eq!(
+            config.data_dir.to_str(),
+            Some(directory),
+            "{program} {arguments:?}"
+        );
     }
 }
 
@@ -98,12 +126,16 @@ fn startup_fails_if_data_is_in_the_default_directory_of_the_other_binary_name() 
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(directory.path().join(format!("a.{owning_binary}/member")))
             .unwrap();
-        // Using an absolute path as the member name makes the test independent of the working directory.
+        // Using an absolute path as the member name makes the test independent of the working
+        // directory.
         let name = format!("--name={}/a", directory.path().display());
         let Err(error) = parse_as(other, &[name.as_str()], &[]) else {
             panic!("{other} should not start")
         };
-        assert!(error.to_string().contains("--data-dir is not set"), "{error}");
+        assert!(
+            error.to_string().contains("--data-dir is not set"),
+            "{error}"
+        );
         assert!(parse_as(owning_binary, &[name.as_str()], &[]).is_ok());
         assert!(parse_as(other, &[name.as_str(), "--data-dir=/x"], &[]).is_ok());
     }
@@ -111,11 +143,17 @@ fn startup_fails_if_data_is_in_the_default_directory_of_the_other_binary_name() 
 
 #[test]
 fn zero_negative_and_tiny_values_are_interpreted_as_in_etcd() {
-    let (config, _) = parse_ok(&["--quota-backend-bytes=-1", "--grpc-keepalive-interval=0"], &[]);
+    let (config, _) = parse_ok(
+        &["--quota-backend-bytes=-1", "--grpc-keepalive-interval=0"],
+        &[],
+    );
     assert_eq!(config.quota_backend_bytes, None);
     assert_eq!(config.grpc_keepalive_interval, None);
     let (config, _) = parse_ok(&["--watch-progress-notify-interval=1ms"], &[]);
-    assert_eq!(config.watch_progress_notify_interval, Duration::from_millis(100));
+    assert_eq!(
+        config.watch_progress_notify_interval,
+        Duration::from_millis(100)
+    );
 }
 
 #[test]
@@ -130,8 +168,15 @@ fn usage_errors_exit_with_two_and_others_with_one() {
     let error = parse_err(&["serve"], &[]);
     assert_eq!(error.exit_code(), 1);
     assert_eq!(error.to_string(), "\"serve\" is not a valid flag");
-    assert!(parse_err(&["grpcproxy"], &[]).to_string().ends_with("`metastore grpc-proxy`?"));
-    assert_eq!(parse_err(&["--name", "a"], &[("ETCD_NAME", "b")]).exit_code(), 1);
+    assert!(
+        parse_err(&["grpcproxy"], &[])
+            .to_string()
+            .ends_with("`metastore grpc-proxy`?")
+    );
+    assert_eq!(
+        parse_err(&["--name", "a"], &[("ETCD_NAME", "b")]).exit_code(),
+        1
+    );
 }
 
 #[test]
@@ -152,7 +197,10 @@ fn help_and_version_are_printed() {
     assert!(lines[3].starts_with("Go OS/Arch: "));
     assert_eq!(
         lines[4],
-        format!("MetaStore Version: {}", metastore_proto::version::METASTORE_VERSION)
+        format!(
+            "MetaStore Version: {}",
+            metastore_proto::version::METASTORE_VERSION
+        )
     );
 }
 
@@ -185,7 +233,10 @@ fn environment_variables_set_options() {
     assert_eq!(config.engine, Engine::Memory);
     assert!(!config.pre_vote);
     assert!(config.feature_gates.is_enabled("InitialCorruptCheck"));
-    assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(5));
+    assert_eq!(
+        config.watch_progress_notify_interval,
+        Duration::from_secs(5)
+    );
     assert_eq!(config.data_dir.to_str(), Some("a.metastore"));
     let unknown: Vec<_> = notices
         .iter()
@@ -198,12 +249,20 @@ fn environment_variables_set_options() {
 #[test]
 fn conflicting_or_invalid_variables_are_rejected() {
     let error = parse_err(&["--name=a"], &[("ETCD_NAME", "a")]);
-    assert_eq!(error, ConfigError::Conflict { variable: "ETCD_NAME".to_owned() });
+    assert_eq!(
+        error,
+        ConfigError::Conflict {
+            variable: "ETCD_NAME".to_owned()
+        }
+    );
     assert!(error.to_string().contains(
         "conflicting environment variable is shadowed by corresponding command-line flag"
     ));
     let error = parse_err(&[], &[("ETCD_ELECTION_TIMEOUT", "soon")]);
-    assert_eq!(error.to_string(), "invalid value \"soon\" for ETCD_ELECTION_TIMEOUT: parse error");
+    assert_eq!(
+        error.to_string(),
+        "invalid value \"soon\" for ETCD_ELECTION_TIMEOUT: parse error"
+    );
     // An empty variable counts as unset.
     parse_ok(&["--name=a"], &[("ETCD_NAME", "")]);
 }
@@ -215,15 +274,24 @@ fn a_config_file_replaces_flags_and_environment() {
     std::fs::write(&path, "name: file\n").expect("the file can be written");
     let path = path.to_str().expect("UTF-8");
     for (arguments, environment) in [
-        (&["--config-file", path, "--name=flag"][..], &[("ETCD_NAME", "environment")][..]),
-        (&["--name=flag"], &[("ETCD_CONFIG_FILE", path), ("ETCD_PRE_VOTE", "false")]),
+        (
+            &["--config-file", path, "--name=flag"][..],
+            &[("ETCD_NAME", "environment")][..],
+        ),
+        (
+            &["--name=flag"],
+            &[("ETCD_CONFIG_FILE", path), ("ETCD_PRE_VOTE", "false")],
+        ),
     ] {
         let (config, _) = parse_ok(arguments, environment);
         assert_eq!(config.name, "file");
         assert!(config.pre_vote);
     }
     let error = parse_err(&["--config-file=/no/such/file"], &[]);
-    assert_eq!(error.to_string(), "open /no/such/file: no such file or directory");
+    assert_eq!(
+        error.to_string(),
+        "open /no/such/file: no such file or directory"
+    );
 }
 
 #[test]
@@ -289,8 +357,16 @@ tls-max-version: 'TLS1.3'
         panic!("the sample should start: {:?}", from_file(text))
     };
     assert!(!config.strict_reconfig_check);
-    assert_eq!(config.auto_compaction, AutoCompaction::Periodic(Duration::from_secs(3600)));
-    assert!(!notices.iter().any(|notice| notice.message.contains("unknown key")), "{notices:?}");
+    assert_eq!(
+        config.auto_compaction,
+        AutoCompaction::Periodic(Duration::from_secs(3600))
+    );
+    assert!(
+        !notices
+            .iter()
+            .any(|notice| notice.message.contains("unknown key")),
+        "{notices:?}"
+    );
 }
 
 #[test]
@@ -316,8 +392,14 @@ fn invalid_settings_are_rejected_with_etcd_messages() {
             &["--heartbeat-interval=300"],
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[300ms]",
         ),
-        (&["--heartbeat-interval=0"], "--heartbeat-interval must be >0 (set to 0ms)"),
-        (&["--election-timeout=0"], "--election-timeout must be >0 (set to 0ms)"),
+        (
+            &["--heartbeat-interval=0"],
+            "--heartbeat-interval must be >0 (set to 0ms)",
+        ),
+        (
+            &["--election-timeout=0"],
+            "--election-timeout must be >0 (set to 0ms)",
+        ),
         (
             &["--election-timeout=50001"],
             "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
@@ -326,26 +408,50 @@ fn invalid_settings_are_rejected_with_etcd_messages() {
             &["--max-request-bytes=300000000"],
             "--max-request-bytes[300000000] is too large, and should be at most 267386880",
         ),
-        (&["--auto-compaction-mode=daily"], "unknown auto-compaction-mode \"daily\""),
-        (&["--auto-compaction-mode="], "undefined auto-compaction-mode"),
+        (
+            &["--auto-compaction-mode=daily"],
+            "unknown auto-compaction-mode \"daily\"",
+        ),
+        (
+            &["--auto-compaction-mode="],
+            "undefined auto-compaction-mode",
+        ),
         (
             &["--auto-compaction-retention=soon"],
             "error parsing CompactionRetention: time: invalid duration \"soon\"",
         ),
-        (&["--discovery-token=x"], "both --discovery-token and --discovery-endpoints must be set"),
         (
-            &["--initial-cluster=default=http://localhost:2380", "--discovery-srv=example.com"],
+            &["--discovery-token=x"],
+            "both --discovery-token and --discovery-endpoints must be set",
+        ),
+        (
+            &[
+                "--initial-cluster=default=http://localhost:2380",
+                "--discovery-srv=example.com",
+            ],
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"",
         ),
         (
             &["--discovery-fallback=proxy"],
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
         ),
-        (&["--compact-hash-check-time=0"], "--compact-hash-check-time must be >0 (set to 0s)"),
-        (&["--logger=capnslog"], "--logger=capnslog is removed in v3.5"),
+        (
+            &["--compact-hash-check-time=0"],
+            "--compact-hash-check-time must be >0 (set to 0s)",
+        ),
+        (
+            &["--logger=capnslog"],
+            "--logger=capnslog is removed in v3.5",
+        ),
         (&["--logger=x"], "unknown logger option \"x\""),
-        (&["--log-outputs=default,stdout"], "multi logoutput for \"default\" is not supported yet"),
-        (&["--log-format=xml"], "unknown log format: xml, supported values json, console"),
+        (
+            &["--log-outputs=default,stdout"],
+            "multi logoutput for \"default\" is not supported yet",
+        ),
+        (
+            &["--log-format=xml"],
+            "unknown log format: xml, supported values json, console",
+        ),
         (
             &["--tls-min-version=TLS1.1"],
             "unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)",
@@ -377,7 +483,10 @@ fn unsupported_options_are_rejected_clearly() {
         "--discovery is not supported yet: v2 discovery (docs/limitations.md)"
     );
     // Default values are accepted.
-    parse_ok(&["--auto-tls=false", "--auth-token=simple", "--cert-file="], &[]);
+    parse_ok(
+        &["--auto-tls=false", "--auth-token=simple", "--cert-file="],
+        &[],
+    );
     assert!(parse_as("metastore", &["gateway", "start"], &[]).is_err());
 }
 
@@ -413,7 +522,10 @@ fn kubeadm_flags_are_accepted() {
         config.peer_tls.to_string(),
         "cert = /pki/peer.crt, key = /pki/peer.key, client-cert=, client-key=, trusted-ca = /pki/ca.crt, client-cert-auth = true, crl-file = "
     );
-    assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(5));
+    assert_eq!(
+        config.watch_progress_notify_interval,
+        Duration::from_secs(5)
+    );
     config.initial_cluster().expect("valid");
 }
 
@@ -423,10 +535,16 @@ fn the_initial_cluster_is_derived_from_the_name_unless_given() {
     assert_eq!(config.initial_cluster_text, "a=http://localhost:2380");
     config.initial_cluster().expect("valid");
     let (config, _) = parse_ok(
-        &["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1,http://127.0.0.1:2"],
+        &[
+            "--name=a",
+            "--initial-advertise-peer-urls=http://127.0.0.1:1,http://127.0.0.1:2",
+        ],
         &[],
     );
-    assert_eq!(config.initial_cluster_text, "a=http://127.0.0.1:1,a=http://127.0.0.1:2");
+    assert_eq!(
+        config.initial_cluster_text,
+        "a=http://127.0.0.1:1,a=http://127.0.0.1:2"
+    );
 }
 
 #[test]
@@ -463,7 +581,11 @@ fn the_initial_cluster_must_list_the_advertised_peer_urls() {
     }
     // A joining member's URLs are already registered, so only its name is checked.
     let (config, _) = parse_ok(
-        &["--name=a", "--initial-cluster=a=http://127.0.0.1:1", "--initial-cluster-state=existing"],
+        &[
+            "--name=a",
+            "--initial-cluster=a=http://127.0.0.1:1",
+            "--initial-cluster-state=existing",
+        ],
         &[],
     );
     assert_eq!(config.initial_cluster_state, ClusterState::Existing);
@@ -482,7 +604,8 @@ fn effective_config_resolves_defaults_and_omits_passwords() {
     assert!(!effective.contains_key("discovery-password"));
 }
 
-/// All flags of etcd 3.7.5, from its help and source. An unknown one would break an existing manifest.
+/// All flags of etcd 3.7.5, from its help and source. An unknown one would break an existing
+/// manifest.
 #[test]
 fn every_flag_of_etcd_is_known() {
     let flags = "advertise-client-urls auth-token auth-token-ttl auto-compaction-mode auto-compaction-retention auto-tls backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bcrypt-cost bootstrap-defrag-threshold-megabytes cert-file cipher-suites client-cert-allowed-hostname client-cert-auth client-cert-file client-crl-file client-key-file compact-hash-check-time compaction-batch-limit compaction-sleep-interval corrupt-check-time cors data-dir discovery-cacert discovery-cert discovery-dial-timeout discovery-endpoints discovery-fallback discovery-insecure-skip-tls-verify discovery-insecure-transport discovery-keepalive-time discovery-keepalive-timeout discovery-key discovery-password discovery-request-timeout discovery-srv discovery-srv-name discovery-token discovery-user distributed-tracing-address distributed-tracing-instance-id distributed-tracing-sampling-rate distributed-tracing-service-name downgrade-check-time election-timeout enable-distributed-tracing enable-grpc-gateway enable-log-rotation enable-pprof feature-gates force-new-cluster grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout heartbeat-interval host-whitelist initial-advertise-peer-urls initial-cluster initial-cluster-state initial-cluster-token initial-election-tick-advance key-file listen-client-http-urls listen-client-urls listen-metrics-urls listen-peer-urls log-format log-level log-outputs log-rotation-config-json logger max-concurrent-streams max-learners max-request-bytes max-snapshots max-txn-ops max-wals memory-mlock metrics name peer-auto-tls peer-cert-allowed-cn peer-cert-allowed-hostname peer-cert-file peer-client-cert-auth peer-client-cert-file peer-client-key-file peer-crl-file peer-key-file peer-skip-client-san-verification peer-trusted-ca-file pre-vote quota-backend-bytes raft-read-timeout raft-write-timeout self-signed-cert-validity snapshot-catchup-entries snapshot-count socket-reuse-address socket-reuse-port strict-reconfig-check tls-max-version tls-min-version trusted-ca-file unsafe-no-fsync v2-deprecation wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval cluster-active-size cluster-remove-delay cluster-sync-interval config force max-result-buffer max-retry-attempts peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv";
@@ -529,8 +652,10 @@ fn mutated_command_lines_do_not_panic() {
         b"--auto-compaction-mode=revision\n--auto-compaction-retention=1h30m\n--feature-gates=AllAlpha=true,CompactHashCheck=false\n--log-level=debug",
         b"ETCD_NAME=x\nETCD_CERT_FILE=a\nETCD_CIPHER_SUITES=TLS_AES_128_GCM_SHA256\n--auth-token=jwt,sign-method=RS256,ttl=10m",
     ];
-    let mut dictionary: Vec<Vec<u8>> =
-        OPTIONS.iter().map(|option| format!("\n--{}=", option.name).into_bytes()).collect();
+    let mut dictionary: Vec<Vec<u8>> = OPTIONS
+        .iter()
+        .map(|option| format!("\n--{}=", option.name).into_bytes())
+        .collect();
     for word in [
         "\n",
         "=",
@@ -594,7 +719,10 @@ fn an_unknown_v2_deprecation_stage_is_rejected() {
 fn peer_source_address_is_first_non_loopback_advertised_ip() {
     let urls = "--initial-advertise-peer-urls=http://0.0.0.0:1,http://127.0.0.1:1,http://192.0.2.7:1,http://a:1";
     let gate = "--feature-gates=SetMemberLocalAddr=true";
-    assert_eq!(parse_ok(&[urls, gate], &[]).0.peer_local_address(), Some([192, 0, 2, 7].into()));
+    assert_eq!(
+        parse_ok(&[urls, gate], &[]).0.peer_local_address(),
+        Some([192, 0, 2, 7].into())
+    );
     assert_eq!(parse_ok(&[urls], &[]).0.peer_local_address(), None);
     assert_eq!(parse_ok(&[gate], &[]).0.peer_local_address(), None);
 }

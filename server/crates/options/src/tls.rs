@@ -61,5 +61,9 @@ fn common_settings(options: &Options) -> TlsSettings {
 }
 
 fn non_empty(values: &[String]) -> Vec<String> {
-    values.iter().filter(|value| !value.is_empty()).cloned().collect()
+    values
+        .iter()
+        .filter(|value| !value.is_empty())
+        .cloned()
+        .collect()
 }

@@ -83,7 +83,8 @@ impl Config {
         }
     }
 
-    /// The effective value of every option except passwords, by flag name and in `--help` order. Logged at startup.
+    /// The effective value of every option except passwords, by flag name and in `--help` order.
+    /// Logged at startup.
     #[must_use]
     pub fn effective(&self) -> Vec<(&'static str, String)> {
         OPTIONS
@@ -139,8 +140,9 @@ impl Config {
         self.data_dir.join("member")
     }
 
-    /// The source address of peer connections, or `None` to let the OS choose. With the `SetMemberLocalAddr` gate,
-    /// this is the first advertised IP address that is neither loopback nor unspecified.
+    /// The source address of peer connections, or `None` to let the OS choose. With the
+    /// `SetMemberLocalAddr` gate, this is the first advertised IP address that is neither
+    /// loopback nor unspecified.
     #[must_use]
     pub fn peer_local_address(&self) -> Option<IpAddr> {
         if !self.feature_gates.is_enabled("SetMemberLocalAddr") {
@@ -160,11 +162,17 @@ impl Config {
             .into_iter()
             .map(|(name, value)| (name, json_value(name, value)))
             .collect();
-        log::record(log::Level::Info, log::here!(), "effective configuration", &fields);
+        log::record(
+            log::Level::Info,
+            log::here!(),
+            "effective configuration",
+            &fields,
+        );
     }
 }
 
-/// Converts an option's value to a JSON log field. Numbers and booleans have no quotes, as in etcd's log.
+/// Converts an option's value to a JSON log field. Numbers and booleans have no quotes, as in
+/// etcd's log.
 fn json_value(name: &str, value: String) -> serde_json::Value {
     match find(name).map(|option| option.kind) {
         Some(Kind::Boolean | Kind::Unsigned | Kind::Unsigned32 | Kind::Signed) => {
@@ -178,7 +186,8 @@ fn format_go_duration(time: Duration) -> String {
     metastore_proto::format_duration(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// Returns `None` if tracing is disabled. Validation has already checked the range of the sampling rate.
+/// Returns `None` if tracing is disabled. Validation has already checked the range of the sampling
+/// rate.
 fn trace_options(options: &Options) -> Option<TraceOptions> {
     options.enable_distributed_tracing.then(|| TraceOptions {
         address: options.distributed_tracing_address.clone(),

@@ -20,7 +20,10 @@ pub const METRICS_NEED_TLS: &str =
 
 /// etcd's warnings about deprecated options.
 const DEPRECATED: &[(&str, &str)] = &[
-    ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
+    (
+        "max-snapshots",
+        "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
+    ),
     (
         "v2-deprecation",
         "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input.",
@@ -32,7 +35,8 @@ const DEFAULT_NAME: &str = "default";
 /// The maximum election timeout, as in etcd.
 const ELECTION_MS_MAX: u128 = 50_000;
 
-/// The minimum heartbeat intervals per election timeout, so that four lost heartbeats do not trigger an election.
+/// The minimum heartbeat intervals per election timeout, so that four lost heartbeats do not
+/// trigger an election.
 const HEARTBEATS_PER_ELECTION: u128 = 5;
 
 /// Above this size etcd warns: with such a quota, unbounded growth of the store goes unnoticed.
@@ -88,19 +92,28 @@ fn check_log(options: &Options) -> Result<LogOptions, ConfigError> {
         "zap" => {}
         "capnslog" => return Err(ConfigError::invalid("--logger=capnslog is removed in v3.5")),
         other => {
-            return Err(ConfigError::invalid(format!("unknown logger option {other:?}")));
+            return Err(ConfigError::invalid(format!(
+                "unknown logger option {other:?}"
+            )));
         }
     }
     let outputs = &options.log_outputs;
-    // `--log-outputs=` yields one empty path, which is invalid. An empty list in the configuration file means stderr.
+    // `--log-outputs=` yields one empty path, which is invalid. An empty list in the configuration
+    // file means stderr.
     if outputs.iter().any(String::is_empty) {
-        return Err(ConfigError::invalid("open sink \"\": open : no such file or directory"));
+        return Err(ConfigError::invalid(
+            "open sink \"\": open : no such file or directory",
+        ));
     }
     if outputs.len() > 1 && outputs.iter().any(|output| output == "default") {
-        return Err(ConfigError::invalid("multi logoutput for \"default\" is not supported yet"));
+        return Err(ConfigError::invalid(
+            "multi logoutput for \"default\" is not supported yet",
+        ));
     }
-    let mut outputs: Vec<LogOutput> =
-        outputs.iter().map(|output| LogOutput::parse(output)).collect();
+    let mut outputs: Vec<LogOutput> = outputs
+        .iter()
+        .map(|output| LogOutput::parse(output))
+        .collect();
     if outputs.is_empty() {
         outputs.push(LogOutput::Stderr);
     }
@@ -127,7 +140,10 @@ fn check_rotation(
     if !options.enable_log_rotation {
         return Ok(None);
     }
-    let file_count = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
+    let file_count = outputs
+        .iter()
+        .filter(|output| matches!(output, LogOutput::File(_)))
+        .count();
     if file_count > 1 || (file_count == 0 && outputs.len() == 1) {
         return Err(ConfigError::invalid(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined",
@@ -138,14 +154,15 @@ fn check_rotation(
         .map_err(ConfigError::invalid)
 }
 
-/// Fills in the default advertised URLs. If the member listens on all interfaces, replaces `localhost` with the
-/// machine's address and returns that address.
+/// Fills in the default advertised URLs. If the member listens on all interfaces, replaces
+/// `localhost` with the machine's address and returns that address.
 fn resolve_advertised_urls(
     options: &mut Options,
     settings: &Settings,
     has_config_file: bool,
 ) -> Option<String> {
-    // Custom listen URLs require explicit advertise URLs. As in etcd, this is not enforced for a configuration file.
+    // Custom listen URLs require explicit advertise URLs. As in etcd, this is not enforced for a
+    // configuration file.
     if !has_config_file
         && settings.is_set("listen-client-urls")
         && !settings.is_set("advertise-client-urls")
@@ -159,7 +176,11 @@ fn resolve_advertised_urls(
             &mut options.initial_advertise_peer_urls,
             "initial-advertise-peer-urls",
         ),
-        (&options.listen_client_urls, &mut options.advertise_client_urls, "advertise-client-urls"),
+        (
+            &options.listen_client_urls,
+            &mut options.advertise_client_urls,
+            "advertise-client-urls",
+        ),
     ] {
         let is_default = metastore_network::join(advertised) == option_default(name);
         if !is_default || listen.first().is_none_or(|url| url.host != "0.0.0.0") {
@@ -191,8 +212,8 @@ fn resolve_initial_cluster(options: &mut Options, uses_default_host: bool) {
 
 /// The address of the interface that holds the default route.
 ///
-/// Connecting a UDP socket only selects a route and sends nothing. The destination address is in TEST-NET-1 (RFC 5737),
-/// so it matches the default route.
+/// Connecting a UDP socket only selects a route and sends nothing. The destination address is in
+/// TEST-NET-1 (RFC 5737), so it matches the default route.
 fn default_route_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
     socket.connect(("192.0.2.1", 9)).ok()?;
@@ -252,7 +273,9 @@ fn check_bootstrap_options(options: &Options, settings: &Settings) -> Result<(),
         ));
     }
     if endpoints.iter().any(|endpoint| endpoint.trim().is_empty()) {
-        return Err(ConfigError::invalid("--discovery-endpoints must not contain empty endpoints"));
+        return Err(ConfigError::invalid(
+            "--discovery-endpoints must not contain empty endpoints",
+        ));
     }
     Ok(())
 }
@@ -261,10 +284,14 @@ fn check_timeouts(options: &Options) -> Result<(), ConfigError> {
     let heartbeat_ms = options.heartbeat_interval.as_millis();
     let election_ms = options.election_timeout.as_millis();
     if heartbeat_ms == 0 {
-        return Err(ConfigError::invalid("--heartbeat-interval must be >0 (set to 0ms)"));
+        return Err(ConfigError::invalid(
+            "--heartbeat-interval must be >0 (set to 0ms)",
+        ));
     }
     if election_ms == 0 {
-        return Err(ConfigError::invalid("--election-timeout must be >0 (set to 0ms)"));
+        return Err(ConfigError::invalid(
+            "--election-timeout must be >0 (set to 0ms)",
+        ));
     }
     if heartbeat_ms * HEARTBEATS_PER_ELECTION > election_ms {
         return Err(ConfigError::invalid(format!(
@@ -295,7 +322,9 @@ fn check_auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigErro
         "periodic" | "revision" => {}
         "" => return Err(ConfigError::invalid("undefined auto-compaction-mode")),
         other => {
-            return Err(ConfigError::invalid(format!("unknown auto-compaction-mode {other:?}")));
+            return Err(ConfigError::invalid(format!(
+                "unknown auto-compaction-mode {other:?}"
+            )));
         }
     }
     let text = match options.auto_compaction_retention.as_str() {
@@ -404,7 +433,11 @@ fn check_supported(
     for gate in options.feature_gates.changed_without_effect() {
         notices.push(Notice::info("feature gate is accepted and has no effect").with("gate", gate));
     }
-    if options.log_outputs.iter().any(|output| output == "systemd/journal") {
+    if options
+        .log_outputs
+        .iter()
+        .any(|output| output == "systemd/journal")
+    {
         notices.push(Notice::warn(
             "--log-outputs=systemd/journal writes to standard error, which systemd forwards to the journal",
         ));
@@ -418,12 +451,20 @@ fn check_mirror(options: &Options) -> Result<(), ConfigError> {
             "--mirror-user and --mirror-password-file must be set together",
         ));
     }
-    let address = |url: &str| url.split_once("://").map_or(url, |(_, rest)| rest).to_owned();
+    let address = |url: &str| {
+        url.split_once("://")
+            .map_or(url, |(_, rest)| rest)
+            .to_owned()
+    };
     let listen_addresses = options.listen_client_urls.iter();
-    let listen_addresses: Vec<String> =
-        listen_addresses.map(|url| address(&url.to_string())).collect();
+    let listen_addresses: Vec<String> = listen_addresses
+        .map(|url| address(&url.to_string()))
+        .collect();
     let endpoints = &options.mirror_endpoints;
-    match endpoints.iter().find(|url| listen_addresses.contains(&address(url))) {
+    match endpoints
+        .iter()
+        .find(|url| listen_addresses.contains(&address(url)))
+    {
         Some(url) => Err(ConfigError::invalid(format!(
             "--mirror-endpoints and --listen-client-urls both contain {url}: this member would end up mirroring itself; use \
              another URL of the source cluster"
@@ -438,7 +479,10 @@ fn warn_about_sizes(options: &Options, notices: &mut Vec<Notice>) {
         notices.push(
             Notice::warn("quota exceeds the maximum value that etcd recommends")
                 .with("given-quota-size-bytes", &quota.to_string())
-                .with("recommended-maximum-quota-size-bytes", &QUOTA_WARNING_BYTES.to_string()),
+                .with(
+                    "recommended-maximum-quota-size-bytes",
+                    &QUOTA_WARNING_BYTES.to_string(),
+                ),
         );
     }
     let max_bytes = options.max_request_bytes;
@@ -446,18 +490,29 @@ fn warn_about_sizes(options: &Options, notices: &mut Vec<Notice>) {
         notices.push(
             Notice::warn("exceeded recommended request limit")
                 .with("max-request-bytes", &max_bytes.to_string())
-                .with("recommended-request-bytes", &REQUEST_WARNING_BYTES.to_string()),
+                .with(
+                    "recommended-request-bytes",
+                    &REQUEST_WARNING_BYTES.to_string(),
+                ),
         );
     }
 }
 
-/// The default `--data-dir` of a member. A binary invoked as `etcd` uses etcd's default, to be a drop-in replacement.
+/// The default `--data-dir` of a member. A binary invoked as `etcd` uses etcd's default, to be a
+/// drop-in replacement.
 pub fn default_data_dir(name: &str, is_invoked_as_etcd: bool) -> String {
-    format!("{name}.{}", if is_invoked_as_etcd { "etcd" } else { "metastore" })
+    format!(
+        "{name}.{}",
+        if is_invoked_as_etcd {
+            "etcd"
+        } else {
+            "metastore"
+        }
+    )
 }
 
-/// Applies [`default_data_dir`]. Fails if the default is `<name>.metastore` but only `<name>.etcd` has data, or vice
-/// versa, since the member would start empty.
+/// Applies [`default_data_dir`]. Fails if the default is `<name>.metastore` but only `<name>.etcd`
+/// has data, or vice versa, since the member would start empty.
 fn resolve_data_dir(
     program: &str,
     options: &mut Options,
@@ -466,7 +521,9 @@ fn resolve_data_dir(
     if !options.data_dir.as_os_str().is_empty() {
         return Ok(());
     }
-    let is_etcd = Path::new(program).file_stem().is_some_and(|stem| stem == "etcd");
+    let is_etcd = Path::new(program)
+        .file_stem()
+        .is_some_and(|stem| stem == "etcd");
     let [directory, other] = [is_etcd, !is_etcd].map(|etcd| default_data_dir(&options.name, etcd));
     let has_data = |directory: &str| Path::new(directory).join("member").exists();
     if has_data(&other) && !has_data(&directory) {

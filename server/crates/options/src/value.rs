@@ -44,7 +44,8 @@ pub enum Kind {
     Unsigned32,
     /// An integer.
     Signed,
-    /// A Go duration such as `1h30m` or `300ms`. The configuration file uses integer nanoseconds instead.
+    /// A Go duration such as `1h30m` or `300ms`. The configuration file uses integer nanoseconds
+    /// instead.
     Duration,
     /// A comma-separated list of URLs. Empty keeps the default.
     Urls,
@@ -81,9 +82,11 @@ impl Kind {
             Self::Urls => "URLs".to_owned(),
             Self::UrlsOrWildcard => "URLs or `*`".to_owned(),
             Self::Set | Self::List => "comma-separated list".to_owned(),
-            Self::Choice(items) => {
-                items.iter().map(|item| format!("`{item}`")).collect::<Vec<_>>().join(" or ")
-            }
+            Self::Choice(items) => items
+                .iter()
+                .map(|item| format!("`{item}`"))
+                .collect::<Vec<_>>()
+                .join(" or "),
             Self::FeatureGates => "`Name=true,…`".to_owned(),
             Self::Legacy => "nothing".to_owned(),
         }
@@ -106,7 +109,8 @@ impl Kind {
     /// Parses a value from the command line or the environment.
     ///
     /// # Errors
-    /// A [`ValueError`]. Append it to `invalid value "…" for flag -name: `, as Go's flag package does.
+    /// A [`ValueError`]. Append it to `invalid value "…" for flag -name: `, as Go's flag package
+    /// does.
     pub fn parse(self, text: &str) -> Result<Value, ValueError> {
         Ok(match self {
             Self::Boolean => Value::Boolean(parse_boolean(text)?),
@@ -125,9 +129,12 @@ impl Kind {
             Self::Urls => Value::Urls(ListenUrl::parse_list(text)?),
             Self::UrlsOrWildcard if text.is_empty() => Value::List(Vec::new()),
             Self::UrlsOrWildcard if text == "*" => Value::List(vec![text.to_owned()]),
-            Self::UrlsOrWildcard => {
-                Value::List(ListenUrl::parse_list(text)?.iter().map(ToString::to_string).collect())
-            }
+            Self::UrlsOrWildcard => Value::List(
+                ListenUrl::parse_list(text)?
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+            ),
             Self::Set => {
                 let mut items = split_list(text);
                 items.sort();
@@ -148,7 +155,11 @@ impl Kind {
 }
 
 fn split_list(text: &str) -> Vec<String> {
-    if text.is_empty() { Vec::new() } else { text.split(',').map(str::to_owned).collect() }
+    if text.is_empty() {
+        Vec::new()
+    } else {
+        text.split(',').map(str::to_owned).collect()
+    }
 }
 
 /// A value of an option.
@@ -199,8 +210,8 @@ pub enum Engine {
     Memory,
 }
 
-/// Converts values to field types. An option's kind and type are declared in the same row of `options!`, so a mismatch
-/// is a bug that panics on every startup.
+/// Converts values to field types. An option's kind and type are declared in the same row of
+/// `options!`, so a mismatch is a bug that panics on every startup.
 macro_rules! impl_from_value {
     ($($type:ty: $pattern:pat => $result:expr;)*) => {
         $(impl From<Value> for $type {

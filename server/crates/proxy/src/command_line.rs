@@ -1,5 +1,5 @@
-//! Command-line handling for the proxy subcommands. As in etcd, they exit with 0 after printing help and with 1 on any
-//! error.
+//! Command-line handling for the proxy subcommands. As in etcd, they exit with 0 after printing
+//! help and with 1 on any error.
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -7,8 +7,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Parses the arguments, which begin with `gateway` or `grpc-proxy`, and calls `start`. Prints the help instead if
-/// `extract_options` returns `None`, which means that the `start` subcommand is missing.
+/// Parses the arguments, which begin with `gateway` or `grpc-proxy`, and calls `start`. Prints the
+/// help instead if `extract_options` returns `None`, which means that the `start` subcommand is
+/// missing.
 pub fn run<C: Parser, O, E: Display>(
     arguments: impl IntoIterator<Item = OsString>,
     extract_options: impl FnOnce(C) -> Option<O>,
@@ -16,7 +17,9 @@ pub fn run<C: Parser, O, E: Display>(
 ) -> ExitCode {
     let mut arguments: Vec<_> = arguments.into_iter().collect();
     // etcd also accepts flags before `start`.
-    if arguments.get(1).is_some_and(|first| first.as_encoded_bytes().starts_with(b"-"))
+    if arguments
+        .get(1)
+        .is_some_and(|first| first.as_encoded_bytes().starts_with(b"-"))
         && let Some(position) = arguments.iter().position(|argument| argument == "start")
     {
         arguments[1..=position].rotate_right(1);
@@ -26,7 +29,11 @@ pub fn run<C: Parser, O, E: Display>(
         Err(error) => {
             // Nothing can be reported if the output is closed.
             let _ = error.print();
-            return if error.use_stderr() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+            return if error.use_stderr() {
+                ExitCode::FAILURE
+            } else {
+                ExitCode::SUCCESS
+            };
         }
     };
     let Some(options) = extract_options(command_line) else {

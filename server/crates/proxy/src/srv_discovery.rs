@@ -1,4 +1,5 @@
-//! Endpoint discovery through DNS SRV records: `--discovery-srv` of `gateway start` and `grpc-proxy start`.
+//! Endpoint discovery through DNS SRV records: `--discovery-srv` of `gateway start` and `grpc-proxy
+//! start`.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ pub struct SrvDiscovery<'a> {
 }
 
 impl SrvDiscovery<'_> {
-    /// Returns the discovered URLs. Empty if there is no domain or no endpoint presents a valid certificate.
+    /// Returns the discovered URLs. Empty if there is no domain or no endpoint presents a valid
+    /// certificate.
     ///
     /// # Errors
     /// A [`DnsError`] if the lookup fails or finds no records. Treat it as fatal.
@@ -77,7 +79,9 @@ impl SrvDiscovery<'_> {
             bail!("{endpoint:?} is insecure");
         };
         let settings = TlsSettings {
-            trusted_ca_file: Some(self.ca_file).filter(|path| !path.is_empty()).map(Into::into),
+            trusted_ca_file: Some(self.ca_file)
+                .filter(|path| !path.is_empty())
+                .map(Into::into),
             ..TlsSettings::default()
         };
         let attempt = async {

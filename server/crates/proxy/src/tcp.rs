@@ -1,7 +1,7 @@
 //! `gateway start`: a TCP proxy in front of a cluster, like etcd's subcommand of the same name.
 //!
-//! Connections are distributed round robin. An unreachable endpoint is skipped until it accepts connections again. The
-//! gateway does not inspect the traffic.
+//! Connections are distributed round robin. An unreachable endpoint is skipped until it accepts
+//! connections again. The gateway does not inspect the traffic.
 
 use std::ffi::OsString;
 use std::io;
@@ -45,7 +45,8 @@ struct Options {
     /// `host:port` to listen on for clients
     #[arg(long, default_value = "127.0.0.1:23790")]
     listen_addr: String,
-    /// Discover the endpoints from the SRV records of this DNS domain, instead of using --endpoints
+    /// Discover the endpoints from the SRV records of this DNS domain, instead of using
+    /// --endpoints
     #[arg(long, default_value = "")]
     discovery_srv: String,
     /// Suffix of the SRV service name: `name` looks up `_etcd-client-name`
@@ -75,14 +76,20 @@ fn parse_delay(text: &str) -> anyhow::Result<Duration> {
 
 /// Runs the subcommand. The first argument is the subcommand's name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let extract_options =
-        |arguments: CommandLine| arguments.command.map(|GatewayCommand::Start(options)| options);
+    let extract_options = |arguments: CommandLine| {
+        arguments
+            .command
+            .map(|GatewayCommand::Start(options)| options)
+    };
     command_line::run(arguments, extract_options, start)
 }
 
 fn start(options: Options) -> io::Result<()> {
     log::init(&LogOptions::default())?;
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(serve(options))
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?
+        .block_on(serve(options))
 }
 
 async fn serve(options: Options) -> io::Result<()> {
@@ -96,13 +103,22 @@ async fn serve(options: Options) -> io::Result<()> {
     .await
     .map_err(io::Error::other)?;
     // Fall back to --endpoints if there is no domain or none of its endpoints is trusted.
-    let endpoints = if discovered.is_empty() { &options.endpoints } else { &discovered };
-    let endpoints: Vec<_> =
-        endpoints.iter().map(|endpoint| without_scheme(endpoint).to_owned()).collect();
+    let endpoints = if discovered.is_empty() {
+        &options.endpoints
+    } else {
+        &discovered
+    };
+    let endpoints: Vec<_> = endpoints
+        .iter()
+        .map(|endpoint| without_scheme(endpoint).to_owned())
+        .collect();
     let listen_addresses = resolve(&options.listen_addr, "listen address").await?;
     for endpoint in &endpoints {
         let addresses = resolve(endpoint, "endpoint").await?;
-        if addresses.iter().any(|address| listen_addresses.contains(address)) {
+        if addresses
+            .iter()
+            .any(|address| listen_addresses.contains(address))
+        {
             return Err(io::Error::other(format!(
                 "endpoint {endpoint} should not resolve to the gateway listen addr ({})",
                 options.listen_addr
@@ -110,12 +126,16 @@ async fn serve(options: Options) -> io::Result<()> {
         }
     }
     let listener = metastore_network::sockets::listen(&listen_addresses[..]).await?;
-    tracing::info!(endpoints = endpoints.join(","), "ready to proxy client requests");
+    tracing::info!(
+        endpoints = endpoints.join(","),
+        "ready to proxy client requests"
+    );
     init_daemon::notify_ready();
     let gateway = Arc::new(Gateway::new(endpoints, options.retry_delay));
     tokio::spawn(Arc::clone(&gateway).reactivate_endpoints());
     loop {
-        // Wait for free file descriptors: each client needs two, for its own connection and the upstream connection.
+        // Wait for free file descriptors: each client needs two, for its own connection and the
+        // upstream connection.
         ListenerKind::Clients.wait_for_capacity(&listener).await;
         match listener.accept().await {
             Ok((client, _)) => {
@@ -128,7 +148,9 @@ async fn serve(options: Options) -> io::Result<()> {
 
 /// `host:port` of an endpoint that may be a URL.
 fn without_scheme(endpoint: &str) -> &str {
-    let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    let rest = endpoint
+        .split_once("://")
+        .map_or(endpoint, |(_, rest)| rest);
     rest.split_once('/').map_or(rest, |(host, _)| host)
 }
 
@@ -158,9 +180,16 @@ impl Gateway {
     fn new(addresses: Vec<String>, retry_delay: Duration) -> Self {
         let endpoints = addresses
             .into_iter()
-            .map(|address| Endpoint { address, is_active: AtomicBool::new(true) })
+            .map(|address| Endpoint {
+                address,
+                is_active: AtomicBool::new(true),
+            })
             .collect();
-        Self { endpoints, next: AtomicUsize::new(0), retry_delay }
+        Self {
+            endpoints,
+            next: AtomicUsize::new(0),
+            retry_delay,
+        }
     }
 
     /// The next active endpoint.
@@ -249,9 +278,12 @@ mod tests {
     fn round_robin_skips_inactive_endpoints() {
         let addresses = ["a", "b", "c"].map(str::to_owned).to_vec();
         let gateway = Gateway::new(addresses, Duration::from_secs(1));
-        gateway.endpoints[1].is_active.store(false, Ordering::Relaxed);
-        let picked: Vec<_> =
-            (0..4).map(|_| gateway.pick().map(|endpoint| endpoint.address.as_str())).collect();
+        gateway.endpoints[1]
+            .is_active
+            .store(false, Ordering::Relaxed);
+        let picked: Vec<_> = (0..4)
+            .map(|_| gateway.pick().map(|endpoint| endpoint.address.as_str()))
+            .collect();
         assert_eq!(picked, [Some("a"), Some("c"), Some("a"), Some("c")]);
         for endpoint in &gateway.endpoints {
             endpoint.is_active.store(false, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Request sizes for `--max-request-bytes`, computed to match etcd's log entries.
 //!
-//! Requests large enough to hit the limit use etcd's protobuf messages, with field tags of the same length. Only the
-//! header (request ID and user) differs in size.
+//! Requests large enough to hit the limit use etcd's protobuf messages, with field tags of the same
+//! length. Only the header (request ID and user) differs in size.
 
 use metastore_proto::internal::Command;
 use prost::encoding::{encoded_len_varint, key_len};
@@ -12,8 +12,8 @@ const HEADER_FIELD: u32 = 100;
 const ID_FIELD: u32 = 1;
 const USERNAME_FIELD: u32 = 2;
 const AUTH_REVISION_FIELD: u32 = 3;
-/// etcd's request ID is the low two bytes of the member ID, followed by a six-byte counter seeded with the start time.
-/// The counter's top bit is set from 2022 to 2039.
+/// etcd's request ID is the low two bytes of the member ID, followed by a six-byte counter seeded
+/// with the start time. The counter's top bit is set from 2022 to 2039.
 const ID_COUNTER_BITS: u32 = 48;
 
 /// The size of the header that etcd would write for a command.

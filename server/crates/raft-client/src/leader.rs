@@ -21,12 +21,13 @@ pub trait LeaderOnlyHandler<Req: LeaderOnlyRequest>: Sync {
 type Leadership = (Option<MemberId>, Term);
 
 impl Replication {
-    /// Sends a request to the leader, waiting for one to be elected if necessary. Retries after a leader change or a
-    /// lost response, so the leader may get the request twice. If this member is the leader, `handler` serves it.
+    /// Sends a request to the leader, waiting for one to be elected if necessary. Retries after a
+    /// leader change or a lost response, so the leader may get the request twice. If this
+    /// member is the leader, `handler` serves it.
     ///
     /// # Errors
-    /// Any error from the leader, `NoLeader` or `Timeout` once `timeout` expires, or `Stopped` on shutdown. After
-    /// `NoLeader`, `Timeout` or `Stopped`, the outcome is unknown.
+    /// Any error from the leader, `NoLeader` or `Timeout` once `timeout` expires, or `Stopped` on
+    /// shutdown. After `NoLeader`, `Timeout` or `Stopped`, the outcome is unknown.
     pub async fn call_leader<Req: LeaderOnlyRequest>(
         &self,
         request: &Req,
@@ -96,7 +97,8 @@ impl Replication {
             .consensus
             .call_peer(member, Req::CALL as u32, body, self.request_timeout())
             .await
-            // The member is unreachable or the response was lost. `NotLeader` makes the caller retry.
+            // The member is unreachable or the response was lost. `NotLeader` makes the caller
+            // retry.
             .map_err(|_| LeaderCallError::NotLeader)?;
         match PeerResponse::decode_result(response) {
             Err(LeaderCallError::Failed(RequestError::Etcd(error))) if is_retryable(error) => {
@@ -121,8 +123,11 @@ impl Replication {
     }
 }
 
-/// Whether an error reflects the leader's state rather than the request. etcd's followers retry these instead of
-/// returning them to clients.
+/// Whether an error reflects the leader's state rather than the request. etcd's followers retry
+/// these instead of returning them to clients.
 fn is_retryable(error: EtcdError) -> bool {
-    matches!(error, EtcdError::Stopped | EtcdError::Timeout | EtcdError::TimeoutWaitAppliedIndex)
+    matches!(
+        error,
+        EtcdError::Stopped | EtcdError::Timeout | EtcdError::TimeoutWaitAppliedIndex
+    )
 }

@@ -6,8 +6,8 @@
 //! call_leader: a request that only the leader can serve
 //! ```
 //!
-//! Implements etcd's timeouts, retries and error messages. Commands are opaque here: their results come from the apply
-//! thread.
+//! Implements etcd's timeouts, retries and error messages. Commands are opaque here: their results
+//! come from the apply thread.
 
 mod command_size;
 mod leader;
@@ -45,7 +45,8 @@ pub const APPLY_BACKLOG_ENTRIES_MAX: u64 = 5000;
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 /// How often to check for a new term while a forwarded proposal's outcome is unknown.
 const TERM_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The member counts as leaderless after this many election timeouts without a leader; etcd's `maxNoLeaderCnt`.
+/// The member counts as leaderless after this many election timeouts without a leader; etcd's
+/// `maxNoLeaderCnt`.
 pub const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 /// Delay before retrying an unreachable leader.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -162,7 +163,8 @@ impl Replication {
         }
     }
 
-    /// Checks for a leader once per election timeout until shutdown. Drives [`Self::wait_until_leaderless`].
+    /// Checks for a leader once per election timeout until shutdown. Drives
+    /// [`Self::wait_until_leaderless`].
     pub async fn monitor_leader(self: Arc<Self>) {
         let mut leaderless_ticks = 0;
         while self.sleep(self.options.election_timeout).await {
@@ -181,7 +183,11 @@ impl Replication {
     pub fn wait_until_leaderless(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut leaderless = self.leaderless.subscribe();
         async move {
-            if leaderless.wait_for(|is_leaderless| *is_leaderless).await.is_err() {
+            if leaderless
+                .wait_for(|is_leaderless| *is_leaderless)
+                .await
+                .is_err()
+            {
                 std::future::pending().await
             }
         }
@@ -210,9 +216,13 @@ impl Replication {
         REQUEST_TIMEOUT_BASE + 2 * self.options.election_timeout
     }
 
-    /// The local commit index, paired with the current term rather than the term of the entry at that index.
+    /// The local commit index, paired with the current term rather than the term of the entry at
+    /// that index.
     pub fn committed(&self) -> Option<LogPosition> {
-        Some(LogPosition { term: self.term(), index: self.consensus.committed_index() })
+        Some(LogPosition {
+            term: self.term(),
+            index: self.consensus.committed_index(),
+        })
     }
 
     /// Waits until the current commit index has been applied locally.
@@ -225,8 +235,13 @@ impl Replication {
     /// # Errors
     /// [`EtcdError::Timeout`] after [`Self::request_timeout`]. Safe to retry.
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), EtcdError> {
-        let applied = self.consensus.wait_applied(Some(LogPosition { term: Term(0), index }));
-        tokio::time::timeout(self.request_timeout(), applied).await.map_err(|_| EtcdError::Timeout)
+        let applied = self.consensus.wait_applied(Some(LogPosition {
+            term: Term(0),
+            index,
+        }));
+        tokio::time::timeout(self.request_timeout(), applied)
+            .await
+            .map_err(|_| EtcdError::Timeout)
     }
 
     /// How many read index requests have timed out.
@@ -234,7 +249,8 @@ impl Replication {
         self.read_index_timer.timeouts()
     }
 
-    /// How many of `members` have been connected for `min_duration`. The local member always counts as connected.
+    /// How many of `members` have been connected for `min_duration`. The local member always counts
+    /// as connected.
     pub fn count_connected_for(
         &self,
         min_duration: Duration,
@@ -244,18 +260,25 @@ impl Replication {
             .iter()
             .filter(|id| {
                 **id == self.member_id
-                    || self.peer_health.active_for(**id).is_some_and(|age| age >= min_duration)
+                    || self
+                        .peer_health
+                        .active_for(**id)
+                        .is_some_and(|age| age >= min_duration)
             })
             .count()
     }
 
-    /// Backpressure: rejects a request if more than `entries_max` entries are committed but not applied.
+    /// Backpressure: rejects a request if more than `entries_max` entries are committed but not
+    /// applied.
     ///
     /// # Errors
     /// [`EtcdError::RequestTooManyRequests`]. The client should back off and retry.
     pub fn check_backlog(&self, entries_max: u64) -> Result<(), EtcdError> {
-        let backlog =
-            self.consensus.committed_index().0.saturating_sub(self.consensus.applied_index().0);
+        let backlog = self
+            .consensus
+            .committed_index()
+            .0
+            .saturating_sub(self.consensus.applied_index().0);
         if backlog <= entries_max {
             return Ok(());
         }
@@ -287,11 +310,16 @@ impl Replication {
                 let quorum = status.voters.len() / 2 + 1;
                 self.count_connected_for(started.elapsed(), &status.voters) >= quorum
             }
-            Some(leader) => {
-                self.peer_health.active_for(leader).is_some_and(|age| age >= started.elapsed())
-            }
+            Some(leader) => self
+                .peer_health
+                .active_for(leader)
+                .is_some_and(|age| age >= started.elapsed()),
             None => true,
         };
-        if is_connected { EtcdError::Timeout } else { EtcdError::TimeoutDueToConnectionLost }
+        if is_connected {
+            EtcdError::Timeout
+        } else {
+            EtcdError::TimeoutDueToConnectionLost
+        }
     }
 }

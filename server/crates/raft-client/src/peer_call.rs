@@ -13,10 +13,11 @@ use prost::Message;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum PeerCall {
-    /// Forwards a proposal (see [`decode_proposal`]) and returns a [`ProposeResponse`]. Call number 1 was an earlier
-    /// version without the term.
+    /// Forwards a proposal (see [`decode_proposal`]) and returns a [`ProposeResponse`]. Call number
+    /// 1 was an earlier version without the term.
     Propose = 17,
-    /// Renews a lease. Takes a `LeaseRenewRequest`; returns a `LeaseKeepAliveResponse` in a [`PeerResponse`].
+    /// Renews a lease. Takes a `LeaseRenewRequest`; returns a `LeaseKeepAliveResponse` in a
+    /// [`PeerResponse`].
     LeaseRenew = 2,
     /// Takes a `LeaseTtlRequest`; returns a `LeaseTimeToLiveResponse` in a [`PeerResponse`].
     LeaseTimeToLive = 3,
@@ -24,17 +25,20 @@ pub enum PeerCall {
     ChangeMembership = 4,
     /// A liveness check with an empty response.
     Ping = 5,
-    /// Hashes the keys at a revision. Takes a `PeerHashKvRequest`; returns a `HashKvResponse` in a [`PeerResponse`].
+    /// Hashes the keys at a revision. Takes a `PeerHashKvRequest`; returns a `HashKvResponse` in a
+    /// [`PeerResponse`].
     HashKv = 15,
     /// Returns the etcd version that the member advertises, as text.
     ServerVersion = 16,
     /// Returns the member's `StatusResponse` in a [`PeerResponse`].
     Status = 18,
-    /// Returns the member's recent metrics and events as JSON. Takes the time window in seconds (4 bytes).
+    /// Returns the member's recent metrics and events as JSON. Takes the time window in seconds (4
+    /// bytes).
     RecentMetricsAndEvents = 19,
     /// Defragments the member's store, then returns an empty [`PeerResponse`].
     Defragment = 20,
-    /// Transfers leadership. Takes the target's member ID (8 bytes); returns an empty [`PeerResponse`].
+    /// Transfers leadership. Takes the target's member ID (8 bytes); returns an empty
+    /// [`PeerResponse`].
     MoveLeader = 21,
     /// Whether the member can replace another member's damaged files. Returns its report as JSON.
     RepairSource = 31,
@@ -89,8 +93,8 @@ pub trait LeaderOnlyRequest: Message + Default {
     fn keyspace(&self) -> u32;
 }
 
-/// Renews a lease. The response has TTL 0 only if the lease does not exist: clients treat that as expiry and give up
-/// their locks.
+/// Renews a lease. The response has TTL 0 only if the lease does not exist: clients treat that as
+/// expiry and give up their locks.
 impl LeaderOnlyRequest for LeaseRenewRequest {
     const CALL: PeerCall = PeerCall::LeaseRenew;
     type Response = LeaseKeepAliveResponse;
@@ -100,7 +104,8 @@ impl LeaderOnlyRequest for LeaseRenewRequest {
     }
 }
 
-/// Returns a lease's remaining TTL, or -1 if it does not exist. The calling member reads the attached keys itself.
+/// Returns a lease's remaining TTL, or -1 if it does not exist. The calling member reads the
+/// attached keys itself.
 impl LeaderOnlyRequest for LeaseTtlRequest {
     const CALL: PeerCall = PeerCall::LeaseTimeToLive;
     type Response = LeaseTimeToLiveResponse;
@@ -110,7 +115,8 @@ impl LeaderOnlyRequest for LeaseTtlRequest {
     }
 }
 
-/// Changes the membership. The response is empty, because every member learns the result by applying the entry.
+/// Changes the membership. The response is empty, because every member learns the result by
+/// applying the entry.
 impl LeaderOnlyRequest for MembershipCommand {
     const CALL: PeerCall = PeerCall::ChangeMembership;
     type Response = ();
@@ -198,7 +204,9 @@ impl PeerResponse {
             Err(LeaderCallError::NotLeader) => Outcome::NotLeader(true),
             Err(LeaderCallError::Failed(error)) => Outcome::Error(error.to_string()),
         };
-        let response = Self { outcome: Some(outcome) };
+        let response = Self {
+            outcome: Some(outcome),
+        };
         response.encode_to_vec().into()
     }
 
@@ -244,7 +252,12 @@ mod tests {
                 "{etcd_error:?} became {failed:?}"
             );
         }
-        let failed = round_trip(Err(RequestError::Unknown("the disk is gone".to_owned()).into()));
-        assert_eq!(failed.expect_err("an error").to_string(), "the disk is gone");
+        let failed = round_trip(Err(
+            RequestError::Unknown("the disk is gone".to_owned()).into()
+        ));
+        assert_eq!(
+            failed.expect_err("an error").to_string(),
+            "the disk is gone"
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Peer health probing.
 //!
-//! etcd keeps a connection between every pair of members, and uses the age of those connections to decide whether a
-//! membership change is safe. In Raft only the leader talks to all peers, so a new leader would reject membership
-//! changes until its connections were five seconds old. To avoid that delay, all members ping each other.
+//! etcd keeps a connection between every pair of members, and uses the age of those connections to
+//! decide whether a membership change is safe. In Raft only the leader talks to all peers, so a new
+//! leader would reject membership changes until its connections were five seconds old. To avoid
+//! that delay, all members ping each other.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use super::{PeerCall, PeerResponse, Replication};
 
 /// Interval between pings.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// A peer counts as disconnected if a ping takes longer than both this timeout and the election timeout.
+/// A peer counts as disconnected if a ping takes longer than both this timeout and the election
+/// timeout.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between warnings about an unresponsive peer: etcd's `statusErrorInterval`.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,7 +55,8 @@ impl PeerHealth {
         }
     }
 
-    /// How long `member` has been unresponsive, or `None` if it is responsive or has not been pinged yet.
+    /// How long `member` has been unresponsive, or `None` if it is responsive or has not been
+    /// pinged yet.
     pub fn inactive_for(&self, member: MemberId) -> Option<Duration> {
         match self.members.lock().get(&member) {
             Some(PeerState::Inactive { since, .. }) => Some(since.elapsed()),
@@ -102,7 +105,10 @@ impl PeerHealth {
             // No warning yet: the members of a new cluster start at about the same time.
             None => {}
             Some(PeerState::Active { .. }) => {
-                METRICS.disconnected_peers.with_label_values(&[&local, &remote]).inc();
+                METRICS
+                    .disconnected_peers
+                    .with_label_values(&[&local, &remote])
+                    .inc();
                 tracing::warn!(
                     "peer-id" = remote,
                     %error,
@@ -122,15 +128,19 @@ impl PeerHealth {
 
 /// Pings all peers periodically, and immediately when one starts or joins.
 ///
-/// The immediate ping connects a member to its peers by the time it serves clients, so membership changes are allowed
-/// five seconds later, as in etcd.
+/// The immediate ping connects a member to its peers by the time it serves clients, so membership
+/// changes are allowed five seconds later, as in etcd.
 pub async fn run(replication: Arc<Replication>) {
     let mut status = replication.watch_status();
     while !replication.is_stopping() {
         let members = member_ids(&status.borrow_and_update());
         let others = members.iter().filter(|id| **id != replication.member_id);
         futures::future::join_all(others.map(|id| ping(&replication, *id))).await;
-        replication.peer_health.members.lock().retain(|id, _| members.contains(id));
+        replication
+            .peer_health
+            .members
+            .lock()
+            .retain(|id, _| members.contains(id));
         tokio::select! {
             () = tokio::time::sleep(PING_INTERVAL) => {}
             () = replication.peer_health.inactive_peer_pinged.notified() => {}
@@ -153,10 +163,13 @@ impl Replication {
     /// Fetches a peer's status.
     ///
     /// # Errors
-    /// [`RequestError::Unknown`] if the peer is unreachable, times out or returns an error. Safe to retry.
+    /// [`RequestError::Unknown`] if the peer is unreachable, times out or returns an error. Safe to
+    /// retry.
     pub async fn peer_status(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
         let (call, timeout) = (PeerCall::Status as u32, self.status_timeout());
-        let response = self.consensus.call_peer(member, call, Bytes::new(), timeout);
+        let response = self
+            .consensus
+            .call_peer(member, call, Bytes::new(), timeout);
         let unknown_error =
             |error: &dyn std::fmt::Display| RequestError::Unknown(error.to_string());
         let response = response.await.map_err(|error| unknown_error(&error))?;
@@ -166,9 +179,14 @@ impl Replication {
 
 async fn ping(replication: &Replication, member: MemberId) {
     let started = Instant::now();
-    let (call, timeout) = (PeerCall::Ping as u32, PING_TIMEOUT.max(replication.election_timeout()));
+    let (call, timeout) = (
+        PeerCall::Ping as u32,
+        PING_TIMEOUT.max(replication.election_timeout()),
+    );
     let consensus = &replication.consensus;
-    let response = consensus.call_peer(member, call, Bytes::new(), timeout).await;
+    let response = consensus
+        .call_peer(member, call, Bytes::new(), timeout)
+        .await;
     match response {
         // An error response, for example during startup, still shows that the peer is reachable.
         Ok(_) | Err(PeerError::Remote(_)) => {
@@ -179,6 +197,8 @@ async fn ping(replication: &Replication, member: MemberId) {
             replication.peer_health.mark_active(member);
         }
         Err(PeerError::Stopped) => {}
-        Err(error) => replication.peer_health.mark_inactive(replication.member_id, member, &error),
+        Err(error) => replication
+            .peer_health
+            .mark_inactive(replication.member_id, member, &error),
     }
 }

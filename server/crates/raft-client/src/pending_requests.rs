@@ -1,7 +1,7 @@
 //! Local requests waiting for their commands to be applied.
 //!
-//! Every member applies every command. The member that received the request returns the result to the client, whether
-//! it proposed the command itself or forwarded it.
+//! Every member applies every command. The member that received the request returns the result to
+//! the client, whether it proposed the command itself or forwarded it.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,10 +24,13 @@ pub struct PendingRequest<'a, T> {
 }
 
 impl<T> PendingRequests<T> {
-    /// Creates an empty table with IDs starting at `seed`. Use a different seed for each run, so that entries proposed
-    /// before a restart are not mistaken for current requests.
+    /// Creates an empty table with IDs starting at `seed`. Use a different seed for each run, so
+    /// that entries proposed before a restart are not mistaken for current requests.
     pub fn new(seed: u64) -> Self {
-        Self { senders: Mutex::default(), next_id: AtomicU64::new(seed) }
+        Self {
+            senders: Mutex::default(),
+            next_id: AtomicU64::new(seed),
+        }
     }
 
     /// Registers a request under a new ID.
@@ -35,7 +38,12 @@ impl<T> PendingRequests<T> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = completion::channel();
         self.senders.lock().insert(id, sender);
-        PendingRequest { table: self, id, receiver, is_completed: false }
+        PendingRequest {
+            table: self,
+            id,
+            receiver,
+            is_completed: false,
+        }
     }
 
     /// Whether the request with this ID is still pending.

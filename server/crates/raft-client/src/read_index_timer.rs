@@ -1,7 +1,7 @@
 //! Counts read index timeouts the way etcd does.
 //!
-//! etcd sends one read index request for all waiting reads. A timeout is counted once, no matter how many reads
-//! are waiting or have been cancelled.
+//! etcd sends one read index request for all waiting reads. A timeout is counted once, no matter
+//! how many reads are waiting or have been cancelled.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,7 +33,8 @@ impl ReadIndexTimer {
         });
     }
 
-    /// Stops the timer when a read gets its read index or the leader changes. Cheap if the timer is not running.
+    /// Stops the timer when a read gets its read index or the leader changes. Cheap if the timer is
+    /// not running.
     pub fn end(&self) {
         if self.running.load(Ordering::Relaxed) {
             self.ended.notify_waiters();

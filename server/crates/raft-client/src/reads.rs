@@ -13,24 +13,26 @@ impl Replication {
     /// Waits until this member has applied everything that was committed when the call began.
     ///
     /// # Errors
-    /// `LeaderChanged` if the leader changed meanwhile, `Timeout` after the request timeout, or `Stopped` on shutdown.
-    /// All are safe to retry.
+    /// `LeaderChanged` if the leader changed meanwhile, `Timeout` after the request timeout, or
+    /// `Stopped` on shutdown. All are safe to retry.
     pub async fn linearize(&self) -> Result<(), RequestError> {
         let started = Instant::now();
         let outcome = tokio::time::timeout(self.request_timeout(), self.wait_read_index()).await;
-        METRICS.linearizable_read_wait.observe(started.elapsed().as_secs_f64());
+        METRICS
+            .linearizable_read_wait
+            .observe(started.elapsed().as_secs_f64());
         match outcome {
             Ok(result) => Ok(result?),
             Err(_) => Err(EtcdError::Timeout.into()),
         }
     }
 
-    /// Like [`Replication::linearize`], for a read-only request that etcd sends through its log. Backpressure, metrics
-    /// and timeout errors are the same as for a proposal of that `kind`.
+    /// Like [`Replication::linearize`], for a read-only request that etcd sends through its log.
+    /// Backpressure, metrics and timeout errors are the same as for a proposal of that `kind`.
     ///
     /// # Errors
-    /// `RequestTooManyRequests` under backpressure, `NotProposed` without a leader, a timeout error, or `Stopped`. All are
-    /// safe to retry.
+    /// `RequestTooManyRequests` under backpressure, `NotProposed` without a leader, a timeout
+    /// error, or `Stopped`. All are safe to retry.
     pub async fn linearize_as_proposal(&self, kind: RequestKind) -> Result<(), RequestError> {
         self.check_backlog(APPLY_BACKLOG_ENTRIES_MAX)?;
         let started = Instant::now();
@@ -42,7 +44,9 @@ impl Replication {
             Err(_) => Err(self.timeout_error(started).into()),
         };
         let result = metrics.finish(result);
-        METRICS.request_duration.observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
+        METRICS
+            .request_duration
+            .observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
         result
     }
 

@@ -44,11 +44,12 @@ impl Drop for ProposalMetricsGuard {
 }
 
 impl Replication {
-    /// Encodes the command for a `pending` request. `username` and `auth_revision` identify the client. For the
-    /// member's own commands, pass an empty name and revision 0.
+    /// Encodes the command for a `pending` request. `username` and `auth_revision` identify the
+    /// client. For the member's own commands, pass an empty name and revision 0.
     ///
     /// # Errors
-    /// [`EtcdError::RequestTooLarge`] if the command exceeds `--max-request-bytes`. Return it to the client.
+    /// [`EtcdError::RequestTooLarge`] if the command exceeds `--max-request-bytes`. Return it to
+    /// the client.
     pub fn encode<T>(
         &self,
         request: Request,
@@ -77,12 +78,12 @@ impl Replication {
         Ok(bytes)
     }
 
-    /// Proposes a command, waits until it is applied locally, and returns the result. `started` is when the request
-    /// arrived.
+    /// Proposes a command, waits until it is applied locally, and returns the result. `started` is
+    /// when the request arrived.
     ///
     /// # Errors
-    /// `NotProposed` if no leader accepted the command in time. Retrying is then safe. After a timeout error or
-    /// `Stopped`, the outcome is unknown.
+    /// `NotProposed` if no leader accepted the command in time. Retrying is then safe. After a
+    /// timeout error or `Stopped`, the outcome is unknown.
     pub async fn submit<T>(
         &self,
         command: Bytes,
@@ -102,8 +103,8 @@ impl Replication {
         }
     }
 
-    /// Like [`Replication::submit`], but the caller applies the timeout. Used for membership changes, which etcd does
-    /// not count as proposals.
+    /// Like [`Replication::submit`], but the caller applies the timeout. Used for membership
+    /// changes, which etcd does not count as proposals.
     ///
     /// # Errors
     /// [`EtcdError::Stopped`] on shutdown. The outcome is unknown.
@@ -130,9 +131,9 @@ impl Replication {
             traces::event("Send raft proposal");
             let may_be_committed = match self.consensus.propose(command.clone()).await {
                 Ok(_) => true,
-                Err(ProposeError::NotLeader { leader: Some(leader) })
-                    if leader != self.member_id =>
-                {
+                Err(ProposeError::NotLeader {
+                    leader: Some(leader),
+                }) if leader != self.member_id => {
                     let forwarded = Box::pin(self.forward(leader, &command, &mut pending)).await;
                     match forwarded {
                         Forwarded::Applied(result) => return result.ok_or(EtcdError::Stopped),
@@ -157,7 +158,8 @@ impl Replication {
                 return pending.wait().await.ok_or(EtcdError::Stopped);
             }
             in_flight.store(false, Ordering::Relaxed);
-            // Nothing is sent without a leader, so a timeout here means that the request had no effect.
+            // Nothing is sent without a leader, so a timeout here means that the request had no
+            // effect.
             while {
                 Box::pin(self.wait_before_retry()).await?;
                 self.leader().is_none()
@@ -165,12 +167,13 @@ impl Replication {
         }
     }
 
-    /// Waits until a command is applied locally or was definitely dropped. Returns `None` if it was dropped and can be
-    /// resent.
+    /// Waits until a command is applied locally or was definitely dropped. Returns `None` if it was
+    /// dropped and can be resent.
     ///
-    /// Terms never decrease along the log, so once an entry of a later term is applied, no more entries of
-    /// `sent_term.term` can follow. A later term that is reached by installing a snapshot does not prove that the
-    /// command was dropped, because the snapshot may include the command.
+    /// Terms never decrease along the log, so once an entry of a later term is applied, no more
+    /// entries of `sent_term.term` can follow. A later term that is reached by installing a
+    /// snapshot does not prove that the command was dropped, because the snapshot may include
+    /// the command.
     async fn wait_applied_or_dropped<T>(
         &self,
         sent_term: AppliedTerm,
@@ -222,6 +225,7 @@ enum Forwarded<T> {
     Accepted,
     /// The leader definitely did not accept the command.
     Rejected,
-    /// The connection was lost or the call timed out. The leader of this term may have accepted the command.
+    /// The connection was lost or the call timed out. The leader of this term may have accepted the
+    /// command.
     OutcomeUnknown(AppliedTerm),
 }

@@ -30,7 +30,10 @@ pub(crate) struct EntryCache {
 
 impl EntryCache {
     pub fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes, ..Self::default() }
+        Self {
+            limit_bytes,
+            ..Self::default()
+        }
     }
 
     pub fn first(&self) -> Option<u64> {
@@ -75,7 +78,11 @@ impl EntryCache {
             self.bytes -= memory_bytes(entry);
             self.entries.pop_back();
         }
-        while self.unwritten.back().is_some_and(|append| append.first >= next) {
+        while self
+            .unwritten
+            .back()
+            .is_some_and(|append| append.first >= next)
+        {
             self.unwritten.pop_back();
         }
         if let Some(append) = self.unwritten.back_mut() {
@@ -85,22 +92,40 @@ impl EntryCache {
 
     /// Removes the entries before `first`.
     pub fn purge(&mut self, first: u64) {
-        while self.entries.front().is_some_and(|entry| entry.index.0 < first) {
+        while self
+            .entries
+            .front()
+            .is_some_and(|entry| entry.index.0 < first)
+        {
             self.drop_front();
         }
-        while self.unwritten.front().is_some_and(|append| append.last < first) {
+        while self
+            .unwritten
+            .front()
+            .is_some_and(|append| append.last < first)
+        {
             self.unwritten.pop_front();
         }
     }
 
     /// Marks all appends up to `request_seq` as written, and evicts old entries.
     pub fn mark_written(&mut self, request_seq: u64) {
-        while self.unwritten.front().is_some_and(|append| append.request_seq <= request_seq) {
+        while self
+            .unwritten
+            .front()
+            .is_some_and(|append| append.request_seq <= request_seq)
+        {
             self.unwritten.pop_front();
         }
-        let keep_from = self.unwritten.front().map_or(u64::MAX, |append| append.first);
+        let keep_from = self
+            .unwritten
+            .front()
+            .map_or(u64::MAX, |append| append.first);
         while self.bytes > self.limit_bytes
-            && self.entries.front().is_some_and(|entry| entry.index.0 < keep_from)
+            && self
+                .entries
+                .front()
+                .is_some_and(|entry| entry.index.0 < keep_from)
         {
             self.drop_front();
         }
@@ -123,13 +148,17 @@ pub(crate) struct ReadBudget {
 
 impl ReadBudget {
     pub fn new(max_bytes: usize) -> Self {
-        Self { remaining_bytes: Some(max_bytes), has_entry: false }
+        Self {
+            remaining_bytes: Some(max_bytes),
+            has_entry: false,
+        }
     }
 
     /// Charges a payload to the budget, and returns whether the entry fits.
     pub fn take(&mut self, payload_bytes: usize) -> bool {
-        self.remaining_bytes =
-            self.remaining_bytes.and_then(|rest| rest.checked_sub(payload_bytes));
+        self.remaining_bytes = self
+            .remaining_bytes
+            .and_then(|rest| rest.checked_sub(payload_bytes));
         let is_first = !self.has_entry;
         self.has_entry = true;
         is_first || self.remaining_bytes.is_some()

@@ -16,7 +16,8 @@ use crate::types::LogIdentity;
 /// Larger writes make the kernel use larger folios, and each later sync writes a whole folio.
 const ZERO_CHUNK_BYTES: usize = 16 * 1024;
 
-/// Background zeroing syncs after this many chunks, so that a log sync never queues behind more than a few MiB.
+/// Background zeroing syncs after this many chunks, so that a log sync never queues behind more
+/// than a few MiB.
 const ZERO_CHUNKS_PER_SYNC: usize = (4 << 20) / ZERO_CHUNK_BYTES;
 
 #[derive(Clone)]
@@ -38,19 +39,25 @@ impl LogDirectory {
     /// Creates the directory if it is missing, and locks it.
     pub fn lock(&self) -> Result<Box<dyn DiskLock>, LogError> {
         let Self { disk, path, .. } = self;
-        disk.create_directory(path).map_err(LogError::io("create the directory", path))?;
+        disk.create_directory(path)
+            .map_err(LogError::io("create the directory", path))?;
         let lock_path = self.file_path(LOCK_NAME);
         disk.lock(&lock_path).map_err(|source| match source.kind() {
-            io::ErrorKind::WouldBlock => LogError::Locked { path: lock_path.clone() },
+            io::ErrorKind::WouldBlock => LogError::Locked {
+                path: lock_path.clone(),
+            },
             _ => LogError::io("lock", &lock_path)(source),
         })
     }
 
-    /// Creates the spare: a zeroed file that will become the next segment. A background thread passes `stop`, a flag
-    /// that cancels the call.
+    /// Creates the spare: a zeroed file that will become the next segment. A background thread
+    /// passes `stop`, a flag that cancels the call.
     pub fn preallocate_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
         let temp_path = self.file_path(UNFINISHED_SPARE_NAME);
-        let file = self.disk.create(&temp_path).map_err(LogError::io("create", &temp_path))?;
+        let file = self
+            .disk
+            .create(&temp_path)
+            .map_err(LogError::io("create", &temp_path))?;
         let result = self.fill_spare(&temp_path, &*file, bytes, stop);
         if result.is_err() {
             // Do not leave a partial file on a full disk. Report the original error.
@@ -84,14 +91,17 @@ impl LogDirectory {
             }
         }
         let spare = self.file_path(SPARE_NAME);
-        self.disk.rename(temp_path, &spare).map_err(LogError::io("rename", temp_path))?;
+        self.disk
+            .rename(temp_path, &spare)
+            .map_err(LogError::io("rename", temp_path))?;
         self.sync()
     }
 
-    /// Turns the spare into a segment. `header` and `records` are written and synced before the file is renamed.
+    /// Turns the spare into a segment. `header` and `records` are written and synced before the
+    /// file is renamed.
     ///
-    /// `records` encodes the current vote and the purge and commit positions. The spare is recreated if it is missing
-    /// or has the wrong size.
+    /// `records` encodes the current vote and the purge and commit positions. The spare is
+    /// recreated if it is missing or has the wrong size.
     pub fn start_segment(
         &self,
         header: &SegmentHeader,
@@ -102,7 +112,10 @@ impl LogDirectory {
         if !spare_ready || !self.spare_has_length(&spare, header.segment_bytes)? {
             self.preallocate_spare(header.segment_bytes, None)?;
         }
-        let file = self.disk.open(&spare).map_err(LogError::io("open", &spare))?;
+        let file = self
+            .disk
+            .open(&spare)
+            .map_err(LogError::io("open", &spare))?;
         let mut head = Vec::with_capacity(FIRST_WRITE_BYTES);
         head.extend_from_slice(&header.encode());
         head.extend_from_slice(records);
@@ -112,11 +125,19 @@ impl LogDirectory {
         );
         head.resize(FIRST_WRITE_BYTES, 0);
         let path = self.segment_path(header.sequence);
-        file.write_at(&head, 0).map_err(LogError::io("write the header of", &spare))?;
+        file.write_at(&head, 0)
+            .map_err(LogError::io("write the header of", &spare))?;
         file.sync_data().map_err(LogError::io("sync", &spare))?;
-        self.disk.rename(&spare, &path).map_err(LogError::io("rename the spare to", &path))?;
+        self.disk
+            .rename(&spare, &path)
+            .map_err(LogError::io("rename the spare to", &path))?;
         self.sync()?;
-        Ok(Arc::new(Segment { sequence: header.sequence, path, file, bytes: header.segment_bytes }))
+        Ok(Arc::new(Segment {
+            sequence: header.sequence,
+            path,
+            file,
+            bytes: header.segment_bytes,
+        }))
     }
 
     fn spare_has_length(&self, spare: &Path, bytes: u64) -> Result<bool, LogError> {
@@ -137,10 +158,18 @@ impl LogDirectory {
 
     /// Creates the log's directory again if it was deleted. Fails if its parent is gone too.
     pub fn recreate(&self) -> Result<(), LogError> {
-        if let Some(parent) = self.path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            self.disk.list(parent).map_err(LogError::io("find", parent))?;
+        if let Some(parent) = self
+            .path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+        {
+            self.disk
+                .list(parent)
+                .map_err(LogError::io("find", parent))?;
         }
-        self.disk.create_directory(&self.path).map_err(LogError::io("create", &self.path))
+        self.disk
+            .create_directory(&self.path)
+            .map_err(LogError::io("create", &self.path))
     }
 
     /// Removes a segment, or recycles it as the spare.
@@ -158,6 +187,8 @@ impl LogDirectory {
     }
 
     pub fn sync(&self) -> Result<(), LogError> {
-        self.disk.sync_directory(&self.path).map_err(LogError::io("sync the directory", &self.path))
+        self.disk
+            .sync_directory(&self.path)
+            .map_err(LogError::io("sync the directory", &self.path))
     }
 }

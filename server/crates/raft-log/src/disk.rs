@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 /// A file system.
 ///
-/// Directory operations (create, rename, remove) are durable only after [`Disk::sync_directory`], and file contents
-/// only after [`DiskFile::sync_data`].
+/// Directory operations (create, rename, remove) are durable only after [`Disk::sync_directory`],
+/// and file contents only after [`DiskFile::sync_data`].
 pub trait Disk: Send + Sync {
     /// Durably creates a directory and its parents. Idempotent.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
@@ -29,11 +29,12 @@ pub trait Disk: Send + Sync {
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes a directory's entries durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
-    /// Takes an exclusive lock on a file, creating it if needed. The lock is released when the guard is dropped or the
-    /// process exits.
+    /// Takes an exclusive lock on a file, creating it if needed. The lock is released when the
+    /// guard is dropped or the process exits.
     ///
     /// # Errors
-    /// `WouldBlock` if another process holds the lock. Do not use the directory that the lock protects.
+    /// `WouldBlock` if another process holds the lock. Do not use the directory that the lock
+    /// protects.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 }
 
@@ -54,7 +55,8 @@ pub trait DiskFile: Send + Sync {
     fn drop_cache(&self) {}
 }
 
-/// The log contains all client data and parts of auth tokens, so only its owner may read it, as in etcd.
+/// The log contains all client data and parts of auth tokens, so only its owner may read it, as in
+/// etcd.
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
@@ -67,7 +69,9 @@ impl Disk for RealDisk {
         if path.is_dir() {
             return Ok(());
         }
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let parent = path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty());
         if let Some(parent) = parent {
             self.create_directory(parent)?;
         }

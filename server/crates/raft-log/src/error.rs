@@ -11,8 +11,8 @@ pub const CORRUPTION_ADVICE: &str = "; unless the damage is repaired automatical
 
 /// A log error.
 ///
-/// Only [`LogError::Purged`] and [`LogError::Missing`] leave the log usable; after any other error, the member must
-/// stop ([`LogError::is_fatal`]).
+/// Only [`LogError::Purged`] and [`LogError::Missing`] leave the log usable; after any other error,
+/// the member must stop ([`LogError::is_fatal`]).
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// A file operation failed.
@@ -61,7 +61,8 @@ pub enum LogError {
         /// The version that this binary supports.
         expected: u32,
     },
-    /// Acknowledged data is damaged or missing. A torn write cannot explain it, so the log is not truncated.
+    /// Acknowledged data is damaged or missing. A torn write cannot explain it, so the log is not
+    /// truncated.
     #[error("raft log: {} is damaged at offset {offset}: {reason}{CORRUPTION_ADVICE}", path.display())]
     Corrupt {
         /// The segment file.
@@ -100,7 +101,8 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// Whether the member must stop. If not, the log is fine and merely lacks the requested entries.
+    /// Whether the member must stop. If not, the log is fine and merely lacks the requested
+    /// entries.
     pub fn is_fatal(&self) -> bool {
         !matches!(self, Self::Purged { .. } | Self::Missing { .. })
     }
@@ -109,7 +111,11 @@ impl LogError {
     pub fn is_corruption(&self) -> bool {
         match self {
             Self::Corrupt { .. } => true,
-            Self::Io { action: "read", source, .. } => {
+            Self::Io {
+                action: "read",
+                source,
+                ..
+            } => {
                 source.kind() == io::ErrorKind::UnexpectedEof
                     || source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
             }
@@ -119,11 +125,19 @@ impl LogError {
 
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
-        move |source| Self::Io { action, path, source }
+        move |source| Self::Io {
+            action,
+            path,
+            source,
+        }
     }
 
     pub(crate) fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> Self {
-        Self::Corrupt { path: path.to_owned(), offset, reason: reason.into() }
+        Self::Corrupt {
+            path: path.to_owned(),
+            offset,
+            reason: reason.into(),
+        }
     }
 
     /// The kind of the `io::Error` passed to completion callbacks.

@@ -15,8 +15,9 @@ pub(crate) struct IndexPoint {
 
 /// The locations of a small sample of entries, so that a long log needs little memory.
 ///
-/// A point covers the entries up to the next point. Truncated entries stay in the file, so the first entry after a
-/// truncation always gets a point. A scan from a point to an entry it covers therefore never meets a truncated entry.
+/// A point covers the entries up to the next point. Truncated entries stay in the file, so the
+/// first entry after a truncation always gets a point. A scan from a point to an entry it covers
+/// therefore never meets a truncated entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SparseIndex {
     points: VecDeque<IndexPoint>,
@@ -24,7 +25,11 @@ pub(crate) struct SparseIndex {
 
 impl SparseIndex {
     pub fn push(&mut self, point: IndexPoint) {
-        debug_assert!(self.points.back().is_none_or(|last| last.index < point.index));
+        debug_assert!(
+            self.points
+                .back()
+                .is_none_or(|last| last.index < point.index)
+        );
         self.points.push_back(point);
     }
 

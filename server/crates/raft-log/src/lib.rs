@@ -1,7 +1,8 @@
-//! A segmented write-ahead log with group commit. Entries, votes, truncations and purges are persisted in order.
+//! A segmented write-ahead log with group commit. Entries, votes, truncations and purges are
+//! persisted in order.
 //!
-//! This crate manages the segment files, the writer thread and a cache of recent entries. Payloads are opaque, and it
-//! does not depend on consensus or the network.
+//! This crate manages the segment files, the writer thread and a cache of recent entries. Payloads
+//! are opaque, and it does not depend on consensus or the network.
 //!
 //! ```text
 //!  append, save_vote, truncate_after, purge
@@ -12,14 +13,16 @@
 //!
 //! # Guarantees
 //!
-//! * A request that completed successfully survives any crash, and so does every earlier request. After a crash,
-//!   the log reflects a *prefix* of the requests, possibly ending partway through an append.
+//! * A request that completed successfully survives any crash, and so does every earlier request.
+//!   After a crash, the log reflects a *prefix* of the requests, possibly ending partway through an
+//!   append.
 //! * Votes and entries become durable in submission order.
-//! * Data corrupted after it was acknowledged is never returned. Damage that is followed by a valid later write is
-//!   reported as corruption, not as a torn write. [`RaftLog::has_lost_tail`] reports damage to the last write, unless a
-//!   power failure also lost the `end` file, which records how far the log was synced.
-//! * The first I/O error is permanent. A failed `fdatasync` is never retried, because the kernel may have dropped
-//!   the dirty pages.
+//! * Data corrupted after it was acknowledged is never returned. Damage that is followed by a valid
+//!   later write is reported as corruption, not as a torn write. [`RaftLog::has_lost_tail`] reports
+//!   damage to the last write, unless a power failure also lost the `end` file, which records how
+//!   far the log was synced.
+//! * The first I/O error is permanent. A failed `fdatasync` is never retried, because the kernel
+//!   may have dropped the dirty pages.
 //!
 //! # Limits
 //!

@@ -33,8 +33,8 @@ const REQUEST_OVERHEAD_BYTES: usize = 128;
 /// The read size for entries, which matches the spacing of index points.
 const READ_CHUNK_BYTES: usize = 64 * 1024;
 
-/// Maximum entry payload. It is far above etcd's request limit, and keeps a single-entry segment within 32-bit
-/// offsets.
+/// Maximum entry payload. It is far above etcd's request limit, and keeps a single-entry segment
+/// within 32-bit offsets.
 const PAYLOAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Who runs the writer.
@@ -67,8 +67,8 @@ enum WriteTiming {
 
 /// A handle to an open log. Clones share the log.
 ///
-/// Dropping the last handle flushes the queue and closes the log. If the log has no writer thread, the queue is
-/// discarded instead, as if the process had been killed.
+/// Dropping the last handle flushes the queue and closes the log. If the log has no writer thread,
+/// the queue is discarded instead, as if the process had been killed.
 ///
 /// # Examples
 /// ```no_run
@@ -90,13 +90,15 @@ struct Handle {
 }
 
 impl RaftLog {
-    /// Opens a member's log, or creates one in an empty or missing directory, and spawns the writer thread.
+    /// Opens a member's log, or creates one in an empty or missing directory, and spawns the writer
+    /// thread.
     ///
     /// Blocks while it replays the segments or zeroes the first one.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if acknowledged data is damaged, which needs a repair. `Locked`, `WrongIdentity`,
-    /// `Foreign`, `UnsupportedVersion`, `InvalidOptions` and `Io` need manual intervention.
+    /// [`LogError::Corrupt`] if acknowledged data is damaged, which needs a repair. `Locked`,
+    /// `WrongIdentity`, `Foreign`, `UnsupportedVersion`, `InvalidOptions` and `Io` need manual
+    /// intervention.
     pub fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -122,11 +124,12 @@ impl RaftLog {
         ))
     }
 
-    /// Opens the log without threads, for simulations. Each request is written, synced and completed before it
-    /// returns.
+    /// Opens the log without threads, for simulations. Each request is written, synced and
+    /// completed before it returns.
     ///
     /// # Errors
-    /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the log.
+    /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the
+    /// log.
     pub fn open_inline(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -134,13 +137,18 @@ impl RaftLog {
         options: LogOptions,
     ) -> Result<Self, LogError> {
         let (shared, writer) = open_shared_and_writer(disk, directory, identity, options, false)?;
-        Ok(Self::new(shared, WriterMode::Caller(Mutex::new(Some(writer)))))
+        Ok(Self::new(
+            shared,
+            WriterMode::Caller(Mutex::new(Some(writer))),
+        ))
     }
 
-    /// Opens the log without threads, for simulations that model disk latency. Requests queue until [`RaftLog::step`].
+    /// Opens the log without threads, for simulations that model disk latency. Requests queue until
+    /// [`RaftLog::step`].
     ///
     /// # Errors
-    /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the log.
+    /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the
+    /// log.
     pub fn open_stepwise(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -148,23 +156,33 @@ impl RaftLog {
         options: LogOptions,
     ) -> Result<Self, LogError> {
         let (shared, writer) = open_shared_and_writer(disk, directory, identity, options, false)?;
-        Ok(Self::new(shared, WriterMode::Step(Mutex::new(Some(writer)))))
+        Ok(Self::new(
+            shared,
+            WriterMode::Step(Mutex::new(Some(writer))),
+        ))
     }
 
     fn new(shared: Arc<Shared>, writer_mode: WriterMode) -> Self {
-        Self { handle: Arc::new(Handle { shared, writer_mode }) }
+        Self {
+            handle: Arc::new(Handle {
+                shared,
+                writer_mode,
+            }),
+        }
     }
 
-    /// Makes callers write, sync and run completions themselves instead of waking the writer thread. That saves two
-    /// context switches per group commit, but blocks the caller. Only affects a log opened with [`RaftLog::open`].
+    /// Makes callers write, sync and run completions themselves instead of waking the writer
+    /// thread. That saves two context switches per group commit, but blocks the caller. Only
+    /// affects a log opened with [`RaftLog::open`].
     pub fn set_inline_writes(&self, inline_writes: bool) {
         if let WriterMode::Thread(thread) = &self.handle.writer_mode {
             thread.inline_writes.store(inline_writes, Ordering::Relaxed);
         }
     }
 
-    /// Wakes the writer thread to write the commit positions that [`RaftLog::save_committed`] has queued. Call it
-    /// periodically, because they are otherwise only written with the next request. Cheap if nothing is queued.
+    /// Wakes the writer thread to write the commit positions that [`RaftLog::save_committed`] has
+    /// queued. Call it periodically, because they are otherwise only written with the next
+    /// request. Cheap if nothing is queued.
     pub fn write_commit_hints(&self) {
         let shared = &self.handle.shared;
         let mut inner = shared.inner.lock();
@@ -179,19 +197,25 @@ impl RaftLog {
         self.handle.shared.inner.lock().state.clone()
     }
 
-    /// Whether recovery found less data than had been synced. If so, acknowledged entries or votes may be lost.
+    /// Whether recovery found less data than had been synced. If so, acknowledged entries or votes
+    /// may be lost.
     ///
-    /// The loss is undetectable after the next write, so the caller must durably record the loss before writing.
+    /// The loss is undetectable after the next write, so the caller must durably record the loss
+    /// before writing.
     pub fn has_lost_tail(&self) -> bool {
         self.handle.shared.has_lost_tail
     }
 
-    /// Reads all synced records from disk and verifies their checksums, calling `throttle` with the size of each.
+    /// Reads all synced records from disk and verifies their checksums, calling `throttle` with the
+    /// size of each.
     ///
     /// # Errors
-    /// An error that satisfies [`LogError::is_corruption`] if a segment is damaged or missing. The log stays usable.
+    /// An error that satisfies [`LogError::is_corruption`] if a segment is damaged or missing. The
+    /// log stays usable.
     pub fn verify(&self, throttle: &mut dyn FnMut(usize)) -> Result<(), LogError> {
-        let Shared { inner, directory, .. } = &*self.handle.shared;
+        let Shared {
+            inner, directory, ..
+        } = &*self.handle.shared;
         let (mut sequence, mut end) = inner.lock().synced_end;
         // Newest first, because each header records where the previous segment ends.
         loop {
@@ -200,7 +224,8 @@ impl RaftLog {
             };
             let is_deleted = (directory.disk.open(&segment.path))
                 .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-            // A purge removes a segment from `segments` before it deletes the file, so a listed file must exist.
+            // A purge removes a segment from `segments` before it deletes the file, so a listed
+            // file must exist.
             if is_deleted && inner.lock().segments.contains_key(&sequence) {
                 return Err(LogError::corrupt(&segment.path, 0, "the file was deleted"));
             }
@@ -215,9 +240,13 @@ impl RaftLog {
     /// The log then continues in a new segment. It is durable again once it has been purged up to
     /// [`RaftLog::purge_index_for_size`].
     pub fn abandon_lost_segments(&self) -> Option<PathBuf> {
-        let Shared { inner, directory, .. } = &*self.handle.shared;
+        let Shared {
+            inner, directory, ..
+        } = &*self.handle.shared;
         let segments: Vec<_> = inner.lock().segments.values().cloned().collect();
-        let lost = segments.into_iter().rfind(|segment| directory.has_lost(segment))?;
+        let lost = segments
+            .into_iter()
+            .rfind(|segment| directory.has_lost(segment))?;
 
         let is_new = {
             let mut inner = inner.lock();
@@ -232,12 +261,17 @@ impl RaftLog {
         is_new.then(|| lost.path.clone())
     }
 
-    /// The index up to which the log must be purged for its files to fit in `max_bytes`, or `None` if they already
-    /// fit. A [lost segment](RaftLog::abandon_lost_segments) never fits.
+    /// The index up to which the log must be purged for its files to fit in `max_bytes`, or `None`
+    /// if they already fit. A [lost segment](RaftLog::abandon_lost_segments) never fits.
     pub fn purge_index_for_size(&self, max_bytes: u64) -> Option<LogIndex> {
         let inner = self.handle.shared.inner.lock();
-        let last_index_in =
-            |sequence: u64| inner.index.first_in(sequence + 1)?.checked_sub(1).map(LogIndex);
+        let last_index_in = |sequence: u64| {
+            inner
+                .index
+                .first_in(sequence + 1)?
+                .checked_sub(1)
+                .map(LogIndex)
+        };
 
         let mut bytes = 0;
         let excess = inner.segments.values().rfind(|segment| {
@@ -246,20 +280,23 @@ impl RaftLog {
         });
         let excess = excess.and_then(|segment| last_index_in(segment.sequence));
 
-        let lost = inner.lost_segment.filter(|sequence| inner.segments.contains_key(sequence));
+        let lost = inner
+            .lost_segment
+            .filter(|sequence| inner.segments.contains_key(sequence));
         let last = inner.state.last.map(|last| last.index);
         excess.max(lost.and_then(|sequence| last_index_in(sequence).or(last)))
     }
 
-    /// Bytes queued for writing. Callers should apply backpressure well before [`LogOptions::queue_bytes_max`].
+    /// Bytes queued for writing. Callers should apply backpressure well before
+    /// [`LogOptions::queue_bytes_max`].
     pub fn queued_bytes(&self) -> usize {
         self.handle.shared.queued_bytes.load(Ordering::Relaxed)
     }
 
     /// Appends entries. They are readable when this returns, and `done` runs once they are durable.
     ///
-    /// Indexes must be contiguous and continue the log. A new log may start at 0 or 1. If an index breaks these rules,
-    /// `done` gets `InvalidInput` and nothing changes.
+    /// Indexes must be contiguous and continue the log. A new log may start at 0 or 1. If an index
+    /// breaks these rules, `done` gets `InvalidInput` and nothing changes.
     ///
     /// Never blocks on the disk, unless writes are inline.
     pub fn append(&self, entries: Vec<LogEntry>, done: Completion) {
@@ -270,14 +307,16 @@ impl RaftLog {
             check_append(&inner.state, &entries)?;
             inner.state.last = Some(last.position());
             inner.cache.append(request_seq, &entries);
-            let bytes =
-                entries.iter().map(|entry| entry_record_bytes(entry.payload.len()) as usize).sum();
+            let bytes = entries
+                .iter()
+                .map(|entry| entry_record_bytes(entry.payload.len()) as usize)
+                .sum();
             Ok((Request::Append(entries), bytes))
         });
     }
 
-    /// Saves the vote, which [`RaftLog::state`] returns after a restart. `done` gets `InvalidInput` if the vote
-    /// exceeds 4096 bytes.
+    /// Saves the vote, which [`RaftLog::state`] returns after a restart. `done` gets `InvalidInput`
+    /// if the vote exceeds 4096 bytes.
     pub fn save_vote(&self, vote: Bytes, done: Completion) {
         self.submit(WriteTiming::Immediate, Some(done), |inner, _| {
             if vote.len() > VOTE_BYTES_MAX {
@@ -289,11 +328,11 @@ impl RaftLog {
         });
     }
 
-    /// Saves the commit position as a hint. It is written with the next request or by [`RaftLog::write_commit_hints`],
-    /// but not synced, so recovery may find an older position.
+    /// Saves the commit position as a hint. It is written with the next request or by
+    /// [`RaftLog::write_commit_hints`], but not synced, so recovery may find an older position.
     ///
-    /// If the hint is written after the preceding entries were synced, it also proves to recovery that those entries
-    /// were durable (see [`crate::record`]).
+    /// If the hint is written after the preceding entries were synced, it also proves to recovery
+    /// that those entries were durable (see [`crate::record`]).
     pub fn save_committed(&self, committed: LogPosition) {
         self.submit(WriteTiming::Deferred, None, |inner, _| {
             inner.state.committed = Some(committed);
@@ -301,8 +340,9 @@ impl RaftLog {
         });
     }
 
-    /// Removes all entries after `last_kept`, or all entries for `None`. Does nothing if no entry follows `last_kept`.
-    /// `done` gets `InvalidInput` if the position is before the last purged entry.
+    /// Removes all entries after `last_kept`, or all entries for `None`. Does nothing if no entry
+    /// follows `last_kept`. `done` gets `InvalidInput` if the position is before the last
+    /// purged entry.
     pub fn truncate_after(&self, last_kept: Option<LogPosition>, done: Completion) {
         self.submit(WriteTiming::Immediate, Some(done), |inner, _| {
             let next = next_index(last_kept);
@@ -311,7 +351,9 @@ impl RaftLog {
             }
             let first_removed = next.unwrap_or(0);
             if first_removed < inner.state.first_index() {
-                return Err(invalid("cannot truncate to a position before the last purged entry"));
+                return Err(invalid(
+                    "cannot truncate to a position before the last purged entry",
+                ));
             }
             if let Some(kept) = last_kept
                 && let Some(entry) = inner.cache.get(kept.index.0)
@@ -325,8 +367,8 @@ impl RaftLog {
         });
     }
 
-    /// Removes all entries up to a position, which must be covered by a durable snapshot. If `up_to` is beyond the end,
-    /// the log becomes empty and continues from there. Idempotent.
+    /// Removes all entries up to a position, which must be covered by a durable snapshot. If
+    /// `up_to` is beyond the end, the log becomes empty and continues from there. Idempotent.
     pub fn purge(&self, up_to: LogPosition, done: Completion) {
         self.submit(WriteTiming::Immediate, Some(done), |inner, _| {
             let first = up_to.index.0 + 1;
@@ -344,12 +386,12 @@ impl RaftLog {
 
     /// Reads the entries in `[from, to)`, stopping at the end of the log.
     ///
-    /// Stops once the payloads exceed `max_bytes`, but always returns the first entry of a non-empty range. Blocks on
-    /// the disk for entries that are no longer cached.
+    /// Stops once the payloads exceed `max_bytes`, but always returns the first entry of a
+    /// non-empty range. Blocks on the disk for entries that are no longer cached.
     ///
     /// # Errors
-    /// [`LogError::Purged`] if `from` was purged, or [`LogError::Missing`] if it is beyond the end. Any other error is
-    /// fatal.
+    /// [`LogError::Purged`] if `from` was purged, or [`LogError::Missing`] if it is beyond the end.
+    /// Any other error is fatal.
     pub fn read(
         &self,
         from: LogIndex,
@@ -388,9 +430,21 @@ impl RaftLog {
         let (first, end) = (after.index.0 + 1, next_index(last).unwrap_or(0));
         let (mut entries, mut budget) = (Vec::new(), ReadBudget::new(usize::MAX));
         while first + (entries.len() as u64) < end {
-            self.read_batch(first + entries.len() as u64, end, false, &mut budget, &mut entries)?;
+            self.read_batch(
+                first + entries.len() as u64,
+                end,
+                false,
+                &mut budget,
+                &mut entries,
+            )?;
         }
-        Ok(Tail { after, entries, vote, may_lack_vote: false, sequence })
+        Ok(Tail {
+            after,
+            entries,
+            vote,
+            may_lack_vote: false,
+            sequence,
+        })
     }
 
     /// Whether this entry is in the log but not in the cache.
@@ -401,8 +455,8 @@ impl RaftLog {
         (first..end.unwrap_or(0)).contains(&index.0)
     }
 
-    /// Reads one batch, from the cache or from disk up to the next index point. Adds at least one entry unless the
-    /// budget is exhausted or the log ends.
+    /// Reads one batch, from the cache or from disk up to the next index point. Adds at least one
+    /// entry unless the budget is exhausted or the log ends.
     fn read_batch(
         &self,
         next: u64,
@@ -414,16 +468,25 @@ impl RaftLog {
         let (segment, point, end) = {
             let inner = self.handle.shared.inner.lock();
             if must_be_usable && let Err(failure) = inner.check_usable() {
-                return Err(LogError::Failed { reason: failure.message });
+                return Err(LogError::Failed {
+                    reason: failure.message,
+                });
             }
             match inner.state.purged {
                 Some(purged) if next <= purged.index.0 => return Err(LogError::Purged { purged }),
                 _ => {}
             }
-            let missing = LogError::Missing { index: LogIndex(next), last: inner.state.last };
+            let missing = LogError::Missing {
+                index: LogIndex(next),
+                last: inner.state.last,
+            };
             let Some(log_end) = next_index(inner.state.last).filter(|end| next < *end) else {
                 // Reaching the end of the log is an error only if nothing has been read yet.
-                return if entries.is_empty() { Err(missing) } else { Ok(()) };
+                return if entries.is_empty() {
+                    Err(missing)
+                } else {
+                    Ok(())
+                };
             };
             if inner.cache.first().is_some_and(|first| next >= first) {
                 inner.cache.collect(next, to, budget, entries);
@@ -444,7 +507,8 @@ impl RaftLog {
         read_from_segment(&segment, point, next, end, budget, entries)
     }
 
-    /// Writes and syncs the queue of a log opened with [`RaftLog::open_stepwise`]. Returns whether there was any work.
+    /// Writes and syncs the queue of a log opened with [`RaftLog::open_stepwise`]. Returns whether
+    /// there was any work.
     pub fn step(&self) -> bool {
         match &self.handle.writer_mode {
             WriterMode::Step(writer) => match &mut *writer.lock() {
@@ -455,8 +519,8 @@ impl RaftLog {
         }
     }
 
-    /// Flushes the queue, stops the writer thread and releases the directory lock. All later calls fail. Must not be
-    /// called from a completion callback.
+    /// Flushes the queue, stops the writer thread and releases the directory lock. All later calls
+    /// fail. Must not be called from a completion callback.
     pub fn close(&self) {
         self.handle.close();
     }
@@ -510,13 +574,21 @@ impl RaftLog {
         inner.last_request_seq = request_seq;
         let bytes = bytes + REQUEST_OVERHEAD_BYTES;
         let queued_bytes = shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        inner.queue.push(Operation { request_seq, request, done, bytes });
+        inner.queue.push(Operation {
+            request_seq,
+            request,
+            done,
+            bytes,
+        });
         if queued_bytes > shared.options.queue_bytes_max {
             let message = format!(
                 "raft log: the disk is too far behind: {queued_bytes} bytes are waiting to be written"
             );
             tracing::error!("{message}");
-            inner.failure = Some(Arc::new(Failure { kind: io::ErrorKind::TimedOut, message }));
+            inner.failure = Some(Arc::new(Failure {
+                kind: io::ErrorKind::TimedOut,
+                message,
+            }));
         }
         if wake_thread && inner.writer_parked {
             inner.writer_parked = false;
@@ -525,8 +597,8 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Runs the writer on the calling thread. If the writer is busy, as it is when a completion submits a request,
-    /// the thread that holds the writer lock picks up the request.
+    /// Runs the writer on the calling thread. If the writer is busy, as it is when a completion
+    /// submits a request, the thread that holds the writer lock picks up the request.
     fn run_writer(&self, writer: &Mutex<Option<Writer>>) {
         loop {
             {
@@ -538,7 +610,8 @@ impl RaftLog {
                 };
                 while matches!(writer.step(), Step::Worked) {}
             }
-            // Another thread may have queued a request after the last step, and found the writer busy.
+            // Another thread may have queued a request after the last step, and found the writer
+            // busy.
             let inner = self.handle.shared.inner.lock();
             if inner.queue.is_empty() {
                 return;
@@ -598,10 +671,17 @@ fn open_shared_and_writer(
     background_threads: bool,
 ) -> Result<(Arc<Shared>, Writer), LogError> {
     check_options(&options)?;
-    let directory = LogDirectory { disk, path: path.to_owned(), identity };
+    let directory = LogDirectory {
+        disk,
+        path: path.to_owned(),
+        identity,
+    };
     let lock = directory.lock()?;
     let recovered = recover(&directory, options.segment_bytes)?;
-    let end = (active_segment(&recovered.segments).sequence, recovered.offset);
+    let end = (
+        active_segment(&recovered.segments).sequence,
+        recovered.offset,
+    );
     let synced_end = SyncedEnd::open(&directory, end)?;
     let shared = Arc::new(Shared {
         inner: Mutex::new(Inner {
@@ -623,8 +703,14 @@ fn open_shared_and_writer(
         directory: directory.clone(),
         has_lost_tail: synced_end.is_ahead,
     });
-    let writer =
-        Writer::new(shared.clone(), directory, lock, synced_end, &recovered, background_threads);
+    let writer = Writer::new(
+        shared.clone(),
+        directory,
+        lock,
+        synced_end,
+        &recovered,
+        background_threads,
+    );
     Ok((shared, writer))
 }
 
@@ -663,8 +749,8 @@ fn invalid(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, format!("raft log: {reason}"))
 }
 
-/// Reads the entries in `[next, end)` from a file, within the budget. `point` is the last index point at or before
-/// `next`.
+/// Reads the entries in `[next, end)` from a file, within the budget. `point` is the last index
+/// point at or before `next`.
 fn read_from_segment(
     segment: &Segment,
     point: IndexPoint,
@@ -677,7 +763,9 @@ fn read_from_segment(
     let mut offset = point.offset;
     let mut expected_index = point.index;
     while expected_index < end {
-        let record = reader.record(offset).map_err(LogError::io("read", &segment.path))?;
+        let record = reader
+            .record(offset)
+            .map_err(LogError::io("read", &segment.path))?;
         let Some((header, payload)) = record else {
             let reason = format!("no valid record where entry {expected_index} was written");
             return Err(LogError::corrupt(&segment.path, offset, reason));

@@ -10,13 +10,13 @@
 //!        24  payload, then zeros up to a multiple of 8
 //! ```
 //!
-//! All numbers are little-endian. The checksum comes first so that it can be computed in one pass. Different seeds
-//! give different checksums for the same bytes (a CRC's register update is a bijection), so stale records in a
-//! recycled file never validate.
+//! All numbers are little-endian. The checksum comes first so that it can be computed in one pass.
+//! Different seeds give different checksums for the same bytes (a CRC's register update is a
+//! bijection), so stale records in a recycled file never validate.
 //!
-//! A *group* is the unit of group commit: everything that one sync covers. Group n + 1 is written only after group n
-//! has been synced. So a valid record whose group starts *after* a damaged offset proves that the damaged data was
-//! once durable.
+//! A *group* is the unit of group commit: everything that one sync covers. Group n + 1 is written
+//! only after group n has been synced. So a valid record whose group starts *after* a damaged
+//! offset proves that the damaged data was once durable.
 
 use crate::types::{LogEntry, LogIndex, LogPosition, Term};
 
@@ -174,25 +174,39 @@ pub(crate) fn decode_position(payload: &[u8]) -> Option<LogPosition> {
     if payload.len() < ENTRY_PREFIX_BYTES {
         return None;
     }
-    let position =
-        LogPosition { index: LogIndex(u64_at(payload, 0)), term: Term(u64_at(payload, 8)) };
+    let position = LogPosition {
+        index: LogIndex(u64_at(payload, 0)),
+        term: Term(u64_at(payload, 8)),
+    };
     // Reject `u64::MAX`, because the next index would overflow.
     (position.index.0 != u64::MAX).then_some(position)
 }
 
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller checked the length"))
+    u32::from_le_bytes(
+        *bytes[offset..]
+            .first_chunk()
+            .expect("the caller checked the length"),
+    )
 }
 
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
-    u64::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller checked the length"))
+    u64::from_le_bytes(
+        *bytes[offset..]
+            .first_chunk()
+            .expect("the caller checked the length"),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FRAMING: RecordFraming = RecordFraming { seed: 7, group: 42, group_start: 4096 };
+    const FRAMING: RecordFraming = RecordFraming {
+        seed: 7,
+        group: 42,
+        group_start: 4096,
+    };
 
     #[test]
     fn a_record_round_trips() {

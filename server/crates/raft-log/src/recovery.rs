@@ -1,11 +1,11 @@
 //! Crash recovery: replays the segments when the log is opened.
 //!
-//! A *group* is the set of records that one sync covers. Segments must be contiguous, and each must end at the offset
-//! recorded in the next one's header. Only the last group of the last segment may be torn. An invalid record in that
-//! segment is classified by the data after it:
+//! A *group* is the set of records that one sync covers. Segments must be contiguous, and each must
+//! end at the offset recorded in the next one's header. Only the last group of the last segment may
+//! be torn. An invalid record in that segment is classified by the data after it:
 //!
-//! * nothing valid, or only records of a group that starts no later than the invalid record: a torn write, which is
-//!   discarded;
+//! * nothing valid, or only records of a group that starts no later than the invalid record: a torn
+//!   write, which is discarded;
 //! * a valid record of a later group: acknowledged data is damaged, and opening fails.
 
 use std::collections::BTreeMap;
@@ -58,34 +58,47 @@ pub(crate) struct Recovered {
 
 /// Opens the segments of a directory, or starts the first one.
 pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Recovered, LogError> {
-    let names =
-        directory.disk.list(&directory.path).map_err(LogError::io("list", &directory.path))?;
+    let names = directory
+        .disk
+        .list(&directory.path)
+        .map_err(LogError::io("list", &directory.path))?;
     if names.iter().any(|name| name == UNFINISHED_SPARE_NAME) {
         let path = directory.file_path(UNFINISHED_SPARE_NAME);
-        directory.disk.remove(&path).map_err(LogError::io("remove", &path))?;
+        directory
+            .disk
+            .remove(&path)
+            .map_err(LogError::io("remove", &path))?;
     }
     let spare_ready = names.iter().any(|name| name == SPARE_NAME);
-    let mut sequences: Vec<u64> =
-        names.iter().filter_map(|name| parse_segment_name(name)).collect();
+    let mut sequences: Vec<u64> = names
+        .iter()
+        .filter_map(|name| parse_segment_name(name))
+        .collect();
     sequences.sort_unstable();
     if sequences.is_empty() {
         check_no_foreign_files(directory, &names)?;
         return create_log(directory, segment_bytes, spare_ready);
     }
-    // A crash may have undone the deletion of some purged segments, so use only the segments after the last gap in the
-    // sequence numbers. `Replay::finish` checks that they hold the whole log.
+    // A crash may have undone the deletion of some purged segments, so use only the segments after
+    // the last gap in the sequence numbers. `Replay::finish` checks that they hold the whole
+    // log.
     let is_gap = |pair: &[u64]| pair[0] + 1 != pair[1];
-    let suffix_start = sequences.windows(2).rposition(is_gap).map_or(0, |at| at + 1);
+    let suffix_start = sequences
+        .windows(2)
+        .rposition(is_gap)
+        .map_or(0, |at| at + 1);
     let purged_sequences: Vec<u64> = sequences.drain(..suffix_start).collect();
     let mut recovered = read_segments(directory, &sequences)?;
     recovered.spare_ready = spare_ready;
     for sequence in purged_sequences {
         directory.retire_segment(&directory.segment_path(sequence), false)?;
     }
-    // The records may only be in the page cache, if the previous process was killed before its sync. We are about to
-    // treat them as durable, so sync them.
+    // The records may only be in the page cache, if the previous process was killed before its
+    // sync. We are about to treat them as durable, so sync them.
     let last = active_segment(&recovered.segments);
-    last.file.sync_data().map_err(LogError::io("sync", &last.path))?;
+    last.file
+        .sync_data()
+        .map_err(LogError::io("sync", &last.path))?;
     directory.sync()?;
     Ok(recovered)
 }
@@ -98,9 +111,16 @@ pub(crate) fn active_segment(segments: &BTreeMap<u64, Arc<Segment>>) -> Arc<Segm
     segment.clone()
 }
 
-/// Rejects unrelated files in the directory of a new log, because they most likely mean that the path is wrong.
+/// Rejects unrelated files in the directory of a new log, because they most likely mean that the
+/// path is wrong.
 fn check_no_foreign_files(directory: &LogDirectory, names: &[String]) -> Result<(), LogError> {
-    let known_names = [LOCK_NAME, SPARE_NAME, UNFINISHED_SPARE_NAME, SYNCED_END_NAME, "lost+found"];
+    let known_names = [
+        LOCK_NAME,
+        SPARE_NAME,
+        UNFINISHED_SPARE_NAME,
+        SYNCED_END_NAME,
+        "lost+found",
+    ];
     let is_known = |name: &str| {
         known_names.contains(&name) || name.starts_with('.') || name.starts_with(QUARANTINE_PREFIX)
     };
@@ -113,8 +133,8 @@ fn check_no_foreign_files(directory: &LogDirectory, names: &[String]) -> Result<
     }
 }
 
-/// Creates a new log. The first segment is small, so that a new member on a slow disk does not wait long for the file
-/// to be zero-filled.
+/// Creates a new log. The first segment is small, so that a new member on a slow disk does not wait
+/// long for the file to be zero-filled.
 fn create_log(
     directory: &LogDirectory,
     segment_bytes: u64,
@@ -144,19 +164,38 @@ fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovere
     let mut segment_files = Vec::with_capacity(sequences.len());
     for &sequence in sequences {
         let path = directory.segment_path(sequence);
-        let file = directory.disk.open(&path).map_err(LogError::io("open", &path))?;
+        let file = directory
+            .disk
+            .open(&path)
+            .map_err(LogError::io("open", &path))?;
         let header = SegmentHeader::read(&*file, &path, sequence, directory.identity)?;
-        let segment = Arc::new(Segment { sequence, path, file, bytes: header.segment_bytes });
+        let segment = Arc::new(Segment {
+            sequence,
+            path,
+            file,
+            bytes: header.segment_bytes,
+        });
         segment_files.push((segment, header));
     }
-    let (oldest, oldest_header) = segment_files.first().expect("there is at least one segment");
-    let mut replay = Replay { next: oldest_header.first_index, ..Replay::default() };
+    let (oldest, oldest_header) = segment_files
+        .first()
+        .expect("there is at least one segment");
+    let mut replay = Replay {
+        next: oldest_header.first_index,
+        ..Replay::default()
+    };
     for (position, (segment, header)) in segment_files.iter().enumerate() {
         let successor = segment_files.get(position + 1).map(|(_, header)| header);
         replay.read_segment(segment, header, successor)?;
     }
     let state = replay.finish(&oldest.path, oldest.sequence)?;
-    let Replay { index, spacing, offset, group, .. } = replay;
+    let Replay {
+        index,
+        spacing,
+        offset,
+        group,
+        ..
+    } = replay;
     Ok(Recovered {
         state,
         index,
@@ -174,7 +213,8 @@ fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovere
 /// The state built up while replaying records.
 struct Replay {
     state: LogState,
-    /// The next entry's index. Not derived from `state.last`, because the entry before the oldest segment is unknown.
+    /// The next entry's index. Not derived from `state.last`, because the entry before the oldest
+    /// segment is unknown.
     next: Option<u64>,
     index: SparseIndex,
     spacing: PointSpacing,
@@ -216,7 +256,9 @@ impl Replay {
         let mut reader = RecordReader::new(segment, RECOVERY_CHUNK_BYTES);
         let end = successor.map_or(segment.bytes, |successor| successor.previous_end);
         while self.offset < end {
-            let record = reader.record(self.offset).map_err(LogError::io("read", &segment.path))?;
+            let record = reader
+                .record(self.offset)
+                .map_err(LogError::io("read", &segment.path))?;
             let Some((header, payload)) = record else {
                 break;
             };
@@ -225,9 +267,10 @@ impl Replay {
             }
             self.group = header.group;
             self.group_start = u64::from(header.group_start);
-            self.replay(segment.sequence, header.kind, payload).map_err(|error| {
-                LogError::corrupt(&segment.path, self.offset, error.to_string())
-            })?;
+            self.replay(segment.sequence, header.kind, payload)
+                .map_err(|error| {
+                    LogError::corrupt(&segment.path, self.offset, error.to_string())
+                })?;
             self.offset += header.record_bytes();
         }
         match successor {
@@ -245,16 +288,17 @@ impl Replay {
 
     /// Decides whether the last segment ends in a torn write or in corruption.
     ///
-    /// The remains of a torn write stay in the file. The next group gets a higher number, and group numbers only
-    /// increase, so the torn records are never mistaken for later writes.
+    /// The remains of a torn write stay in the file. The next group gets a higher number, and group
+    /// numbers only increase, so the torn records are never mistaken for later writes.
     fn check_tail(
         &mut self,
         segment: &Segment,
         reader: &mut RecordReader<'_>,
     ) -> Result<(), LogError> {
         let valid_end = self.offset;
-        // Each group has at least one record, which bounds the groups per segment. A record whose group number is
-        // outside this range is stale, for example from before the file was recycled.
+        // Each group has at least one record, which bounds the groups per segment. A record whose
+        // group number is outside this range is stale, for example from before the file was
+        // recycled.
         let groups_max = segment.bytes / RECORD_HEADER_BYTES as u64 + 1;
         let groups = self.group..=self.group.saturating_add(groups_max);
         let mut torn_end = valid_end;
@@ -284,8 +328,9 @@ impl Replay {
 
     /// Rewrites the last group in place.
     ///
-    /// After a failed sync and a restart, the group may exist only in the page cache. Linux marks such pages clean, so
-    /// another sync would succeed without writing them. Earlier groups were synced before this one was written.
+    /// After a failed sync and a restart, the group may exist only in the page cache. Linux marks
+    /// such pages clean, so another sync would succeed without writing them. Earlier groups
+    /// were synced before this one was written.
     fn rewrite_last_group(&self, segment: &Segment) -> Result<(), LogError> {
         let mut bytes = Vec::new();
         let mut offset = self.group_start;
@@ -296,7 +341,10 @@ impl Replay {
                 .file
                 .read_at(&mut bytes, offset)
                 .map_err(LogError::io("read", &segment.path))?;
-            segment.file.write_at(&bytes, offset).map_err(LogError::io("write", &segment.path))?;
+            segment
+                .file
+                .write_at(&bytes, offset)
+                .map_err(LogError::io("write", &segment.path))?;
             offset += length;
         }
         Ok(())
@@ -337,7 +385,11 @@ impl Replay {
             return Err(ReplayError::UnexpectedEntry(position.index.0, self.next));
         }
         if self.spacing.needs_point(self.offset) {
-            self.index.push(IndexPoint { index: position.index.0, segment, offset: self.offset });
+            self.index.push(IndexPoint {
+                index: position.index.0,
+                segment,
+                offset: self.offset,
+            });
         }
         self.state.last = Some(position);
         self.next = Some(position.index.0 + 1);
@@ -356,8 +408,8 @@ impl Replay {
         Ok(())
     }
 
-    /// While a snapshot is being installed, the saved commit position may be beyond the end of the log. Such a
-    /// position is ignored, because readers expect committed entries to exist.
+    /// While a snapshot is being installed, the saved commit position may be beyond the end of the
+    /// log. Such a position is ignored, because readers expect committed entries to exist.
     fn replay_committed(&mut self, position: LogPosition) {
         if self.next.is_some_and(|next| position.index.0 < next) {
             self.state.committed = Some(position);
@@ -403,8 +455,9 @@ impl Replay {
         }
         // The saved commit position may refer to entries that were later truncated.
         let log_end = next_index(state.last);
-        state.committed =
-            state.committed.filter(|committed| next_index(Some(*committed)) <= log_end);
+        state.committed = state
+            .committed
+            .filter(|committed| next_index(Some(*committed)) <= log_end);
         Ok(state)
     }
 }

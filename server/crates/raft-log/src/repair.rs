@@ -16,7 +16,8 @@ const VERIFY_CHUNK_BYTES: usize = 128 * 1024;
 /// Whether `directory` contains any log segments.
 ///
 /// # Errors
-/// [`LogError::Io`] if the directory exists but cannot be listed. Do not assume that the log is missing.
+/// [`LogError::Io`] if the directory exists but cannot be listed. Do not assume that the log is
+/// missing.
 pub fn has_segments(disk: &dyn Disk, directory: &Path) -> Result<bool, LogError> {
     match disk.list(directory) {
         Ok(names) => Ok(names.iter().any(|name| parse_segment_name(name).is_some())),
@@ -25,25 +26,33 @@ pub fn has_segments(disk: &dyn Disk, directory: &Path) -> Result<bool, LogError>
     }
 }
 
-/// Moves the files of a closed log into its subdirectory `name`, durably. The next open starts a new log. Idempotent.
+/// Moves the files of a closed log into its subdirectory `name`, durably. The next open starts a
+/// new log. Idempotent.
 ///
 /// # Errors
 /// [`LogError::Io`] if a file operation fails. It is safe to retry.
 pub fn quarantine(disk: &dyn Disk, directory: &Path, name: &str) -> Result<(), LogError> {
     let target = directory.join(name);
-    disk.create_directory(&target).map_err(LogError::io("create the directory", &target))?;
-    for file in disk.list(directory).map_err(LogError::io("list", directory))? {
+    disk.create_directory(&target)
+        .map_err(LogError::io("create the directory", &target))?;
+    for file in disk
+        .list(directory)
+        .map_err(LogError::io("list", directory))?
+    {
         let path = directory.join(&file);
         if parse_segment_name(&file).is_some() || file == SYNCED_END_NAME {
-            disk.rename(&path, &target.join(file)).map_err(LogError::io("move", &path))?;
+            disk.rename(&path, &target.join(file))
+                .map_err(LogError::io("move", &path))?;
         } else if file == crate::segment::SPARE_NAME {
-            // The spare (the preallocated next segment) may be a recycled file. Checksums are seeded with the sequence
-            // number, so the old records could become valid again when the new log restarts the numbering.
+            // The spare (the preallocated next segment) may be a recycled file. Checksums are
+            // seeded with the sequence number, so the old records could become valid
+            // again when the new log restarts the numbering.
             disk.remove(&path).map_err(LogError::io("remove", &path))?;
         }
     }
     for path in [&target, directory] {
-        disk.sync_directory(path).map_err(LogError::io("sync the directory", path))?;
+        disk.sync_directory(path)
+            .map_err(LogError::io("sync the directory", path))?;
     }
     Ok(())
 }
@@ -60,7 +69,9 @@ pub(crate) fn verify_segment(
     let mut reader = RecordReader::new(segment, VERIFY_CHUNK_BYTES);
     let mut offset = HEADER_BYTES;
     while offset < end {
-        let record = reader.record(offset).map_err(LogError::io("read", &segment.path))?;
+        let record = reader
+            .record(offset)
+            .map_err(LogError::io("read", &segment.path))?;
         let Some((record, _)) = record else {
             let reason =
                 format!("no valid record, but the segment should have records up to offset {end}");

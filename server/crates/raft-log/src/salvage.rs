@@ -52,7 +52,11 @@ impl SalvagedEntry {
             .map_err(LogError::io("read", &self.segment))?;
 
         if crc32c::crc32c(&payload) != self.checksum {
-            return Err(LogError::corrupt(&self.segment, offset, "two reads gave different data"));
+            return Err(LogError::corrupt(
+                &self.segment,
+                offset,
+                "two reads gave different data",
+            ));
         }
         Ok(payload.into())
     }
@@ -106,13 +110,18 @@ impl SalvagedLog {
             let end = successor.filter(|next| next.sequence == sequence + 1);
             let end = end.map(|next| next.previous_end as usize);
             let synced = synced_end.filter(|(segment, _)| segment == sequence);
-            let synced = end.or(synced.map(|(_, offset)| offset as usize)).unwrap_or(0);
+            let synced = end
+                .or(synced.map(|(_, offset)| offset as usize))
+                .unwrap_or(0);
 
             let (mut bytes, is_readable) = read_tolerantly(path)?;
             let is_whole = is_readable
                 && header.is_none_or(|header| bytes.len() as u64 >= header.segment_bytes);
             if !is_whole {
-                log.report(path, "the file is truncated or partly unreadable".to_owned());
+                log.report(
+                    path,
+                    "the file is truncated or partly unreadable".to_owned(),
+                );
             }
             bytes.truncate(end.unwrap_or(usize::MAX));
             let valid_end = log.read_records(path, &bytes, *sequence as u32, synced);
@@ -147,13 +156,18 @@ impl SalvagedLog {
     fn lacks_entries(&self) -> bool {
         // A new log may start at 0 or 1.
         let needed = next_index(self.purged).unwrap_or(1)..self.next.unwrap_or(0);
-        let found = self.entries.iter().filter(|entry| needed.contains(&entry.position.index.0));
+        let found = self
+            .entries
+            .iter()
+            .filter(|entry| needed.contains(&entry.position.index.0));
         (found.count() as u64) < needed.end.saturating_sub(needed.start)
     }
 
     fn report(&mut self, segment: &Path, damage: String) {
-        self.damage
-            .push(format!("{}: {damage}", segment.file_name().unwrap_or_default().display()));
+        self.damage.push(format!(
+            "{}: {damage}",
+            segment.file_name().unwrap_or_default().display()
+        ));
     }
 
     fn check_header(&mut self, path: &Path, header: Option<SegmentHeader>) -> Result<(), LogError> {
@@ -177,7 +191,9 @@ impl SalvagedLog {
             // Records of earlier groups are left over from a torn write.
             let valid = (offset..bytes.len()).step_by(8);
             let valid = valid.filter_map(|at| Some((at, valid_record(&bytes[at..], seed)?)));
-            let mut records = valid.filter(move |(_, header)| header.group >= group).peekable();
+            let mut records = valid
+                .filter(move |(_, header)| header.group >= group)
+                .peekable();
             let Some(&(at, header)) = records.peek() else {
                 return offset;
             };
@@ -195,7 +211,12 @@ impl SalvagedLog {
             }
 
             let start = at + RECORD_HEADER_BYTES;
-            self.replay(path, start, header.kind, &bytes[start..][..header.payload_bytes as usize]);
+            self.replay(
+                path,
+                start,
+                header.kind,
+                &bytes[start..][..header.payload_bytes as usize],
+            );
             group = header.group;
             offset = at + header.record_bytes() as usize;
         }
@@ -242,7 +263,11 @@ impl SalvagedLog {
     }
 
     fn truncate(&mut self, next: u64) {
-        while self.entries.pop_if(|entry| entry.position.index.0 >= next).is_some() {}
+        while self
+            .entries
+            .pop_if(|entry| entry.position.index.0 >= next)
+            .is_some()
+        {}
     }
 }
 
@@ -279,12 +304,18 @@ fn read_header(path: &Path) -> Result<Option<SegmentHeader>, LogError> {
 /// Reads a file, with zeros in place of unreadable blocks. The flag is false if there are any.
 fn read_tolerantly(path: &Path) -> Result<(Vec<u8>, bool), LogError> {
     let file = File::open(path).map_err(LogError::io("open", path))?;
-    let length = file.metadata().map_err(LogError::io("get the length of", path))?.len();
+    let length = file
+        .metadata()
+        .map_err(LogError::io("get the length of", path))?
+        .len();
     let mut bytes = vec![0; length as usize];
 
     let mut is_readable = true;
     if file.read_exact_at(&mut bytes, 0).is_err() {
-        for (offset, block) in (0..).step_by(BLOCK_BYTES).zip(bytes.chunks_mut(BLOCK_BYTES)) {
+        for (offset, block) in (0..)
+            .step_by(BLOCK_BYTES)
+            .zip(bytes.chunks_mut(BLOCK_BYTES))
+        {
             if file.read_exact_at(block, offset).is_err() {
                 block.fill(0);
                 is_readable = false;

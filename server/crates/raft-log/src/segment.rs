@@ -1,7 +1,8 @@
 //! Segment files.
 //!
-//! A segment is named after its sequence number, such as `0000000000000001.seg`. It is preallocated with zeros, so
-//! that writes change no metadata and `fdatasync` is a plain flush. It starts with a 128-byte header:
+//! A segment is named after its sequence number, such as `0000000000000001.seg`. It is preallocated
+//! with zeros, so that writes change no metadata and `fdatasync` is a plain flush. It starts with a
+//! 128-byte header:
 //!
 //! ```text
 //! offset  0  magic           8 bytes  "MSRAFTLG"
@@ -18,12 +19,13 @@
 //!       124  crc32c          u32      of the 124 bytes before it
 //! ```
 //!
-//! The header is followed by records that repeat the current vote, purge and commit positions, so that older segments
-//! can be deleted once their entries are purged. All of this is synced before the file is renamed into place, so a
-//! damaged header means corruption, not a torn write.
+//! The header is followed by records that repeat the current vote, purge and commit positions, so
+//! that older segments can be deleted once their entries are purged. All of this is synced before
+//! the file is renamed into place, so a damaged header means corruption, not a torn write.
 //!
-//! The file `spare` is the next segment: either zeroed, or recycled with old records that fail their checksums.
-//! `spare.tmp` is a spare being zeroed. `lock` is the lock file. `end` records how far the log was synced.
+//! The file `spare` is the next segment: either zeroed, or recycled with old records that fail
+//! their checksums. `spare.tmp` is a spare being zeroed. `lock` is the lock file. `end` records how
+//! far the log was synced.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -44,14 +46,16 @@ const MAGIC: &[u8; 8] = b"MSRAFTLG";
 const CRC_OFFSET: usize = HEADER_BYTES as usize - 4;
 const NO_INDEX: u64 = u64::MAX;
 
-/// The size of the first write to a new segment. That write consists of the header ([`HEADER_BYTES`]), then the vote,
-/// purge and commit records, then zero padding.
+/// The size of the first write to a new segment. That write consists of the header
+/// ([`HEADER_BYTES`]), then the vote, purge and commit records, then zero padding.
 ///
-/// If a crash undoes the rename from `spare` to the segment's name, the file is reused with the same sequence number,
-/// so the records written before the crash still have valid checksums. The padding erases them.
+/// If a crash undoes the rename from `spare` to the segment's name, the file is reused with the
+/// same sequence number, so the records written before the crash still have valid checksums. The
+/// padding erases them.
 pub(crate) const FIRST_WRITE_BYTES: usize = 8192;
 
-/// Maximum vote size. A vote is two numbers and a flag, and the limit lets it fit into `FIRST_WRITE_BYTES`.
+/// Maximum vote size. A vote is two numbers and a flag, and the limit lets it fit into
+/// `FIRST_WRITE_BYTES`.
 pub(crate) const VOTE_BYTES_MAX: usize = 4096;
 
 const _: () = assert!(
@@ -109,8 +113,14 @@ pub(crate) struct SegmentHeader {
 
 impl SegmentHeader {
     pub fn encode(&self) -> [u8; HEADER_BYTES as usize] {
-        let Self { identity, sequence, first_index, previous_end, first_group, segment_bytes } =
-            *self;
+        let Self {
+            identity,
+            sequence,
+            first_index,
+            previous_end,
+            first_group,
+            segment_bytes,
+        } = *self;
         let mut bytes = [0; HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(MAGIC);
         bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -136,8 +146,9 @@ impl SegmentHeader {
         let is_intact = |bytes: &[u8; HEADER_BYTES as usize]| {
             crc32c::crc32c(&bytes[..CRC_OFFSET]) == u32_at(bytes, CRC_OFFSET)
         };
-        // Check the version first, because a newer format may use another checksum. But if substituting our version
-        // makes the checksum match, the version field is merely corrupt.
+        // Check the version first, because a newer format may use another checksum. But if
+        // substituting our version makes the checksum match, the version field is merely
+        // corrupt.
         let version = u32_at(bytes, 8);
         let mut with_our_version = *bytes;
         with_our_version[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -171,12 +182,19 @@ impl SegmentHeader {
         sequence: u64,
         identity: LogIdentity,
     ) -> Result<Self, LogError> {
-        let length = file.length().map_err(LogError::io("get the length of", path))?;
+        let length = file
+            .length()
+            .map_err(LogError::io("get the length of", path))?;
         if length < HEADER_BYTES {
-            return Err(LogError::corrupt(path, length, "the file is shorter than a header"));
+            return Err(LogError::corrupt(
+                path,
+                length,
+                "the file is shorter than a header",
+            ));
         }
         let mut bytes = [0; HEADER_BYTES as usize];
-        file.read_at(&mut bytes, 0).map_err(LogError::io("read", path))?;
+        file.read_at(&mut bytes, 0)
+            .map_err(LogError::io("read", path))?;
         let header = Self::decode(&bytes, path)?;
         let ids = [
             ("cluster", header.identity.cluster_id, identity.cluster_id),
@@ -221,7 +239,12 @@ pub(crate) struct RecordReader<'a> {
 impl<'a> RecordReader<'a> {
     /// `chunk_bytes` is the minimum read size.
     pub fn new(segment: &'a Segment, chunk_bytes: usize) -> Self {
-        Self { segment, buffer: Vec::new(), buffer_offset: 0, chunk_bytes }
+        Self {
+            segment,
+            buffer: Vec::new(),
+            buffer_offset: 0,
+            chunk_bytes,
+        }
     }
 
     /// The bytes at an offset, or `None` if they extend past the end of the segment.
@@ -273,7 +296,9 @@ impl<'a> RecordReader<'a> {
         while offset + RECORD_HEADER_BYTES as u64 <= self.segment.bytes {
             let remaining = self.segment.bytes - offset;
             let length = remaining.min(self.chunk_bytes.max(RECORD_HEADER_BYTES) as u64) as usize;
-            let chunk = self.bytes(offset, length)?.expect("the length is clamped to the segment");
+            let chunk = self
+                .bytes(offset, length)?
+                .expect("the length is clamped to the segment");
             let limit = length - RECORD_HEADER_BYTES;
             let candidate = (0..=limit).step_by(8).find(|position| {
                 RecordHeader::parse(&chunk[*position..]).is_some_and(|header| {
@@ -305,7 +330,10 @@ mod tests {
     fn a_header_round_trips() {
         for first_index in [None, Some(0), Some(77)] {
             let header = SegmentHeader {
-                identity: LogIdentity { cluster_id: 1, member_id: MemberId(2) },
+                identity: LogIdentity {
+                    cluster_id: 1,
+                    member_id: MemberId(2),
+                },
                 sequence: 3,
                 first_index,
                 previous_end: 4,
@@ -320,7 +348,12 @@ mod tests {
     #[test]
     fn only_canonical_segment_names_are_parsed() {
         assert_eq!(parse_segment_name(&segment_name(0x1f)), Some(0x1f));
-        for name in ["1.seg", "spare", "000000000000001F.seg", "000000000000001f.wal"] {
+        for name in [
+            "1.seg",
+            "spare",
+            "000000000000001F.seg",
+            "000000000000001f.wal",
+        ] {
             assert_eq!(parse_segment_name(name), None, "{name}");
         }
     }

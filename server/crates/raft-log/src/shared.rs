@@ -81,7 +81,10 @@ pub(crate) struct Inner {
 impl Inner {
     pub fn check_usable(&self) -> Result<(), Failure> {
         match &self.failure {
-            Some(failure) => Err(Failure { kind: failure.kind, message: failure.message.clone() }),
+            Some(failure) => Err(Failure {
+                kind: failure.kind,
+                message: failure.message.clone(),
+            }),
             None if self.closing => Err(Failure {
                 kind: io::ErrorKind::Other,
                 message: "raft log: already closed".to_owned(),

@@ -1,9 +1,10 @@
 //! An in-memory disk that simulates power loss, full disks and bit rot.
 //!
-//! It keeps every version of each 512-byte sector written since the last successful sync. After a power loss, the
-//! caller picks one version per sector, so writes can be lost, torn or reordered. The caller also picks how many of the
-//! directory operations since the last [`Disk::sync_directory`] survive, oldest first. As on Linux, a failed sync
-//! leaves its sectors unsynced even if a later sync succeeds, until they are written again.
+//! It keeps every version of each 512-byte sector written since the last successful sync. After a
+//! power loss, the caller picks one version per sector, so writes can be lost, torn or reordered.
+//! The caller also picks how many of the directory operations since the last
+//! [`Disk::sync_directory`] survive, oldest first. As on Linux, a failed sync leaves its sectors
+//! unsynced even if a later sync succeeds, until they are written again.
 //!
 //! The simulation is deterministic: the caller makes every choice.
 
@@ -105,8 +106,8 @@ impl SimulatedDisk {
         self.state.lock().operations
     }
 
-    /// Cuts the power during the n-th operation from now, where 1 is the next. That operation fails and leaves its
-    /// changes unsynced. All later operations fail too.
+    /// Cuts the power during the n-th operation from now, where 1 is the next. That operation fails
+    /// and leaves its changes unsynced. All later operations fail too.
     pub fn lose_power_at_operation(&self, operations_from_now: u64) {
         let mut state = self.state.lock();
         state.power_fails_at = Some(state.operations + operations_from_now);
@@ -126,8 +127,8 @@ impl SimulatedDisk {
 
     /// Kills all processes and reboots, losing unsynced data as in a power failure.
     ///
-    /// `choose(n)` picks a number below n. It decides how many unsynced directory operations survive, and which
-    /// version of each unsynced sector, from 0 (durable) to n - 1 (latest).
+    /// `choose(n)` picks a number below n. It decides how many unsynced directory operations
+    /// survive, and which version of each unsynced sector, from 0 (durable) to n - 1 (latest).
     pub fn restart_machine(&self, choose: &mut dyn FnMut(usize) -> usize) {
         let mut state = self.state.lock();
         state.powered_off = false;
@@ -145,7 +146,8 @@ impl SimulatedDisk {
         state.free_files();
     }
 
-    /// Kills all processes, like `kill -9`. Locks are released and files closed, but no data is lost.
+    /// Kills all processes, like `kill -9`. Locks are released and files closed, but no data is
+    /// lost.
     pub fn kill_processes(&self) {
         self.state.lock().kill_all_processes();
     }
@@ -183,7 +185,14 @@ impl SimulatedDisk {
         let file = state.next_file;
         state.next_file += 1;
         let durable_length = content.len();
-        state.files.insert(file, FileState { content, durable_length, ..FileState::default() });
+        state.files.insert(
+            file,
+            FileState {
+                content,
+                durable_length,
+                ..FileState::default()
+            },
+        );
         state.names.insert(path.to_owned(), file);
         state.durable_names.insert(path.to_owned(), file);
     }
@@ -263,7 +272,10 @@ impl State {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.files.values().map(|file| file.content.len() as u64).sum()
+        self.files
+            .values()
+            .map(|file| file.content.len() as u64)
+            .sum()
     }
 }
 
@@ -282,10 +294,10 @@ impl FileState {
         }
         for sector in offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
             let before = self.sector(sector);
-            let unsynced = self
-                .unsynced
-                .entry(sector)
-                .or_insert(UnsyncedSector { versions: Vec::new(), dirty: true });
+            let unsynced = self.unsynced.entry(sector).or_insert(UnsyncedSector {
+                versions: Vec::new(),
+                dirty: true,
+            });
             unsynced.versions.push(before);
             unsynced.dirty = true;
         }
@@ -362,7 +374,10 @@ impl Disk for SimulatedDisk {
         let file = state.next_file;
         state.next_file += 1;
         state.files.insert(file, FileState::default());
-        state.change_directory_entry(DirEntryChange::Create { path: path.to_owned(), file })?;
+        state.change_directory_entry(DirEntryChange::Create {
+            path: path.to_owned(),
+            file,
+        })?;
         Ok(state.handle(&self.state, file))
     }
 
@@ -384,7 +399,9 @@ impl Disk for SimulatedDisk {
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change_directory_entry(DirEntryChange::Remove { path: path.to_owned() })
+        state.change_directory_entry(DirEntryChange::Remove {
+            path: path.to_owned(),
+        })
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
@@ -415,7 +432,11 @@ impl Disk for SimulatedDisk {
         }
         let generation = state.generation;
         state.locks.insert(path.to_owned(), generation);
-        Ok(Box::new(SimulatedLock { state: self.state.clone(), path: path.to_owned(), generation }))
+        Ok(Box::new(SimulatedLock {
+            state: self.state.clone(),
+            path: path.to_owned(),
+            generation,
+        }))
     }
 }
 
@@ -447,7 +468,9 @@ impl SimulatedFile {
     fn check_alive(&self, state: &State) -> io::Result<()> {
         state.check_power()?;
         if state.generation != self.generation {
-            return Err(io::Error::other("the process that opened this file was killed"));
+            return Err(io::Error::other(
+                "the process that opened this file was killed",
+            ));
         }
         Ok(())
     }
@@ -469,8 +492,9 @@ impl DiskFile for SimulatedFile {
         }
         let offset = offset as usize;
         let content = &state.files[&self.file].content;
-        let bytes =
-            content.get(offset..offset + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let bytes = content
+            .get(offset..offset + buffer.len())
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.copy_from_slice(bytes);
         Ok(())
     }

@@ -1,8 +1,9 @@
 //! A redundant record of where the log ends.
 //!
-//! If the disk loses the log's last write after syncing it, the segment looks as if that write had merely been torn. So
-//! after each sync, and before acknowledging anything, the writer records the position in the `end` file. That file is
-//! not synced: it may lag behind the log, but is never ahead of an intact log.
+//! If the disk loses the log's last write after syncing it, the segment looks as if that write had
+//! merely been torn. So after each sync, and before acknowledging anything, the writer records the
+//! position in the `end` file. That file is not synced: it may lag behind the log, but is never
+//! ahead of an intact log.
 //!
 //! ```text
 //! offset  0  segment   u64   sequence number
@@ -29,7 +30,8 @@ pub(crate) type SegmentOffset = (u64, u64);
 pub(crate) struct SyncedEnd {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
-    /// Whether the recorded position is past the end of the log, which means that synced data was lost.
+    /// Whether the recorded position is past the end of the log, which means that synced data was
+    /// lost.
     pub is_ahead: bool,
 }
 
@@ -38,7 +40,10 @@ impl SyncedEnd {
     pub fn read(directory: &LogDirectory) -> Result<Option<SegmentOffset>, LogError> {
         let path = directory.file_path(SYNCED_END_NAME);
         let mut bytes = [0; FILE_BYTES];
-        if let Err(error) = directory.disk.open(&path).and_then(|file| file.read_at(&mut bytes, 0))
+        if let Err(error) = directory
+            .disk
+            .open(&path)
+            .and_then(|file| file.read_at(&mut bytes, 0))
         {
             return match error.kind() {
                 io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => Ok(None),
@@ -52,17 +57,28 @@ impl SyncedEnd {
     pub fn open(directory: &LogDirectory, end: SegmentOffset) -> Result<Self, LogError> {
         let is_ahead = Self::read(directory)? > Some(end);
         let path = directory.file_path(SYNCED_END_NAME);
-        let file = directory.disk.open(&path).or_else(|error| match error.kind() {
-            io::ErrorKind::NotFound => directory.disk.create(&path),
-            _ => Err(error),
-        });
+        let file = directory
+            .disk
+            .open(&path)
+            .or_else(|error| match error.kind() {
+                io::ErrorKind::NotFound => directory.disk.create(&path),
+                _ => Err(error),
+            });
         let file = file.map_err(LogError::io("create", &path))?;
-        let mut synced_end = Self { file, path, is_ahead };
+        let mut synced_end = Self {
+            file,
+            path,
+            is_ahead,
+        };
         if is_ahead {
             // A power failure must not destroy the only evidence of the loss.
-            synced_end.file.sync_data().map_err(LogError::io("sync", &synced_end.path))?;
+            synced_end
+                .file
+                .sync_data()
+                .map_err(LogError::io("sync", &synced_end.path))?;
         } else {
-            // The log is durable up to `end`. This write allocates the block, so later ones work on a full disk.
+            // The log is durable up to `end`. This write allocates the block, so later ones work on
+            // a full disk.
             synced_end.write(end)?;
         }
         Ok(synced_end)
@@ -75,11 +91,16 @@ impl SyncedEnd {
         bytes[8..16].copy_from_slice(&end.1.to_le_bytes());
         let checksum = crc32c::crc32c(&bytes[..16]);
         bytes[16..].copy_from_slice(&checksum.to_le_bytes());
-        self.file.write_at(&bytes, 0).map_err(LogError::io("write", &self.path))?;
-        // If the old position was past the end of the log, `RaftLog::has_lost_tail` has already reported the loss.
-        // Sync, so that a power failure cannot restore that position and cause a second report.
+        self.file
+            .write_at(&bytes, 0)
+            .map_err(LogError::io("write", &self.path))?;
+        // If the old position was past the end of the log, `RaftLog::has_lost_tail` has already
+        // reported the loss. Sync, so that a power failure cannot restore that position and
+        // cause a second report.
         if std::mem::take(&mut self.is_ahead) {
-            self.file.sync_data().map_err(LogError::io("sync", &self.path))?;
+            self.file
+                .sync_data()
+                .map_err(LogError::io("sync", &self.path))?;
         }
         Ok(())
     }

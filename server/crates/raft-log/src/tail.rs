@@ -49,7 +49,14 @@ impl Tail {
         identity: LogIdentity,
         after: LogPosition,
     ) -> Result<Option<Self>, LogError> {
-        match read_tail(&LogDirectory { disk, path: path.to_owned(), identity }, after) {
+        match read_tail(
+            &LogDirectory {
+                disk,
+                path: path.to_owned(),
+                identity,
+            },
+            after,
+        ) {
             Err(error) if error.is_corruption() => Ok(None),
             result => result,
         }
@@ -70,30 +77,44 @@ impl Tail {
         path: &Path,
         identity: LogIdentity,
     ) -> Result<(), LogError> {
-        let directory = LogDirectory { disk, path: path.to_owned(), identity };
+        let directory = LogDirectory {
+            disk,
+            path: path.to_owned(),
+            identity,
+        };
         let _lock = directory.lock()?;
 
         let sequence = self.sequence + 2;
         let temporary = directory.file_path(UNFINISHED_SPARE_NAME);
         let bytes = self.encode(identity, sequence)?;
-        let file = directory.disk.create(&temporary).map_err(LogError::io("create", &temporary))?;
+        let file = directory
+            .disk
+            .create(&temporary)
+            .map_err(LogError::io("create", &temporary))?;
         if let Err(error) = file.write_at(&bytes, 0).and_then(|()| file.sync_data()) {
             // Do not leave a partial file on a full disk. Report the original error.
             let _ = directory.disk.remove(&temporary);
             return Err(LogError::io("write", &temporary)(error));
         }
 
-        let renamed = directory.disk.rename(&temporary, &directory.segment_path(sequence));
+        let renamed = directory
+            .disk
+            .rename(&temporary, &directory.segment_path(sequence));
         renamed.map_err(LogError::io("rename", &temporary))?;
         directory.sync()
     }
 
     fn encode(&self, identity: LogIdentity, sequence: u64) -> Result<Vec<u8>, LogError> {
-        let entry_bytes: u64 =
-            self.entries.iter().map(|entry| entry_record_bytes(entry.payload.len())).sum();
+        let entry_bytes: u64 = self
+            .entries
+            .iter()
+            .map(|entry| entry_record_bytes(entry.payload.len()))
+            .sum();
         let segment_bytes = (entry_bytes + 2 * FIRST_WRITE_BYTES as u64).next_multiple_of(4096);
         if segment_bytes > u64::from(u32::MAX) {
-            return Err(LogError::InvalidOptions { reason: "the unapplied entries exceed 4 GiB" });
+            return Err(LogError::InvalidOptions {
+                reason: "the unapplied entries exceed 4 GiB",
+            });
         }
 
         let header = SegmentHeader {
@@ -104,16 +125,25 @@ impl Tail {
             first_group: 1,
             segment_bytes,
         };
-        let framing =
-            RecordFraming { seed: sequence as u32, group: 1, group_start: HEADER_BYTES as u32 };
+        let framing = RecordFraming {
+            seed: sequence as u32,
+            group: 1,
+            group_start: HEADER_BYTES as u32,
+        };
         let mut bytes = header.encode().to_vec();
         if let Some(vote) = &self.vote {
             framing.put(&mut bytes, RecordKind::Vote, [vote, &[]]);
         }
         framing.put_position(&mut bytes, RecordKind::Purge, Some(self.after));
         // Entries of an older term are a deposed leader's, and the snapshot has overwritten them.
-        if self.entries.first().is_some_and(|first| first.term >= self.after.term) {
-            self.entries.iter().for_each(|entry| framing.put_entry(&mut bytes, entry));
+        if self
+            .entries
+            .first()
+            .is_some_and(|first| first.term >= self.after.term)
+        {
+            self.entries
+                .iter()
+                .for_each(|entry| framing.put_entry(&mut bytes, entry));
         }
         bytes.resize(segment_bytes as usize, 0);
         Ok(bytes)
@@ -131,8 +161,17 @@ fn read_tail(directory: &LogDirectory, after: LogPosition) -> Result<Option<Tail
         _ => 0,
     };
 
-    let tail = Tail { after, entries: Vec::new(), vote: None, may_lack_vote: true, sequence };
-    let mut scan = Scan { tail, is_complete: false };
+    let tail = Tail {
+        after,
+        entries: Vec::new(),
+        vote: None,
+        may_lack_vote: true,
+        sequence,
+    };
+    let mut scan = Scan {
+        tail,
+        is_complete: false,
+    };
     for (position, (segment, header)) in segments.iter().enumerate() {
         let successor = segments.get(position + 1).map(|(_, header)| header);
         let end = successor.map_or(synced_end, |successor| successor.previous_end);
@@ -146,20 +185,39 @@ fn read_tail(directory: &LogDirectory, after: LogPosition) -> Result<Option<Tail
 
 /// The segments after the last one that is missing or has a damaged header, oldest first.
 fn newest_segments(directory: &LogDirectory) -> Result<Vec<(Segment, SegmentHeader)>, LogError> {
-    let names =
-        directory.disk.list(&directory.path).map_err(LogError::io("list", &directory.path))?;
-    let sequences: Vec<u64> = names.iter().filter_map(|name| parse_segment_name(name)).collect();
+    let names = directory
+        .disk
+        .list(&directory.path)
+        .map_err(LogError::io("list", &directory.path))?;
+    let sequences: Vec<u64> = names
+        .iter()
+        .filter_map(|name| parse_segment_name(name))
+        .collect();
     let newest = sequences.iter().copied().max().unwrap_or(0);
 
     let mut segments = Vec::new();
-    for sequence in (1..=newest).rev().take_while(|sequence| sequences.contains(sequence)) {
+    for sequence in (1..=newest)
+        .rev()
+        .take_while(|sequence| sequences.contains(sequence))
+    {
         let path = directory.segment_path(sequence);
-        let file = directory.disk.open(&path).map_err(LogError::io("open", &path))?;
+        let file = directory
+            .disk
+            .open(&path)
+            .map_err(LogError::io("open", &path))?;
         let header = match SegmentHeader::read(&*file, &path, sequence, directory.identity) {
             Err(error) if error.is_corruption() => break,
             header => header?,
         };
-        segments.push((Segment { sequence, path, file, bytes: header.segment_bytes }, header));
+        segments.push((
+            Segment {
+                sequence,
+                path,
+                file,
+                bytes: header.segment_bytes,
+            },
+            header,
+        ));
     }
     segments.reverse();
     Ok(segments)
@@ -195,7 +253,8 @@ impl Scan {
             if let Some((record, payload)) = record.filter(|(record, _)| {
                 offset < end || record.continues_log(offset, group, group_start)
             }) {
-                self.replay(record.kind, payload).ok_or_else(|| damaged(offset))?;
+                self.replay(record.kind, payload)
+                    .ok_or_else(|| damaged(offset))?;
                 (group, group_start) = (record.group, record.group_start.into());
                 offset += record.record_bytes();
                 continue;
@@ -213,9 +272,14 @@ impl Scan {
                 }
                 return Ok(());
             }
-            let (found, _) = next.filter(|(found, _)| *found < end).ok_or(damaged(offset))?;
+            let (found, _) = next
+                .filter(|(found, _)| *found < end)
+                .ok_or(damaged(offset))?;
             let mut bytes = [0; RECORD_HEADER_BYTES];
-            segment.file.read_at(&mut bytes, offset).map_err(read_error)?;
+            segment
+                .file
+                .read_at(&mut bytes, offset)
+                .map_err(read_error)?;
             // One flipped bit cannot turn a vote into either of these kinds.
             let is_one_other_record = RecordHeader::parse(&bytes).is_some_and(|record| {
                 matches!(record.kind, RecordKind::Entry | RecordKind::Committed)
@@ -249,7 +313,11 @@ impl Scan {
                 self.truncate(index.0);
                 if self.is_complete && index > self.tail.after.index {
                     let payload = Bytes::copy_from_slice(&payload[ENTRY_PREFIX_BYTES..]);
-                    self.tail.entries.push(LogEntry { index, term, payload });
+                    self.tail.entries.push(LogEntry {
+                        index,
+                        term,
+                        payload,
+                    });
                 }
             }
             RecordKind::Vote => {

@@ -21,7 +21,10 @@ pub struct LogEntry {
 impl LogEntry {
     /// Term and index of the entry.
     pub fn position(&self) -> LogPosition {
-        LogPosition { term: self.term, index: self.index }
+        LogPosition {
+            term: self.term,
+            index: self.index,
+        }
     }
 }
 
@@ -75,11 +78,12 @@ pub(crate) fn is_valid_next_index(last: Option<LogPosition>, index: u64) -> bool
     }
 }
 
-/// Called exactly once: with `Ok` when this and all earlier requests are durable, or with `Err` if the request is
-/// invalid or the log has failed.
+/// Called exactly once: with `Ok` when this and all earlier requests are durable, or with `Err` if
+/// the request is invalid or the log has failed.
 ///
-/// The callback runs on the writer thread, or on the caller's thread if writes are inline or the request is rejected
-/// immediately. It must be quick. If it panics on the writer thread, all later requests fail.
+/// The callback runs on the writer thread, or on the caller's thread if writes are inline or the
+/// request is rejected immediately. It must be quick. If it panics on the writer thread, all later
+/// requests fail.
 pub type Completion = Box<dyn FnOnce(std::io::Result<()>) + Send>;
 
 /// The member that owns a log. Opening another member's log fails.
@@ -95,13 +99,15 @@ pub struct LogIdentity {
 ///
 /// They run on the writer thread between writes, so they must be quick.
 pub trait Observer: Send + Sync {
-    /// Reports one group commit's write: its size including framing, its record count and its latency (etcd:
-    /// `etcd_disk_wal_write_duration_seconds`, `etcd_disk_wal_write_bytes_total`).
+    /// Reports one group commit's write: its size including framing, its record count and its
+    /// latency (etcd: `etcd_disk_wal_write_duration_seconds`,
+    /// `etcd_disk_wal_write_bytes_total`).
     fn on_write(&self, bytes: u64, records: u64, duration: Duration) {
         let _ = (bytes, records, duration);
     }
 
-    /// Reports the latency of a successful `fdatasync` (etcd: `etcd_disk_wal_fsync_duration_seconds`).
+    /// Reports the latency of a successful `fdatasync` (etcd:
+    /// `etcd_disk_wal_fsync_duration_seconds`).
     fn on_sync(&self, duration: Duration) {
         let _ = duration;
     }
@@ -113,19 +119,22 @@ pub trait Observer: Send + Sync {
 /// Log options.
 #[derive(Clone)]
 pub struct LogOptions {
-    /// Segment size in bytes; default 64 MiB, as in etcd. Must be at least [`LogOptions::SEGMENT_BYTES_MIN`], below 4
-    /// GiB, and a multiple of 512. It may change across restarts. An oversized entry gets a larger segment.
+    /// Segment size in bytes; default 64 MiB, as in etcd. Must be at least
+    /// [`LogOptions::SEGMENT_BYTES_MIN`], below 4 GiB, and a multiple of 512. It may change
+    /// across restarts. An oversized entry gets a larger segment.
     pub segment_bytes: u64,
-    /// Cache size for written entries, counting payloads plus a fixed overhead per entry. The default of 8 MiB is
-    /// enough for the apply loop and up-to-date followers. With 0, only unwritten entries are cached.
+    /// Cache size for written entries, counting payloads plus a fixed overhead per entry. The
+    /// default of 8 MiB is enough for the apply loop and up-to-date followers. With 0, only
+    /// unwritten entries are cached.
     pub cache_bytes: usize,
     /// Maximum bytes queued for writing; default 512 MiB.
     ///
-    /// The log never blocks its caller, so exceeding this limit puts the log in a permanent error state: a disk this
-    /// far behind has stopped working. Callers should apply backpressure well below the limit, using
-    /// [`RaftLog::queued_bytes`](crate::RaftLog::queued_bytes).
+    /// The log never blocks its caller, so exceeding this limit puts the log in a permanent error
+    /// state: a disk this far behind has stopped working. Callers should apply backpressure
+    /// well below the limit, using [`RaftLog::queued_bytes`](crate::RaftLog::queued_bytes).
     pub queue_bytes_max: usize,
-    /// Skips fsync on appends, for tests only; default false. A machine crash can then lose acknowledged data.
+    /// Skips fsync on appends, for tests only; default false. A machine crash can then lose
+    /// acknowledged data.
     pub unsafe_no_sync: bool,
     /// Metrics hooks; default none.
     pub observer: Option<Arc<dyn Observer>>,
@@ -150,7 +159,13 @@ impl Default for LogOptions {
 
 impl fmt::Debug for LogOptions {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { segment_bytes, cache_bytes, queue_bytes_max, unsafe_no_sync, observer } = self;
+        let Self {
+            segment_bytes,
+            cache_bytes,
+            queue_bytes_max,
+            unsafe_no_sync,
+            observer,
+        } = self;
         formatter
             .debug_struct("LogOptions")
             .field("segment_bytes", segment_bytes)

@@ -25,7 +25,8 @@ use crate::shared::{Failure, Operation, Request, Shared};
 use crate::synced_end::SyncedEnd;
 use crate::types::{Completion, LogEntry, LogPosition, next_index};
 
-/// Flush once the buffer reaches this size, even if more is queued. This bounds memory and completion latency.
+/// Flush once the buffer reaches this size, even if more is queued. This bounds memory and
+/// completion latency.
 const GROUP_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The buffer shrinks back to this size after a large entry.
@@ -98,8 +99,8 @@ struct SpareSegmentThread {
     thread: JoinHandle<Result<(), LogError>>,
 }
 
-/// A segment is at most this many times as large as the previous one, so that a slow disk can finish zeroing the next
-/// segment before the active segment is full.
+/// A segment is at most this many times as large as the previous one, so that a slow disk can
+/// finish zeroing the next segment before the active segment is full.
 const SEGMENT_GROWTH: u64 = 4;
 
 /// The writer thread's main loop. It shares the writer with callers that write inline.
@@ -202,7 +203,10 @@ impl Writer {
         match self.write_operations() {
             Ok(()) => Step::Worked,
             Err(error) => {
-                self.fail(Failure { kind: error.kind(), message: error.full_message() });
+                self.fail(Failure {
+                    kind: error.kind(),
+                    message: error.full_message(),
+                });
                 Step::Failed
             }
         }
@@ -222,7 +226,10 @@ impl Writer {
             && self.dirty
             && let Err(error) = self.sync()
         {
-            self.fail(Failure { kind: error.kind(), message: error.full_message() });
+            self.fail(Failure {
+                kind: error.kind(),
+                message: error.full_message(),
+            });
         }
     }
 
@@ -239,7 +246,10 @@ impl Writer {
         tracing::error!("{}", failure.message);
         let failure = {
             let mut inner = self.shared.inner.lock();
-            inner.failure.get_or_insert_with(|| Arc::new(failure)).clone()
+            inner
+                .failure
+                .get_or_insert_with(|| Arc::new(failure))
+                .clone()
         };
         self.complete_with_failure(&failure);
     }
@@ -264,7 +274,12 @@ impl Writer {
 
     fn write_operations(&mut self) -> Result<(), LogError> {
         while let Some(operation) = self.operations.pop_front() {
-            let Operation { request_seq, request, done, bytes } = operation;
+            let Operation {
+                request_seq,
+                request,
+                done,
+                bytes,
+            } = operation;
             if let Err(error) = self.encode(&request) {
                 self.completions.extend(done);
                 return Err(error);
@@ -284,7 +299,8 @@ impl Writer {
             Request::Append(entries) => entries.iter().try_for_each(|entry| self.put_entry(entry)),
             Request::Vote(vote) => {
                 self.rotate_if_full(record_bytes(vote.len()))?;
-                self.framing().put(&mut self.buffer, RecordKind::Vote, [vote, &[]]);
+                self.framing()
+                    .put(&mut self.buffer, RecordKind::Vote, [vote, &[]]);
                 self.must_sync = true;
                 self.vote = Some(vote.clone());
                 self.records += 1;
@@ -300,7 +316,9 @@ impl Writer {
                 self.must_sync = true;
                 self.next = next_index(*last_kept);
                 self.spacing.force();
-                self.index_changes.push(IndexChange::Truncate { next: self.next.unwrap_or(0) });
+                self.index_changes.push(IndexChange::Truncate {
+                    next: self.next.unwrap_or(0),
+                });
                 Ok(())
             }
             Request::Purge(up_to) => {
@@ -314,7 +332,8 @@ impl Writer {
                     self.next = Some(first);
                     self.spacing.force();
                 }
-                self.index_changes.push(IndexChange::Purge { first, empties_log });
+                self.index_changes
+                    .push(IndexChange::Purge { first, empties_log });
                 Ok(())
             }
             Request::AbandonSegments(sequence) => self.abandon_segments(*sequence),
@@ -375,7 +394,8 @@ impl Writer {
         position: Option<LogPosition>,
     ) -> Result<(), LogError> {
         self.rotate_if_full(entry_record_bytes(0))?;
-        self.framing().put_position(&mut self.buffer, kind, position);
+        self.framing()
+            .put_position(&mut self.buffer, kind, position);
         self.records += 1;
         Ok(())
     }
@@ -441,12 +461,16 @@ impl Writer {
             match change {
                 IndexChange::Point(point) => inner.index.push(point),
                 IndexChange::Truncate { next } => inner.index.truncate(next),
-                IndexChange::Purge { empties_log: true, .. } => inner.index.clear(),
+                IndexChange::Purge {
+                    empties_log: true, ..
+                } => inner.index.clear(),
                 IndexChange::Purge { first, .. } => inner.index.purge(first),
             }
         }
         inner.cache.mark_written(self.written_request_seq);
-        self.shared.queued_bytes.fetch_sub(self.written_bytes, Ordering::Relaxed);
+        self.shared
+            .queued_bytes
+            .fetch_sub(self.written_bytes, Ordering::Relaxed);
         self.written_bytes = 0;
     }
 
@@ -454,7 +478,10 @@ impl Writer {
     fn sync(&mut self) -> Result<(), LogError> {
         if !self.shared.options.unsafe_no_sync {
             let started = Instant::now();
-            self.segment.file.sync_data().map_err(LogError::io("sync", &self.segment.path))?;
+            self.segment
+                .file
+                .sync_data()
+                .map_err(LogError::io("sync", &self.segment.path))?;
             if let Some(observer) = &self.shared.options.observer {
                 observer.on_sync(started.elapsed());
             }
@@ -471,13 +498,17 @@ impl Writer {
 
     /// Starts the next segment, large enough for a record of this size.
     fn start_segment(&mut self, record_bytes: u64) -> Result<(), LogError> {
-        // The new header records where this segment ends, so sync any trailing `Committed` records first.
+        // The new header records where this segment ends, so sync any trailing `Committed` records
+        // first.
         if self.dirty {
             self.sync()?;
         }
         self.join_spare_thread(true);
         // Do not overwrite a recycled file until its rename is durable.
-        let has_recycled = self.removal.as_ref().is_some_and(|removal| removal.has_recycled);
+        let has_recycled = self
+            .removal
+            .as_ref()
+            .is_some_and(|removal| removal.has_recycled);
         self.finish_removal(has_recycled)?;
         let min_bytes = (FIRST_WRITE_BYTES as u64 + record_bytes).next_multiple_of(4096);
         let header = SegmentHeader {
@@ -489,14 +520,18 @@ impl Writer {
             segment_bytes: self.next_segment_bytes().max(min_bytes),
         };
         let records = self.encode_state(&header);
-        self.segment = self.directory.start_segment(&header, &records, self.spare_ready)?;
+        self.segment = self
+            .directory
+            .start_segment(&header, &records, self.spare_ready)?;
         self.spare_ready = false;
         self.offset = HEADER_BYTES + records.len() as u64;
         self.group += 1;
         self.group_start = self.offset;
         self.spacing.force();
         let mut inner = self.shared.inner.lock();
-        inner.segments.insert(self.segment.sequence, self.segment.clone());
+        inner
+            .segments
+            .insert(self.segment.sequence, self.segment.clone());
         drop(inner);
         if let Some(observer) = &self.shared.options.observer {
             observer.on_new_segment();
@@ -509,7 +544,8 @@ impl Writer {
         bytes_max.min(SEGMENT_GROWTH * self.segment.bytes)
     }
 
-    /// Encodes the vote and the purge and commit positions for a new segment, so that older segments can be deleted.
+    /// Encodes the vote and the purge and commit positions for a new segment, so that older
+    /// segments can be deleted.
     fn encode_state(&self, header: &SegmentHeader) -> Vec<u8> {
         let framing = RecordFraming {
             seed: header.sequence as u32,
@@ -529,8 +565,8 @@ impl Writer {
         records
     }
 
-    /// Removes fully purged segments, oldest first, and recycles one as the spare. Postpones this work to a later write
-    /// if the previous removal is not durable yet.
+    /// Removes fully purged segments, oldest first, and recycles one as the spare. Postpones this
+    /// work to a later write if the previous removal is not durable yet.
     fn retire_segments(&mut self) -> Result<(), LogError> {
         if !self.finish_removal(false)? {
             self.must_retire = true;
@@ -543,7 +579,9 @@ impl Writer {
                 None => self.segment.sequence,
             };
             let retained = inner.segments.split_off(&oldest_live_segment);
-            std::mem::replace(&mut inner.segments, retained).into_values().collect()
+            std::mem::replace(&mut inner.segments, retained)
+                .into_values()
+                .collect()
         };
         if retired.is_empty() {
             return Ok(());
@@ -569,18 +607,24 @@ impl Writer {
         if !self.background_threads {
             return self.directory.sync();
         }
-        // Syncing the directory and freeing the files would each delay the next write by about 10 ms.
+        // Syncing the directory and freeing the files would each delay the next write by about 10
+        // ms.
         let directory = self.directory.clone();
         let (sender, sync_result) = mpsc::sync_channel(1);
-        let remover = thread::Builder::new().name("raft-log-remove".to_owned()).spawn(move || {
-            // The receiver is gone if the log has been closed.
-            let _ = sender.send(directory.sync());
-            // Closing the files frees their space.
-            drop(unlinked_segments);
-        });
+        let remover = thread::Builder::new()
+            .name("raft-log-remove".to_owned())
+            .spawn(move || {
+                // The receiver is gone if the log has been closed.
+                let _ = sender.send(directory.sync());
+                // Closing the files frees their space.
+                drop(unlinked_segments);
+            });
         match remover {
             Ok(_) => {
-                self.removal = Some(SegmentRemoval { sync_result, has_recycled });
+                self.removal = Some(SegmentRemoval {
+                    sync_result,
+                    has_recycled,
+                });
                 Ok(())
             }
             Err(error) => {
@@ -609,7 +653,8 @@ impl Writer {
         Ok(true)
     }
 
-    /// Starts zeroing the next segment once the active one is half full, so that a small log needs only one file.
+    /// Starts zeroing the next segment once the active one is half full, so that a small log needs
+    /// only one file.
     fn prepare_spare(&mut self) {
         let is_needed = self.background_threads
             && !self.spare_ready
@@ -636,9 +681,13 @@ impl Writer {
         }
     }
 
-    /// Joins the thread that zeroes the spare segment, if it has finished. With `wait`, blocks until it finishes.
+    /// Joins the thread that zeroes the spare segment, if it has finished. With `wait`, blocks
+    /// until it finishes.
     fn join_spare_thread(&mut self, wait: bool) {
-        if let Some(spare) = self.spare_thread.take_if(|spare| wait || spare.thread.is_finished()) {
+        if let Some(spare) = self
+            .spare_thread
+            .take_if(|spare| wait || spare.thread.is_finished())
+        {
             match spare.thread.join() {
                 Ok(Ok(())) => self.spare_ready = true,
                 // Not fatal yet: the next rotation retries.

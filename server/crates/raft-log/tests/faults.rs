@@ -49,7 +49,11 @@ fn ignore_result() -> Completion {
 }
 
 fn entry(index: u64, bytes: usize) -> LogEntry {
-    LogEntry { index: LogIndex(index), term: Term(1), payload: vec![index as u8; bytes].into() }
+    LogEntry {
+        index: LogIndex(index),
+        term: Term(1),
+        payload: vec![index as u8; bytes].into(),
+    }
 }
 
 fn position(index: u64) -> LogPosition {
@@ -60,13 +64,17 @@ fn segment_path(sequence: u64) -> PathBuf {
     log_directory().join(format!("{sequence:016x}.seg"))
 }
 
-/// Writes a log of a few segments that ends with a commit hint: the record that `save_committed` writes.
+/// Writes a log of a few segments that ends with a commit hint: the record that `save_committed`
+/// writes.
 fn disk_with_log(entries: u64) -> (SimulatedDisk, Model) {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     log.save_vote(Bytes::from_static(b"vote"), ignore_result());
     for index in 0..entries {
-        log.append(vec![entry(index, 50 + index as usize % 100)], ignore_result());
+        log.append(
+            vec![entry(index, 50 + index as usize % 100)],
+            ignore_result(),
+        );
     }
     log.save_committed(position(entries - 1));
     let model = Model::from_log(&log);
@@ -102,7 +110,8 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
         let path = segment_path(sequence);
         let content = disk.content(&path).unwrap();
         let offsets = record_offsets(&content);
-        // Leave the final commit hint intact: recovery needs it to tell corruption from a torn write.
+        // Leave the final commit hint intact: recovery needs it to tell corruption from a torn
+        // write.
         let end = if sequence == segments {
             offsets[offsets.len() - 2]
         } else {
@@ -117,7 +126,10 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
             "the message names the file: {message}"
         );
         if offset >= 128 {
-            assert!(message.contains("replace this member, or restore a snapshot"), "{message}");
+            assert!(
+                message.contains("replace this member, or restore a snapshot"),
+                "{message}"
+            );
         }
         disk.flip_bit(&path, offset, bit);
         assert_eq!(Model::from_log(&open(&disk).unwrap()), model);
@@ -128,20 +140,24 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
 fn damage_at_the_very_end_is_truncated_as_a_torn_write() {
     let (disk, model) = disk_with_log(10);
     let offsets = record_offsets(&disk.content(&segment_path(1)).unwrap());
-    // Corrupt both the last entry and the commit hint after it, which would prove that the entry had been synced.
+    // Corrupt both the last entry and the commit hint after it, which would prove that the entry
+    // had been synced.
     for offset in &offsets[offsets.len() - 3..offsets.len() - 1] {
         disk.flip_bit(&segment_path(1), *offset as u64, 0);
     }
     let log = open(&disk).unwrap();
     assert_eq!(log.state().last, Some(position(8)));
     assert_eq!(log.state().vote, model.vote);
-    assert_eq!(submit_and_wait(|done| log.append(vec![entry(9, 5)], done)).ok(), Some(()));
+    assert_eq!(
+        submit_and_wait(|done| log.append(vec![entry(9, 5)], done)).ok(),
+        Some(())
+    );
 }
 
 #[test]
 fn records_left_by_a_torn_write_are_never_replayed() {
-    // All records have the same length, so the remains of the torn write line up with the new end of the log, with
-    // matching indexes.
+    // All records have the same length, so the remains of the torn write line up with the new end
+    // of the log, with matching indexes.
     for lost_sectors in 1..6 {
         let disk = SimulatedDisk::new();
         let log =
@@ -150,20 +166,31 @@ fn records_left_by_a_torn_write_are_never_replayed() {
         log.append(vec![entry(0, 1000)], ignore_result());
         log.step();
         disk.lose_power_at_operation(2);
-        log.append((1..9).map(|index| entry(index, 1000)).collect(), ignore_result());
+        log.append(
+            (1..9).map(|index| entry(index, 1000)).collect(),
+            ignore_result(),
+        );
         log.step();
         assert!(!disk.has_power(), "power failed between write and sync");
         let mut sector = 0;
         disk.restart_machine(&mut |choices| {
             // The first call selects the surviving directory operations, not a sector.
             sector += 1;
-            if sector <= 1 + lost_sectors { 0 } else { choices - 1 }
+            if sector <= 1 + lost_sectors {
+                0
+            } else {
+                choices - 1
+            }
         });
         let log = open(&disk).unwrap();
         let mut model = Model::from_log(&log);
         assert!(model.entries.len() <= 3, "the torn write is truncated");
         let payload = vec![0xff; 1000].into();
-        let next = LogEntry { index: LogIndex(model.next_index()), term: Term(2), payload };
+        let next = LogEntry {
+            index: LogIndex(model.next_index()),
+            term: Term(2),
+            payload,
+        };
         submit_and_wait(|done| log.append(vec![next.clone()], done)).unwrap();
         model.last = Some(next.position());
         model.entries.insert(next.index.0, next);
@@ -204,13 +231,22 @@ fn a_missing_segment_is_detected() {
 #[test]
 fn a_truncated_file_is_detected() {
     let (disk, _) = disk_with_log(10);
-    for length in [0, 100, 128, 1000, LogOptions::SEGMENT_BYTES_MIN as usize - 1] {
+    for length in [
+        0,
+        100,
+        128,
+        1000,
+        LogOptions::SEGMENT_BYTES_MIN as usize - 1,
+    ] {
         let copy = SimulatedDisk::new();
         let mut content = disk.content(&segment_path(1)).unwrap();
         content.truncate(length);
         copy.write_file(&segment_path(1), content);
         let message = error_message(open(&copy));
-        assert!(message.contains("truncated") || message.contains("shorter"), "{message}");
+        assert!(
+            message.contains("truncated") || message.contains("shorter"),
+            "{message}"
+        );
     }
 }
 
@@ -229,7 +265,10 @@ fn foreign_files_are_rejected() {
     assert!(error_message(open(&disk)).contains("the header is damaged"));
 
     let disk = SimulatedDisk::new();
-    disk.write_file(&log_directory().join("0000000000000000-0000000000000000.wal"), vec![1; 10]);
+    disk.write_file(
+        &log_directory().join("0000000000000000-0000000000000000.wal"),
+        vec![1; 10],
+    );
     assert!(error_message(open(&disk)).contains("empty directory"));
 }
 
@@ -251,12 +290,18 @@ fn a_newer_format_is_rejected() {
 #[test]
 fn the_log_of_another_member_or_cluster_is_rejected() {
     let (disk, _) = disk_with_log(10);
-    let other_member = LogIdentity { member_id: MemberId(0xbad), ..IDENTITY };
+    let other_member = LogIdentity {
+        member_id: MemberId(0xbad),
+        ..IDENTITY
+    };
     assert_eq!(
         error_message(open_as(&disk, other_member)),
         "raft log: /member/raft/0000000000000001.seg belongs to member a2, but this is member bad; check the data directory and the cluster settings"
     );
-    let other_cluster = LogIdentity { cluster_id: 0xbad, ..IDENTITY };
+    let other_cluster = LogIdentity {
+        cluster_id: 0xbad,
+        ..IDENTITY
+    };
     assert!(error_message(open_as(&disk, other_cluster)).contains("belongs to cluster c1"));
 }
 
@@ -281,12 +326,18 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
     }
     let failure = failure.expect("the disk fills up");
     assert_eq!(failure.kind(), io::ErrorKind::StorageFull);
-    assert!(failure.to_string().contains("the disk is full"), "{failure}");
+    assert!(
+        failure.to_string().contains("the disk is full"),
+        "{failure}"
+    );
     // The first error is permanent, for reads too.
     disk.set_capacity(None);
     let later_error = submit_and_wait(|done| log.save_vote(Bytes::new(), done)).unwrap_err();
     assert_eq!(later_error.kind(), io::ErrorKind::StorageFull);
-    assert!(matches!(log.read(LogIndex(0), LogIndex(1), 1), Err(LogError::Failed { .. })));
+    assert!(matches!(
+        log.read(LogIndex(0), LogIndex(1), 1),
+        Err(LogError::Failed { .. })
+    ));
     drop(log);
     let log = open(&disk).unwrap();
     assert_eq!(Model::from_log(&log), model);
@@ -318,10 +369,18 @@ fn a_read_only_disk_is_reported() {
 fn without_syncs_a_power_failure_loses_acknowledged_entries() {
     // Shows that the simulated disk does lose what is not synced.
     let disk = SimulatedDisk::new();
-    let options = LogOptions { unsafe_no_sync: true, ..options() };
+    let options = LogOptions {
+        unsafe_no_sync: true,
+        ..options()
+    };
     let open = || {
-        RaftLog::open_inline(Arc::new(disk.clone()), log_directory(), IDENTITY, options.clone())
-            .unwrap()
+        RaftLog::open_inline(
+            Arc::new(disk.clone()),
+            log_directory(),
+            IDENTITY,
+            options.clone(),
+        )
+        .unwrap()
     };
     let log = open();
     submit_and_wait(|done| log.append(vec![entry(0, 10)], done)).unwrap();
@@ -377,11 +436,16 @@ fn a_completion_callback_may_append_to_the_log() {
         vec![entry(0, 1)],
         Box::new(move |result| {
             result.unwrap();
-            callback_log
-                .append(vec![entry(1, 1)], Box::new(move |result| sender.send(result).unwrap()));
+            callback_log.append(
+                vec![entry(1, 1)],
+                Box::new(move |result| sender.send(result).unwrap()),
+            );
         }),
     );
-    receiver.recv_timeout(Duration::from_secs(60)).unwrap().unwrap();
+    receiver
+        .recv_timeout(Duration::from_secs(60))
+        .unwrap()
+        .unwrap();
 }
 
 #[derive(Default)]
@@ -419,14 +483,21 @@ fn group_commit_uses_one_sync() {
     assert_eq!(counts.syncs.load(Ordering::Relaxed), 1);
     log.save_committed(position(5));
     assert!(log.step());
-    assert_eq!(counts.syncs.load(Ordering::Relaxed), 1, "a commit hint must not cause a sync");
+    assert_eq!(
+        counts.syncs.load(Ordering::Relaxed),
+        1,
+        "a commit hint must not cause a sync"
+    );
     assert_eq!(log.queued_bytes(), 0);
 }
 
 #[test]
 fn queue_overflow_fails_the_log() {
     let disk = SimulatedDisk::new();
-    let options = LogOptions { queue_bytes_max: 10_000, ..options() };
+    let options = LogOptions {
+        queue_bytes_max: 10_000,
+        ..options()
+    };
     let log = RaftLog::open_stepwise(Arc::new(disk), log_directory(), IDENTITY, options).unwrap();
     let (sender, receiver) = mpsc::channel();
     for index in 0..20 {
@@ -505,8 +576,10 @@ fn arbitrary_damage_never_yields_wrong_data() {
     let failed_opens = AtomicUsize::new(0);
     with_seeds(60, |random| {
         let (disk, _) = disk_with_log(ENTRIES);
-        let segments: Vec<_> =
-            (1..).map(segment_path).take_while(|path| disk.content(path).is_some()).collect();
+        let segments: Vec<_> = (1..)
+            .map(segment_path)
+            .take_while(|path| disk.content(path).is_some())
+            .collect();
         for _ in 0..random.random_range(1..12) {
             let path = &segments[random.random_range(0..segments.len())];
             let length = disk.content(path).unwrap().len() as u64;
@@ -532,5 +605,8 @@ fn arbitrary_damage_never_yields_wrong_data() {
             }
         }
     });
-    assert!(failed_opens.load(Ordering::Relaxed) > 0, "no corruption was detected");
+    assert!(
+        failed_opens.load(Ordering::Relaxed) > 0,
+        "no corruption was detected"
+    );
 }

@@ -23,16 +23,25 @@ fn done() -> Completion {
 
 fn entry(term: u64, index: u64) -> LogEntry {
     let payload = format!("entry {index} of term {term};").repeat(10).into();
-    LogEntry { index: LogIndex(index), term: Term(term), payload }
+    LogEntry {
+        index: LogIndex(index),
+        term: Term(term),
+        payload,
+    }
 }
 
 impl Fixture {
     /// A log with the entries 0 to 2, of which the last is not known to be committed.
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
-        let identity = LogIdentity { cluster_id: 1, member_id: MemberId(2) };
-        let options =
-            LogOptions { segment_bytes: LogOptions::SEGMENT_BYTES_MIN, ..LogOptions::default() };
+        let identity = LogIdentity {
+            cluster_id: 1,
+            member_id: MemberId(2),
+        };
+        let options = LogOptions {
+            segment_bytes: LogOptions::SEGMENT_BYTES_MIN,
+            ..LogOptions::default()
+        };
         let log =
             RaftLog::open_inline(Arc::new(RealDisk), directory.path(), identity, options).unwrap();
 
@@ -53,13 +62,17 @@ impl Fixture {
 
     /// Starts a segment that has no entries.
     fn vote_until_segment(&self, sequence: u64) {
-        (0..10_000).take_while(|_| !self.segment(sequence).exists()).for_each(|_| self.vote());
+        (0..10_000)
+            .take_while(|_| !self.segment(sequence).exists())
+            .for_each(|_| self.vote());
         assert!(self.segment(sequence).exists());
     }
 
     fn corrupt(&self, entry: &LogEntry) {
         let mut bytes = fs::read(self.segment(1)).unwrap();
-        let offset = bytes.windows(entry.payload.len()).position(|found| found == entry.payload);
+        let offset = bytes
+            .windows(entry.payload.len())
+            .position(|found| found == entry.payload);
         bytes[offset.unwrap()] ^= 1;
         fs::write(self.segment(1), bytes).unwrap();
     }
@@ -77,7 +90,9 @@ fn other_records_do_not_vouch_for_a_damaged_last_entry() {
         |fixture| fixture.log.purge(entry(1, 0).position(), done()),
         |fixture| {
             fixture.log.append(vec![entry(1, 3)], done());
-            fixture.log.truncate_after(Some(entry(1, 2).position()), done());
+            fixture
+                .log
+                .truncate_after(Some(entry(1, 2).position()), done());
         },
     ];
     for (number, ending) in endings.into_iter().enumerate() {
@@ -96,7 +111,9 @@ fn other_records_do_not_vouch_for_a_damaged_last_entry() {
 fn an_overwritten_entry_does_not_stand_in_for_a_lost_one() {
     let fixture = Fixture::new();
     fixture.vote_until_segment(2);
-    fixture.log.truncate_after(Some(entry(1, 1).position()), done());
+    fixture
+        .log
+        .truncate_after(Some(entry(1, 1).position()), done());
     fixture.log.append(vec![entry(2, 2)], done());
     fixture.vote_until_segment(3);
     assert!(fixture.salvage().has_intact_end);
@@ -115,9 +132,15 @@ fn an_abandoned_segment_is_missing_until_the_log_is_purged() {
 
     fixture.log.append(vec![entry(1, 3)], done());
     let salvaged = fixture.salvage();
-    assert!(salvaged.has_intact_end && !salvaged.damage.is_empty(), "{salvaged:?}");
+    assert!(
+        salvaged.has_intact_end && !salvaged.damage.is_empty(),
+        "{salvaged:?}"
+    );
 
     fixture.log.purge(entry(1, 3).position(), done());
     let salvaged = fixture.salvage();
-    assert!(salvaged.has_intact_end && salvaged.damage.is_empty(), "{salvaged:?}");
+    assert!(
+        salvaged.has_intact_end && salvaged.damage.is_empty(),
+        "{salvaged:?}"
+    );
 }

@@ -26,7 +26,11 @@ fn completion_channel() -> (Completion, mpsc::Receiver<std::io::Result<()>>) {
 
 fn entry(index: u64) -> LogEntry {
     let payload = Bytes::from(vec![index as u8; 100 + index as usize % 400]);
-    LogEntry { index: LogIndex(index), term: Term(3), payload }
+    LogEntry {
+        index: LogIndex(index),
+        term: Term(3),
+        payload,
+    }
 }
 
 fn position(index: u64) -> LogPosition {
@@ -36,15 +40,28 @@ fn position(index: u64) -> LogPosition {
 #[test]
 fn writes_survive_reopening() {
     let directory = tempfile::tempdir().unwrap();
-    let options =
-        LogOptions { segment_bytes: 64 * 1024, cache_bytes: 10_000, ..LogOptions::default() };
-    let open =
-        || RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options.clone()).unwrap();
+    let options = LogOptions {
+        segment_bytes: 64 * 1024,
+        cache_bytes: 10_000,
+        ..LogOptions::default()
+    };
+    let open = || {
+        RaftLog::open(
+            Arc::new(RealDisk),
+            directory.path(),
+            IDENTITY,
+            options.clone(),
+        )
+        .unwrap()
+    };
     let log = open();
     for index in 0..1000 {
         let (completion, receiver) = completion_channel();
         log.append(vec![entry(index)], completion);
-        assert_eq!(log.read(LogIndex(index), LogIndex(index + 1), 0).unwrap(), [entry(index)]);
+        assert_eq!(
+            log.read(LogIndex(index), LogIndex(index + 1), 0).unwrap(),
+            [entry(index)]
+        );
         if index % 100 == 0 {
             receiver.recv().unwrap().unwrap();
         }
@@ -91,8 +108,11 @@ fn the_log_equals_the_model() {
 #[test]
 fn readers_run_concurrently_with_the_writer() {
     let directory = tempfile::tempdir().unwrap();
-    let options =
-        LogOptions { segment_bytes: 64 * 1024, cache_bytes: 2000, ..LogOptions::default() };
+    let options = LogOptions {
+        segment_bytes: 64 * 1024,
+        cache_bytes: 2000,
+        ..LogOptions::default()
+    };
     let log = RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options).unwrap();
     std::thread::scope(|scope| {
         for _ in 0..2 {
@@ -178,7 +198,10 @@ impl Disk for SlowRemovals {
 fn writes_do_not_wait_for_segment_removal() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Arc::new(SlowRemovals::default());
-    let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
+    let options = LogOptions {
+        segment_bytes: 64 * 1024,
+        ..LogOptions::default()
+    };
     let open = || RaftLog::open(disk.clone(), directory.path(), IDENTITY, options.clone()).unwrap();
     let log = open();
     submit_and_wait(|done| log.append((0..1000).map(entry).collect(), done)).unwrap();
@@ -190,16 +213,28 @@ fn writes_do_not_wait_for_segment_removal() {
     log.append(vec![entry(1000)], completion);
     let append_result = receiver.recv_timeout(Duration::from_secs(60));
     disk.open_gate();
-    append_result.expect("the append does not wait for the removal").unwrap();
-    // Write enough to start new segments, so that the writer finishes the first removal and runs the deferred one.
+    append_result
+        .expect("the append does not wait for the removal")
+        .unwrap();
+    // Write enough to start new segments, so that the writer finishes the first removal and runs
+    // the deferred one.
     for index in 1001..2000 {
         submit_and_wait(|done| log.append(vec![entry(index)], done)).unwrap();
     }
     log.close();
     let segments = RealDisk.list(directory.path()).unwrap();
-    let segments = segments.iter().filter(|name| name.ends_with(".seg")).count();
-    assert!(segments <= 8, "{segments} segments remain, but 1200 entries need only about 6");
+    let segments = segments
+        .iter()
+        .filter(|name| name.ends_with(".seg"))
+        .count();
+    assert!(
+        segments <= 8,
+        "{segments} segments remain, but 1200 entries need only about 6"
+    );
     let log = open();
     let expected: Vec<LogEntry> = (801..2000).map(entry).collect();
-    assert_eq!(log.read(LogIndex(801), LogIndex(2000), usize::MAX).unwrap(), expected);
+    assert_eq!(
+        log.read(LogIndex(801), LogIndex(2000), usize::MAX).unwrap(),
+        expected
+    );
 }

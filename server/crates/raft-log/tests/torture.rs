@@ -13,8 +13,17 @@ use rand::rngs::StdRng;
 use support::{Change, Driver, IDENTITY, Model, log_directory, small_options, with_seeds};
 
 fn open(disk: &SimulatedDisk, options: &LogOptions, stepwise: bool) -> Result<RaftLog, LogError> {
-    let open = if stepwise { RaftLog::open_stepwise } else { RaftLog::open_inline };
-    open(Arc::new(disk.clone()), log_directory(), IDENTITY, options.clone())
+    let open = if stepwise {
+        RaftLog::open_stepwise
+    } else {
+        RaftLog::open_inline
+    };
+    open(
+        Arc::new(disk.clone()),
+        log_directory(),
+        IDENTITY,
+        options.clone(),
+    )
 }
 
 /// Reboots with none, all or a random subset of the unsynced sectors.
@@ -78,7 +87,8 @@ fn acknowledged_changes_survive_power_failures() {
     });
 }
 
-/// Repeats the same sequence of requests, each time with a power failure at a different disk operation.
+/// Repeats the same sequence of requests, each time with a power failure at a different disk
+/// operation.
 #[test]
 fn a_power_failure_at_any_operation_loses_no_acknowledged_change() {
     with_seeds(2, |random| {
@@ -190,7 +200,11 @@ fn purging_a_damaged_log_keeps_its_tail_and_survives_power_failures() {
         expected.apply(&Change::Purge(snapshot));
 
         let shared = || Arc::new(disk.clone());
-        assert!(Tail::read(shared(), log_directory(), IDENTITY, snapshot).unwrap().is_some());
+        assert!(
+            Tail::read(shared(), log_directory(), IDENTITY, snapshot)
+                .unwrap()
+                .is_some()
+        );
         damage(&disk, random);
         let Some(tail) = Tail::read(shared(), log_directory(), IDENTITY, snapshot).unwrap() else {
             return;
@@ -199,8 +213,11 @@ fn purging_a_damaged_log_keeps_its_tail_and_survives_power_failures() {
         let result = tail.replace_log(shared(), log_directory(), IDENTITY);
         restart(&disk, random);
         if result.is_err() {
-            let tail = Tail::read(shared(), log_directory(), IDENTITY, snapshot).unwrap().unwrap();
-            tail.replace_log(shared(), log_directory(), IDENTITY).unwrap();
+            let tail = Tail::read(shared(), log_directory(), IDENTITY, snapshot)
+                .unwrap()
+                .unwrap();
+            tail.replace_log(shared(), log_directory(), IDENTITY)
+                .unwrap();
         }
 
         let log = open(&disk, &options, false).unwrap();

@@ -15,8 +15,8 @@ pub enum RangeEnd {
     Before(Bytes),
 }
 
-/// A request's `key` and `range_end`, with etcd's special cases resolved once, so that no code below the handlers has
-/// to check for `range_end == "\0"`.
+/// A request's `key` and `range_end`, with etcd's special cases resolved once, so that no code
+/// below the handlers has to check for `range_end == "\0"`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRange {
     /// First key of the range.
@@ -26,8 +26,8 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    /// Interprets a request's range. An empty `range_end` selects only `key`, and `"\0"` every key from `key` on.
-    /// `"\0"` for both selects all keys, since keys are never empty.
+    /// Interprets a request's range. An empty `range_end` selects only `key`, and `"\0"` every key
+    /// from `key` on. `"\0"` for both selects all keys, since keys are never empty.
     ///
     /// ```
     /// assert!(metastore_revision_model::KeyRange::new("a".into(), "c".into()).contains(b"b"))
@@ -43,12 +43,18 @@ impl KeyRange {
 
     /// The range of one key.
     pub fn single(key: Bytes) -> Self {
-        Self { start: key, end: RangeEnd::Single }
+        Self {
+            start: key,
+            end: RangeEnd::Single,
+        }
     }
 
     /// Every key.
     pub fn all() -> Self {
-        Self { start: Bytes::from_static(b"\0"), end: RangeEnd::Open }
+        Self {
+            start: Bytes::from_static(b"\0"),
+            end: RangeEnd::Open,
+        }
     }
 
     /// Whether the range is one key.
@@ -70,7 +76,8 @@ impl KeyRange {
         }
     }
 
-    /// The exclusive upper bound, or `None` for an open range. A single key ends at its successor, `key + "\0"`.
+    /// The exclusive upper bound, or `None` for an open range. A single key ends at its successor,
+    /// `key + "\0"`.
     pub fn end_bytes(&self) -> Option<Bytes> {
         match &self.end {
             RangeEnd::Open => None,
@@ -103,8 +110,8 @@ impl KeyRange {
     }
 }
 
-/// The `range_end` that selects all keys with `prefix`, like etcd's `GetPrefixRangeEnd`. Use it with `key = prefix`,
-/// or with `key = "\0"` if the prefix is empty.
+/// The `range_end` that selects all keys with `prefix`, like etcd's `GetPrefixRangeEnd`. Use it
+/// with `key = prefix`, or with `key = "\0"` if the prefix is empty.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

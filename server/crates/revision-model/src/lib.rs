@@ -1,6 +1,7 @@
 //! The store's data model: revisions, key ranges and record formats.
 //!
-//! Defines their in-memory and on-disk representations. Does no I/O and is independent of the storage engine.
+//! Defines their in-memory and on-disk representations. Does no I/O and is independent of the
+//! storage engine.
 
 pub mod key_encoding;
 mod key_range;

@@ -1,4 +1,5 @@
-//! The two stored forms of a change: a record in the `revisions` table and a row in the `latest` table.
+//! The two stored forms of a change: a record in the `revisions` table and a row in the `latest`
+//! table.
 
 use bytes::{Buf, BufMut, Bytes};
 use metastore_proto::{EncodedKeyValue, varint_len};
@@ -27,8 +28,9 @@ pub struct RecordError {
 /// One change in the store's history. Stored in the `revisions` table under its [`Revision`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevisionRecord {
-    /// The key's previous record, or [`Revision::NONE`] for a creation. This makes each key's history a linked list:
-    /// `prev_kv` is one lookup, and a compaction reads only the revisions since the previous compaction.
+    /// The key's previous record, or [`Revision::NONE`] for a creation. This makes each key's
+    /// history a linked list: `prev_kv` is one lookup, and a compaction reads only the
+    /// revisions since the previous compaction.
     pub previous: Revision,
     /// The exact `mvccpb.KeyValue` that etcd would store: for a tombstone only the key is set.
     pub key_value: EncodedKeyValue,
@@ -79,13 +81,19 @@ impl RevisionRecord {
     /// [`RecordError`] if the record is corrupt. Do not retry or skip it: report the corruption.
     pub fn decode(encoded: Bytes) -> Result<Self, RecordError> {
         let mut rest = encoded;
-        let error = RecordError { what: "revision record", bytes: rest.len() };
+        let error = RecordError {
+            what: "revision record",
+            bytes: rest.len(),
+        };
         if !rest.has_remaining() || rest.get_u8() != FORMAT {
             return Err(error);
         }
         let mut read_varint = || decode_varint(&mut rest).map_err(|_| error.clone());
         let previous = Revision::new(read_varint()? as i64, read_varint()? as i64);
-        Ok(Self { previous, key_value: EncodedKeyValue(rest) })
+        Ok(Self {
+            previous,
+            key_value: EncodedKeyValue(rest),
+        })
     }
 }
 
@@ -98,10 +106,13 @@ impl LatestRow {
         bytes
     }
 
-    /// Appends the encoded row to `bytes`. The key-value pair is inlined only up to `inline_bytes_max`.
+    /// Appends the encoded row to `bytes`. The key-value pair is inlined only up to
+    /// `inline_bytes_max`.
     pub fn encode_to(&self, bytes: &mut Vec<u8>, inline_bytes_max: usize) {
-        let inline =
-            self.key_value.as_ref().filter(|key_value| key_value.0.len() <= inline_bytes_max);
+        let inline = self
+            .key_value
+            .as_ref()
+            .filter(|key_value| key_value.0.len() <= inline_bytes_max);
         bytes.put_u8(FORMAT);
         let mut flags = 0;
         if self.tombstone {
@@ -127,8 +138,8 @@ impl LatestRow {
         }
     }
 
-    /// Decodes a row. `copy` is called to copy the inline key-value pair. It can return `None` if the caller needs only
-    /// the metadata.
+    /// Decodes a row. `copy` is called to copy the inline key-value pair. It can return `None` if
+    /// the caller needs only the metadata.
     ///
     /// # Errors
     /// [`RecordError`] if the row is corrupt. Do not retry or skip it: report the corruption.
@@ -136,20 +147,30 @@ impl LatestRow {
         encoded: &[u8],
         copy: impl FnOnce(&[u8]) -> Option<Bytes>,
     ) -> Result<Self, RecordError> {
-        let error = || RecordError { what: "latest row", bytes: encoded.len() };
+        let error = || RecordError {
+            what: "latest row",
+            bytes: encoded.len(),
+        };
         let mut rest = encoded;
         if rest.len() < 2 || rest.get_u8() != FORMAT {
             return Err(error());
         }
         let flags = rest.get_u8();
-        let mut read_varint = || decode_varint(&mut rest).map(|n| n as i64).map_err(|_| error());
+        let mut read_varint = || {
+            decode_varint(&mut rest)
+                .map(|n| n as i64)
+                .map_err(|_| error())
+        };
         let revision = Revision::new(read_varint()?, read_varint()?);
         let create_revision = read_varint()?;
         let version = read_varint()?;
         let lease = read_varint()?;
         let previous = Revision::new(read_varint()?, read_varint()?);
-        let key_value =
-            if flags & FLAG_INLINE != 0 { copy(rest).map(EncodedKeyValue) } else { None };
+        let key_value = if flags & FLAG_INLINE != 0 {
+            copy(rest).map(EncodedKeyValue)
+        } else {
+            None
+        };
         Ok(Self {
             revision,
             create_revision,

@@ -16,7 +16,8 @@ pub struct Revision {
     pub sub: i64,
 }
 
-/// A revision as etcd writes it in bbolt: big-endian main, `_`, big-endian sub, `t` for a tombstone.
+/// A revision as etcd writes it in bbolt: big-endian main, `_`, big-endian sub, `t` for a
+/// tombstone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RevisionKey {
     bytes: [u8; TOMBSTONE_KEY_LEN],
@@ -49,7 +50,10 @@ impl Revision {
         } else {
             REVISION_KEY_LEN
         };
-        RevisionKey { bytes, length: length as u8 }
+        RevisionKey {
+            bytes,
+            length: length as u8,
+        }
     }
 
     /// Decodes a key into its revision and tombstone flag. Returns `None` if it is malformed.
@@ -118,12 +122,21 @@ mod tests {
                 assert_eq!(Revision::from_key(&key), Some((revision, tombstone)));
             }
         }
-        assert!(revisions.windows(2).all(|pair| pair[0].to_key(true) < pair[1].to_key(false)));
+        assert!(
+            revisions
+                .windows(2)
+                .all(|pair| pair[0].to_key(true) < pair[1].to_key(false))
+        );
     }
 
     #[test]
     fn malformed_keys_are_rejected() {
-        for bytes in [&b""[..], b"0123456789abcdef", b"01234567-89abcdef", b"01234567_89abcdefx"] {
+        for bytes in [
+            &b""[..],
+            b"0123456789abcdef",
+            b"01234567-89abcdef",
+            b"01234567_89abcdefx",
+        ] {
             assert_eq!(Revision::from_key(bytes), None, "{bytes:?}");
         }
     }

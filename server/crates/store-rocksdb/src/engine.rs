@@ -30,15 +30,17 @@ use crate::reclaim::{Reclaimer, SlowRange, skipped_entries};
 
 /// A long scan is split into segments of this many rows. Each segment uses a new iterator.
 ///
-/// An iterator pins the memtables and SST files that existed when it was created, so a single iterator for a slow scan
-/// would keep obsolete files on disk. The next iterator sees a newer state, which [`Engine`] allows. Only the first
-/// segment fills the block cache, so that a large scan does not evict the blocks of other reads.
+/// An iterator pins the memtables and SST files that existed when it was created, so a single
+/// iterator for a slow scan would keep obsolete files on disk. The next iterator sees a newer
+/// state, which [`Engine`] allows. Only the first segment fills the block cache, so that a large
+/// scan does not evict the blocks of other reads.
 const SCAN_SEGMENT_ROWS: usize = 10_000;
 
 /// How many rows a [`ScanMode::SkipLimited`] scan visits between checks of its skip limit.
 const SKIPPED_CHECK_ROWS: usize = 16;
 
-/// A record's overhead in a write batch, across both tables: keys, tags, lengths and metadata varints.
+/// A record's overhead in a write batch, across both tables: keys, tags, lengths and metadata
+/// varints.
 const RECORD_OVERHEAD_BYTES: usize = 160;
 /// A write batch's fixed overhead: its header, the applied position and the store's state.
 const BATCH_OVERHEAD_BYTES: usize = 256;
@@ -53,8 +55,9 @@ const TOMBSTONE_TAG: u8 = 1;
 
 /// The store's tables in one RocksDB database.
 ///
-/// History records, including tombstones, are stored under the 17-byte revision key, so that one point lookup finds a
-/// record whether it is a put or a tombstone. The tombstone flag is the first byte of the value.
+/// History records, including tombstones, are stored under the 17-byte revision key, so that one
+/// point lookup finds a record whether it is a put or a tombstone. The tombstone flag is the first
+/// byte of the value.
 ///
 /// ```no_run
 /// # use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
@@ -68,7 +71,8 @@ pub struct RocksDbEngine {
     cache: Cache,
     write_options: WriteOptions,
     inline_bytes: usize,
-    /// Total bytes written. Memtables allocate whole arena blocks, so their size overstates a small store.
+    /// Total bytes written. Memtables allocate whole arena blocks, so their size overstates a
+    /// small store.
     written_bytes: AtomicU64,
     /// How many of `written_bytes` have been flushed explicitly.
     flushed_bytes: AtomicU64,
@@ -113,14 +117,20 @@ impl RocksDbEngine {
     /// Opens the database in `directory`, or creates it if the directory is missing or empty.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] for corruption, [`EngineError::Storage`] if the database is locked, has another format or was not
-    /// created by MetaStore, or [`EngineError::Io`].
+    /// [`EngineError::Corrupt`] for corruption, [`EngineError::Storage`] if the database is locked,
+    /// has another format or was not created by MetaStore, or [`EngineError::Io`].
     /// Retrying does not help; the message tells the administrator what to do.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
         let settings = options.to_settings();
         let db = Arc::new(open::open(directory, &settings)?);
         let reclaimer = Reclaimer::start(Arc::clone(&db), directory, settings.slack_bytes)?;
-        Ok(Self::new(directory, db, Some(reclaimer), settings.cache, options))
+        Ok(Self::new(
+            directory,
+            db,
+            Some(reclaimer),
+            settings.cache,
+            options,
+        ))
     }
 
     /// Opens a checkpoint with a small cache, without modifying its directory. Writes fail.
@@ -129,7 +139,10 @@ impl RocksDbEngine {
     /// [`EngineError::Corrupt`] if files or tables are damaged or missing, or another
     /// [`EngineError`] if the directory cannot be read.
     pub fn open_read_only(directory: &Path) -> Result<Self, EngineError> {
-        let options = RocksDbOptions { memory_bytes: READ_ONLY_MEMORY_BYTES, ..Default::default() };
+        let options = RocksDbOptions {
+            memory_bytes: READ_ONLY_MEMORY_BYTES,
+            ..Default::default()
+        };
         let settings = options.to_settings();
         let db = Arc::new(open::open_read_only(directory, &settings)?);
         Ok(Self::new(directory, db, None, settings.cache, &options))
@@ -155,7 +168,8 @@ impl RocksDbEngine {
         }
     }
 
-    /// Calls `report` whenever an operation finds corruption, before the operation returns the error.
+    /// Calls `report` whenever an operation finds corruption, before the operation returns the
+    /// error.
     #[must_use]
     pub fn on_corruption(mut self, report: impl Fn(&EngineError) + Send + Sync + 'static) -> Self {
         self.on_corruption = Box::new(report);
@@ -164,7 +178,11 @@ impl RocksDbEngine {
 
     /// How many flushes and compactions have failed since the database was opened.
     fn background_errors(&self) -> u64 {
-        self.db.property_int_value(properties::BACKGROUND_ERRORS).ok().flatten().unwrap_or(0)
+        self.db
+            .property_int_value(properties::BACKGROUND_ERRORS)
+            .ok()
+            .flatten()
+            .unwrap_or(0)
     }
 
     /// The engine's current memory usage.
@@ -181,7 +199,9 @@ impl RocksDbEngine {
 
     /// The handle of a column family. [`RocksDbEngine::open`] opens all of them.
     fn family(&self, name: &str) -> &ColumnFamily {
-        self.db.cf_handle(name).expect("a database is opened with all column families")
+        self.db
+            .cf_handle(name)
+            .expect("a database is opened with all column families")
     }
 
     fn families(&self) -> impl Iterator<Item = &ColumnFamily> {
@@ -199,7 +219,9 @@ impl RocksDbEngine {
     }
 
     fn sum_property(&self, name: &rocksdb::properties::PropName) -> Result<u64, EngineError> {
-        self.families().try_fold(0, |sum, family| Ok(sum + self.family_property(family, name)?))
+        self.families().try_fold(0, |sum, family| {
+            Ok(sum + self.family_property(family, name)?)
+        })
     }
 
     fn family_property(
@@ -215,7 +237,9 @@ impl RocksDbEngine {
     }
 
     fn get(&self, family: &str, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        self.db.get_pinned_cf(self.family(family), key).map_err(self.map_error("reading"))
+        self.db
+            .get_pinned_cf(self.family(family), key)
+            .map_err(self.map_error("reading"))
     }
 
     fn multi_get<T>(
@@ -226,7 +250,11 @@ impl RocksDbEngine {
     ) -> Result<Vec<Option<T>>, EngineError> {
         let sorted = keys.is_sorted_by_key(|key| key.as_ref());
         self.db
-            .batched_multi_get_cf(self.family(family), keys.iter().map(|key| key.as_ref()), sorted)
+            .batched_multi_get_cf(
+                self.family(family),
+                keys.iter().map(|key| key.as_ref()),
+                sorted,
+            )
             .into_iter()
             .map(|result| match result {
                 Ok(Some(value)) => Ok(Some(decode(&value)?)),
@@ -236,7 +264,8 @@ impl RocksDbEngine {
             .collect()
     }
 
-    /// Visits the rows of a column family in `lower..upper`. Returns false if the scan aborted at its skip limit.
+    /// Visits the rows of a column family in `lower..upper`. Returns false if the scan aborted at
+    /// its skip limit.
     fn scan(
         &self,
         mode: ScanMode<'_>,
@@ -246,7 +275,8 @@ impl RocksDbEngine {
         direction: Direction,
         visit: &mut RawVisitor<'_>,
     ) -> Result<bool, EngineError> {
-        // Exports and scans of the history read each block only once, so they do not fill the block cache.
+        // Exports and scans of the history read each block only once, so they do not fill the block
+        // cache.
         let fill_cache = !matches!(mode, ScanMode::Snapshot(_)) && family != REVISIONS;
         let mut is_first_segment = true;
         while upper.as_ref().is_none_or(|upper| lower < *upper) {
@@ -320,7 +350,8 @@ impl RocksDbEngine {
             if visited_rows == SCAN_SEGMENT_ROWS {
                 break SegmentEnd::RowLimitReached(key.to_vec());
             }
-            // RocksDB applies `max_skippable_internal_keys` to each iterator step, so check the total here.
+            // RocksDB applies `max_skippable_internal_keys` to each iterator step, so check the
+            // total here.
             if let ScanMode::SkipLimited(skipped_max) = mode
                 && visited_rows.is_multiple_of(SKIPPED_CHECK_ROWS)
                 && skipped() > skipped_max + visited_rows as u64
@@ -332,8 +363,9 @@ impl RocksDbEngine {
                 Direction::Backward => iterator.prev(),
             }
         };
-        // The reclaimer compacts key ranges in which scans skip many entries. Do not report snapshot scans to it,
-        // because a compaction cannot remove the entries that a snapshot pins.
+        // The reclaimer compacts key ranges in which scans skip many entries. Do not report
+        // snapshot scans to it, because a compaction cannot remove the entries that a
+        // snapshot pins.
         if let Some(reclaimer) = &self.reclaimer
             && !matches!(mode, ScanMode::Snapshot(_))
         {
@@ -379,17 +411,21 @@ impl RocksDbEngine {
             .map_err(self.map_error("reading a database property"))?
             .unwrap_or_default();
         let property = |name: &str| {
-            text.split("; ").find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok())
+            text.split("; ")
+                .find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok())
         };
-        property("# entries=").zip(property("# deletions=")).ok_or_else(|| {
-            EngineError::Storage(format!(
-                "cannot read the SST file properties in {}: see the LOG file in that directory",
-                self.directory.display()
-            ))
-        })
+        property("# entries=")
+            .zip(property("# deletions="))
+            .ok_or_else(|| {
+                EngineError::Storage(format!(
+                    "cannot read the SST file properties in {}: see the LOG file in that directory",
+                    self.directory.display()
+                ))
+            })
     }
 
-    /// Whether a column family's files contain tombstones, or a significant share of overwritten rows.
+    /// Whether a column family's files contain tombstones, or a significant share of overwritten
+    /// rows.
     fn has_garbage(&self, name: &'static str) -> Result<bool, EngineError> {
         let (entries, tombstones) = self.file_entries(self.family(name))?;
         let is_never_overwritten =
@@ -397,27 +433,45 @@ impl RocksDbEngine {
         if tombstones > 0 || is_never_overwritten {
             return Ok(tombstones > 0);
         }
-        // The last level has one version of each row, so there are at most as many overwritten rows as there are
-        // entries in the upper levels.
-        let files = self.db.live_files().map_err(self.map_error("listing files"))?;
-        let upper_level_files =
-            files.iter().filter(|file| file.column_family_name == name && file.level < LAST_LEVEL);
+        // The last level has one version of each row, so there are at most as many overwritten rows
+        // as there are entries in the upper levels.
+        let files = self
+            .db
+            .live_files()
+            .map_err(self.map_error("listing files"))?;
+        let upper_level_files = files
+            .iter()
+            .filter(|file| file.column_family_name == name && file.level < LAST_LEVEL);
         if upper_level_files.map(|file| file.num_entries).sum::<u64>() <= entries / 20 {
             return Ok(false);
         }
         let mut rows = 0;
-        self.scan(ScanMode::Latest, name, Vec::new(), None, Direction::Forward, &mut |_, _| {
-            rows += 1;
-            Ok(ControlFlow::Continue(()))
-        })?;
+        self.scan(
+            ScanMode::Latest,
+            name,
+            Vec::new(),
+            None,
+            Direction::Forward,
+            &mut |_, _| {
+                rows += 1;
+                Ok(ControlFlow::Continue(()))
+            },
+        )?;
         Ok(entries > rows + rows / 20)
     }
 
     fn to_rocksdb_batch(&self, batch: WriteBatch) -> rocksdb::WriteBatch {
-        let WriteBatch { latest, put_revisions, delete_revisions, rows } = batch;
+        let WriteBatch {
+            latest,
+            put_revisions,
+            delete_revisions,
+            rows,
+        } = batch;
         // Each new key-value pair may be written twice: to `revisions` and inline to `latest`.
-        let pairs_bytes: usize =
-            put_revisions.iter().map(|(_, _, record)| record.key_value.0.len()).sum();
+        let pairs_bytes: usize = put_revisions
+            .iter()
+            .map(|(_, _, record)| record.key_value.0.len())
+            .sum();
         let mut raw_batch = rocksdb::WriteBatch::with_capacity_bytes(
             2 * pairs_bytes + put_revisions.len() * RECORD_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES,
         );
@@ -456,7 +510,10 @@ impl RocksDbEngine {
 
 impl Engine for RocksDbEngine {
     fn get_latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError> {
-        Ok(self.get(LATEST, key)?.map(|stored| decode_latest(&stored, parts)).transpose()?)
+        Ok(self
+            .get(LATEST, key)?
+            .map(|stored| decode_latest(&stored, parts))
+            .transpose()?)
     }
 
     fn multi_get_latest(
@@ -474,7 +531,8 @@ impl Engine for RocksDbEngine {
         parts: RowParts,
         visit: &mut LatestVisitor<'_>,
     ) -> Result<(), EngineError> {
-        self.scan_latest_in(ScanMode::Latest, range, direction, parts, visit).map(drop)
+        self.scan_latest_in(ScanMode::Latest, range, direction, parts, visit)
+            .map(drop)
     }
 
     fn try_scan_latest(
@@ -485,7 +543,13 @@ impl Engine for RocksDbEngine {
         skipped_max: u64,
         visit: &mut LatestVisitor<'_>,
     ) -> Result<bool, EngineError> {
-        self.scan_latest_in(ScanMode::SkipLimited(skipped_max), range, direction, parts, visit)
+        self.scan_latest_in(
+            ScanMode::SkipLimited(skipped_max),
+            range,
+            direction,
+            parts,
+            visit,
+        )
     }
 
     fn get_revision(
@@ -500,7 +564,10 @@ impl Engine for RocksDbEngine {
         &self,
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        let keys: Vec<_> = revisions.iter().map(|revision| revision_key(*revision)).collect();
+        let keys: Vec<_> = revisions
+            .iter()
+            .map(|revision| revision_key(*revision))
+            .collect();
         self.multi_get(REVISIONS, &keys, decode_revision)
     }
 
@@ -570,12 +637,16 @@ impl Engine for RocksDbEngine {
         }
         let Some(reclaimer) = &self.reclaimer else {
             let directory = self.directory.display();
-            return Err(EngineError::Storage(format!("the database in {directory} is read-only")));
+            return Err(EngineError::Storage(format!(
+                "the database in {directory} is read-only"
+            )));
         };
         let deleted_keys = batch.latest.iter().filter(|(_, row)| row.is_none());
         let deleted_keys = SlowRange::from_deletions(LATEST, deleted_keys.map(|(key, _)| &key[..]));
-        let deleted_lease_keys =
-            batch.rows.iter().filter(|(table, _, row)| *table == Table::LeaseKeys && row.is_none());
+        let deleted_lease_keys = batch
+            .rows
+            .iter()
+            .filter(|(table, _, row)| *table == Table::LeaseKeys && row.is_none());
         let deleted_lease_keys = SlowRange::from_deletions(
             Table::LeaseKeys.name(),
             deleted_lease_keys.map(|(_, key, _)| &key[..]),
@@ -583,7 +654,9 @@ impl Engine for RocksDbEngine {
         let batch = self.to_rocksdb_batch(batch);
         let bytes = batch.size_in_bytes() as u64;
         reclaimer.admit_write(bytes)?;
-        self.db.write_opt(batch, &self.write_options).map_err(self.map_error("writing"))?;
+        self.db
+            .write_opt(batch, &self.write_options)
+            .map_err(self.map_error("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         for range in deleted_keys.into_iter().chain(deleted_lease_keys) {
             reclaimer.record_deletions(range, Instant::now());
@@ -602,13 +675,18 @@ impl Engine for RocksDbEngine {
         options.set_wait(true);
         let families: Vec<_> = self.families().collect();
         let written = self.written_bytes.load(Ordering::Relaxed);
-        self.db.flush_cfs_opt(&families, &options).map_err(self.map_error("flushing"))?;
+        self.db
+            .flush_cfs_opt(&families, &options)
+            .map_err(self.map_error("flushing"))?;
         self.flushed_bytes.fetch_max(written, Ordering::Relaxed);
         Ok(())
     }
 
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError> {
-        read(&RocksDbView { engine: self, snapshot: self.db.snapshot() })
+        read(&RocksDbView {
+            engine: self,
+            snapshot: self.db.snapshot(),
+        })
     }
 
     fn checkpoint(
@@ -630,20 +708,24 @@ impl Engine for RocksDbEngine {
         let errors_before = self.background_errors();
         self.flush()?;
         let mut options = CompactOptions::default();
-        // Let automatic compactions continue, so that writes do not stall behind a defragmentation. Compact each table
-        // as a whole: upper-level files span all keys, so compacting any subrange would rewrite all the lower levels.
+        // Let automatic compactions continue, so that writes do not stall behind a defragmentation.
+        // Compact each table as a whole: upper-level files span all keys, so compacting any
+        // subrange would rewrite all the lower levels.
         options.set_exclusive_manual_compaction(false);
         for name in family_names() {
             if !self.has_garbage(name)? {
                 continue;
             }
             let family = self.family(name);
-            // The bottommost level has nothing to reclaim, unless a trivial move brought tombstones there.
-            for bottommost in
-                [BottommostLevelCompaction::Skip, BottommostLevelCompaction::ForceOptimized]
-            {
+            // The bottommost level has nothing to reclaim, unless a trivial move brought tombstones
+            // there.
+            for bottommost in [
+                BottommostLevelCompaction::Skip,
+                BottommostLevelCompaction::ForceOptimized,
+            ] {
                 options.set_bottommost_level_compaction(bottommost);
-                self.db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
+                self.db
+                    .compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
                 let (entries, tombstones) = self.file_entries(family)?;
                 if tombstones <= entries / 10 {
                     break;
@@ -670,7 +752,9 @@ impl Engine for RocksDbEngine {
         Ok(EngineSize {
             physical_bytes: files + memtables.min(unflushed),
             history_bytes: history_size(properties::LIVE_SST_FILES_SIZE)?,
-            index_bytes: self.sum_property(live_size)?.saturating_sub(history_size(live_size)?),
+            index_bytes: self
+                .sum_property(live_size)?
+                .saturating_sub(history_size(live_size)?),
         })
     }
 
@@ -723,8 +807,10 @@ fn visit_revision(
     stored: &[u8],
     visit: &mut RevisionVisitor<'_>,
 ) -> Result<ControlFlow<()>, EngineError> {
-    let (revision, _) =
-        Revision::from_key(key).ok_or(RecordError { what: "revision key", bytes: key.len() })?;
+    let (revision, _) = Revision::from_key(key).ok_or(RecordError {
+        what: "revision key",
+        bytes: key.len(),
+    })?;
     let (tombstone, record) = decode_revision(stored)?;
     Ok(visit(revision, tombstone, record))
 }
@@ -751,7 +837,10 @@ fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError>
         Some((&PUT_TAG, record)) => (false, record),
         Some((&TOMBSTONE_TAG, record)) => (true, record),
         _ => {
-            return Err(RecordError { what: "revision record", bytes: stored.len() });
+            return Err(RecordError {
+                what: "revision record",
+                bytes: stored.len(),
+            });
         }
     };
     let record = RevisionRecord::decode(Bytes::copy_from_slice(record))?;
@@ -759,7 +848,11 @@ fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError>
 }
 
 fn revision_key(revision: Revision) -> [u8; REVISION_KEY_LEN] {
-    revision.to_key(false).as_bytes().try_into().expect("non-tombstone keys are 17 bytes")
+    revision
+        .to_key(false)
+        .as_bytes()
+        .try_into()
+        .expect("non-tombstone keys are 17 bytes")
 }
 
 /// Syncs a checkpoint's files, its directory and the parent directory.

@@ -10,7 +10,10 @@ pub(crate) fn operation_error(
     directory: &Path,
     error: &rocksdb::Error,
 ) -> EngineError {
-    classify(&format!("{action} in {} failed", directory.display()), error.as_ref())
+    classify(
+        &format!("{action} in {} failed", directory.display()),
+        error.as_ref(),
+    )
 }
 
 /// RocksDB's C API only provides an error's text: its class, the action, a path and the OS error.
@@ -58,11 +61,17 @@ pub(crate) fn open_error(directory: &Path, error: &rocksdb::Error) -> EngineErro
             directory.display()
         ));
     }
-    classify(&format!("the database in {} cannot be opened", directory.display()), text)
+    classify(
+        &format!("the database in {} cannot be opened", directory.display()),
+        text,
+    )
 }
 
 pub(crate) fn io_error(action: &str, path: &Path, source: std::io::Error) -> EngineError {
-    EngineError::Io { context: format!("{action} {}", path.display()), source }
+    EngineError::Io {
+        context: format!("{action} {}", path.display()),
+        source,
+    }
 }
 
 #[cfg(test)]
@@ -77,13 +86,22 @@ mod tests {
                 "IO error: While open a file for appending: /d/1.log: Read-only file system",
                 "mount it writable",
             ),
-            ("IO error: While mkdir if missing: /d: Permission denied", "chown them to the user"),
+            (
+                "IO error: While mkdir if missing: /d: Permission denied",
+                "chown them to the user",
+            ),
             (
                 "IO error: No space left on device: While appending to file: /d/9.sst: No space left on device",
                 "free or add space",
             ),
-            ("IO error: While open a file: /d/7.sst: Too many open files", "LimitNOFILE"),
-            ("IO error: While fsync: /d/7.sst: Input/output error", "replace the disk"),
+            (
+                "IO error: While open a file: /d/7.sst: Too many open files",
+                "LimitNOFILE",
+            ),
+            (
+                "IO error: While fsync: /d/7.sst: Input/output error",
+                "replace the disk",
+            ),
             (
                 "IO error: While pread offset 0 len 53: /d/7.sst: Input/output error",
                 "repaired automatically",

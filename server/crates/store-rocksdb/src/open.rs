@@ -1,4 +1,5 @@
-//! Opens or creates a database. Rejects one that is corrupt, has another format, or belongs to another application.
+//! Opens or creates a database. Rejects one that is corrupt, has another format, or belongs to
+//! another application.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -14,7 +15,8 @@ use rustix::fs::{Mode, OFlags};
 use crate::error::{io_error, open_error, operation_error};
 use crate::options::{DEFAULT, RocksDbSettings, family_names, write_options};
 
-/// The format version that this binary writes. Increment it when the column families or row formats change.
+/// The format version that this binary writes. Increment it when the column families or row formats
+/// change.
 const FORMAT: u32 = 3;
 /// Key of the row that stores the format version, in the default column family.
 const FORMAT_KEY: &[u8] = b"metastore-rocksdb-format";
@@ -24,7 +26,8 @@ const FILES_BEFORE_CURRENT: [&str; 5] = ["LOCK", "LOG", "IDENTITY", "MANIFEST-",
 const LOST_AND_FOUND: &str = "lost+found";
 /// Verification reads one file per level at a time, and each open file holds its index in memory.
 const VERIFY_OPEN_FILES_MAX: i32 = 64;
-/// The read size for verification. It is small, because an fsync of the Raft log may queue behind one read.
+/// The read size for verification. It is small, because an fsync of the Raft log may queue behind
+/// one read.
 const VERIFY_READ_BYTES: usize = 128 * 1024;
 
 /// Opens the database in `directory`, or creates one if there is none.
@@ -41,13 +44,14 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
         let db = open_database(directory, options, false)?;
         return match read_format(&db, directory)? {
             Some(format) => check_format(format, directory).map(|()| db),
-            // The process exited after creating the database, but before the format row was durable.
+            // The process exited after creating the database, but before the format row was
+            // durable.
             None if is_empty(&db, directory)? => write_format(&db, directory).map(|()| db),
             None => Err(foreign_database_error(directory, &existing)),
         };
     }
-    // The column families differ, so check whether another version wrote them. Open read-only, since the directory may
-    // not be ours.
+    // The column families differ, so check whether another version wrote them. Open read-only,
+    // since the directory may not be ours.
     let db = DB::open_for_read_only(&read_only_options(), directory, false)
         .map_err(|error| open_error(directory, &error))?;
     let missing: Vec<_> = expected.difference(&existing).collect();
@@ -68,7 +72,8 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
     }
 }
 
-/// Whether the directory contains a database. Fails if it has no `CURRENT` file but has data or unrelated files.
+/// Whether the directory contains a database. Fails if it has no `CURRENT` file but has data or
+/// unrelated files.
 fn has_database(directory: &Path) -> Result<bool, EngineError> {
     let to_error = |error| io_error("reading the database directory", directory, error);
     let entries = match fs::read_dir(directory) {
@@ -77,12 +82,21 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
     };
     let mut names = Vec::new();
     for entry in entries {
-        names.push(entry.map_err(to_error)?.file_name().to_string_lossy().into_owned());
+        names.push(
+            entry
+                .map_err(to_error)?
+                .file_name()
+                .to_string_lossy()
+                .into_owned(),
+        );
     }
     if names.iter().any(|name| name == "CURRENT") {
         return Ok(true);
     }
-    if names.iter().any(|name| name.ends_with(".sst") || name.ends_with(".blob")) {
+    if names
+        .iter()
+        .any(|name| name.ends_with(".sst") || name.ends_with(".blob"))
+    {
         return Err(EngineError::Corrupt(format!(
             "the database in {} is damaged: it has SST files but no CURRENT file",
             directory.display()
@@ -90,7 +104,9 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
     }
     let is_database_file = |name: &String| {
         name == LOST_AND_FOUND
-            || FILES_BEFORE_CURRENT.iter().any(|prefix| name.starts_with(prefix))
+            || FILES_BEFORE_CURRENT
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
             || name.ends_with(".dbtmp")
     };
     names.retain(|name| !is_database_file(name));
@@ -141,8 +157,8 @@ fn read_only_options() -> Options {
     options
 }
 
-/// Verifies the block checksums of the checkpoint in `directory` by reading every row. Returns the value of `key` in
-/// `table`. `throttle` is called with the size of each row. Read-only.
+/// Verifies the block checksums of the checkpoint in `directory` by reading every row. Returns the
+/// value of `key` in `table`. `throttle` is called with the size of each row. Read-only.
 ///
 /// # Errors
 /// [`EngineError::Corrupt`] if a file is corrupt, missing or unreadable: discard the checkpoint.
@@ -153,7 +169,10 @@ pub fn verify_checkpoint(
     throttle: &mut dyn FnMut(usize),
 ) -> Result<Option<Bytes>, EngineError> {
     let corrupt = |what: &str| {
-        EngineError::Corrupt(format!("the database in {} is damaged: {what}", directory.display()))
+        EngineError::Corrupt(format!(
+            "the database in {} is damaged: {what}",
+            directory.display()
+        ))
     };
     if !has_database(directory)? {
         return Err(corrupt("it has no files"));
@@ -161,7 +180,8 @@ pub fn verify_checkpoint(
     let map_error = |error| operation_error("verifying", directory, &error);
     let mut options = read_only_options();
     options.set_max_open_files(VERIFY_OPEN_FILES_MAX);
-    // Bypass the page cache to check what is really on disk, if the file system supports direct I/O.
+    // Bypass the page cache to check what is really on disk, if the file system supports direct
+    // I/O.
     let direct_io_probe = rustix::fs::open(
         directory.join("CURRENT"),
         OFlags::DIRECT | OFlags::CLOEXEC,
@@ -174,7 +194,8 @@ pub fn verify_checkpoint(
     }
     let families = names.iter().map(|name| {
         let mut options = Options::default();
-        // Step through the old versions of a row. Seeking past them would leave their blocks unverified.
+        // Step through the old versions of a row. Seeking past them would leave their blocks
+        // unverified.
         options.set_max_sequential_skip_in_iterations(u64::MAX);
         (name, options)
     });
@@ -185,7 +206,9 @@ pub fn verify_checkpoint(
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         options.set_readahead_size(VERIFY_READ_BYTES);
-        let family = db.cf_handle(name).expect("the database was opened with this column family");
+        let family = db
+            .cf_handle(name)
+            .expect("the database was opened with this column family");
         let mut rows = db.raw_iterator_cf_opt(family, options);
         rows.seek_to_first();
         while let Some((row_key, value)) = rows.item() {
@@ -205,7 +228,10 @@ fn create(directory: &Path, options: &RocksDbSettings) -> Result<DB, EngineError
         .map_err(|error| io_error("creating the database directory", directory, error))?;
     let db = open_database(directory, options, true)?;
     write_format(&db, directory)?;
-    if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+    if let Some(parent) = directory
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+    {
         sync_directory(parent)?;
     }
     Ok(db)
@@ -230,12 +256,17 @@ fn write_format(db: &DB, directory: &Path) -> Result<(), EngineError> {
         .map_err(|error| open_error(directory, &error))?;
     let mut options = FlushOptions::default();
     options.set_wait(true);
-    let family = db.cf_handle(DEFAULT).expect("every database has its default column family");
-    db.flush_cf_opt(family, &options).map_err(|error| open_error(directory, &error))
+    let family = db
+        .cf_handle(DEFAULT)
+        .expect("every database has its default column family");
+    db.flush_cf_opt(family, &options)
+        .map_err(|error| open_error(directory, &error))
 }
 
 fn read_format(db: &DB, directory: &Path) -> Result<Option<u32>, EngineError> {
-    let stored = db.get(FORMAT_KEY).map_err(|error| open_error(directory, &error))?;
+    let stored = db
+        .get(FORMAT_KEY)
+        .map_err(|error| open_error(directory, &error))?;
     // Treat a value that is not 4 bytes long as a newer format.
     Ok(stored.map(|bytes| bytes.try_into().map_or(u32::MAX, u32::from_be_bytes)))
 }
@@ -254,7 +285,9 @@ fn check_format(format: u32, directory: &Path) -> Result<(), EngineError> {
 
 /// Whether the database has no SST files.
 fn is_empty(db: &DB, directory: &Path) -> Result<bool, EngineError> {
-    db.live_files().map(|files| files.is_empty()).map_err(|error| open_error(directory, &error))
+    db.live_files()
+        .map(|files| files.is_empty())
+        .map_err(|error| open_error(directory, &error))
 }
 
 fn foreign_database_error(directory: &Path, families: &BTreeSet<String>) -> EngineError {

@@ -14,7 +14,9 @@ pub(crate) const REVISIONS: &str = "revisions";
 pub(crate) const DEFAULT: &str = "default";
 
 pub(crate) fn family_names() -> impl Iterator<Item = &'static str> {
-    [DEFAULT, LATEST, REVISIONS].into_iter().chain(Table::ALL.map(Table::name))
+    [DEFAULT, LATEST, REVISIONS]
+        .into_iter()
+        .chain(Table::ALL.map(Table::name))
 }
 
 /// With less memory, RocksDB would flush every few batches.
@@ -23,8 +25,8 @@ const MEMORY_BYTES_MIN: usize = 4 * MEBIBYTE;
 const MEMTABLE_SHARE_PERCENT: usize = 60;
 /// Larger memtables do not speed up writes, and make a restart replay more of the Raft log.
 const MEMTABLE_BUDGET_BYTES_MAX: usize = 48 * MEBIBYTE;
-/// One set of memtables (a generation) is flushed while the next set fills, so a single memtable may use at most half
-/// of the memtable budget.
+/// One set of memtables (a generation) is flushed while the next set fills, so a single memtable
+/// may use at most half of the memtable budget.
 const MEMTABLE_GENERATIONS: usize = 2;
 /// Well below the usual soft limit of 1024 file descriptors, to leave room for sockets.
 const OPEN_FILES_MAX: i32 = 512;
@@ -34,31 +36,34 @@ const FILTER_BITS_PER_KEY: f64 = 10.0;
 const MEMTABLE_FILTER_RATIO: f64 = 0.01;
 /// The bottommost level, with the default number of levels.
 pub(crate) const LAST_LEVEL: i32 = 6;
-/// Blocks are small because a point read decompresses and caches a whole block for one row. A range request makes one
-/// point read in `revisions` for each value that is not inlined.
+/// Blocks are small because a point read decompresses and caches a whole block for one row. A range
+/// request makes one point read in `revisions` for each value that is not inlined.
 const BLOCK_BYTES: usize = 4 * KIBIBYTE;
-/// Makes RocksDB start a new block whenever the next row does not fit in the current one. By default that happens only
-/// if the block is nearly full, so reading a small value would decompress the large one after it. The `rocksdb` crate
-/// has no setter for this option.
+/// Makes RocksDB start a new block whenever the next row does not fit in the current one. By
+/// default that happens only if the block is nearly full, so reading a small value would decompress
+/// the large one after it. The `rocksdb` crate has no setter for this option.
 const SEPARATE_LARGE_ROWS: &str = "block_based_table_factory={block_size_deviation=99}";
-/// A file is marked for compaction if this many of [`DELETION_WINDOW_ROWS`] consecutive rows are tombstones. MVCC
-/// compaction leaves long runs of tombstones, which scans have to skip one by one.
+/// A file is marked for compaction if this many of [`DELETION_WINDOW_ROWS`] consecutive rows are
+/// tombstones. MVCC compaction leaves long runs of tombstones, which scans have to skip one by one.
 ///
-/// `delete_file_in_range` is unsafe for compacted records: a file may hold the tombstone for a record in a lower
-/// file that extends beyond the range, and that record would reappear.
+/// `delete_file_in_range` is unsafe for compacted records: a file may hold the tombstone for a
+/// record in a lower file that extends beyond the range, and that record would reappear.
 const DELETION_TRIGGER_ROWS: usize = 4096;
 const DELETION_WINDOW_ROWS: usize = 8192;
 /// A file is also marked for compaction at this share of tombstones.
 const DELETION_RATIO: f64 = 0.5;
-/// The maximum input of one compaction, where RocksDB can split it. Bounds the temporary disk usage.
+/// The maximum input of one compaction, where RocksDB can split it. Bounds the temporary disk
+/// usage.
 const COMPACTION_BYTES_MAX: u64 = 512 * MEBIBYTE as u64;
-/// Start writeback after this many bytes, so that an fsync of the Raft log never waits for a backlog of dirty pages.
+/// Start writeback after this many bytes, so that an fsync of the Raft log never waits for a
+/// backlog of dirty pages.
 const BYTES_PER_SYNC: u64 = 256 * KIBIBYTE as u64;
-/// The I/O size of flushes and compactions. A put may have to wait for one such I/O, which takes 2.6 ms per MiB.
+/// The I/O size of flushes and compactions. A put may have to wait for one such I/O, which takes
+/// 2.6 ms per MiB.
 const WRITE_BYTES: u64 = 128 * KIBIBYTE as u64;
 pub(crate) const READ_AHEAD_BYTES: usize = 128 * KIBIBYTE;
-/// The rate limiter's refill period. An fsync of the Raft log may queue behind one period's writes, which reach tens of
-/// MiB with RocksDB's default period of 100 ms.
+/// The rate limiter's refill period. An fsync of the Raft log may queue behind one period's writes,
+/// which reach tens of MiB with RocksDB's default period of 100 ms.
 const RATE_REFILL_MICROSECONDS: i64 = 10_000;
 /// The size of each of the [`INFO_LOG_FILES`] files of RocksDB's info log.
 const INFO_LOG_FILE_BYTES: usize = 4 * MEBIBYTE;
@@ -70,18 +75,20 @@ const MEBIBYTE: usize = 1024 * KIBIBYTE;
 /// Options of the engine.
 #[derive(Clone, Debug)]
 pub struct RocksDbOptions {
-    /// The memory for memtables and the block cache together. Memtables may use three fifths of it, up to 48 MiB.
-    /// Default 80 MiB, minimum 4 MiB. Compactions and allocator overhead use extra memory. More memory speeds up reads
-    /// of a large database, but not writes. The filter on `latest` needs about 1.25 bytes per key.
+    /// The memory for memtables and the block cache together. Memtables may use three fifths of
+    /// it, up to 48 MiB. Default 80 MiB, minimum 4 MiB. Compactions and allocator overhead use
+    /// extra memory. More memory speeds up reads of a large database, but not writes. The
+    /// filter on `latest` needs about 1.25 bytes per key.
     pub memory_bytes: usize,
-    /// Key-value pairs up to this size are also inlined in `latest`, so that a read needs one lookup instead of two. 0
-    /// disables inlining. Default 1 KiB: above that, the write amplification outweighs the gain.
+    /// Key-value pairs up to this size are also inlined in `latest`, so that a read needs one
+    /// lookup instead of two. 0 disables inlining. Default 1 KiB: above that, the write
+    /// amplification outweighs the gain.
     pub inline_bytes: usize,
-    /// The number of concurrent flushes and compactions; 0 counts as 1. Defaults to the number of cores, but at least
-    /// 3: a flush, a compaction, and a long-running defragmentation.
+    /// The number of concurrent flushes and compactions; 0 counts as 1. Defaults to the number of
+    /// cores, but at least 3: a flush, a compaction, and a long-running defragmentation.
     pub background_jobs: usize,
-    /// The write rate limit for flushes and compactions, which would otherwise delay fsyncs of the Raft log. Flushes
-    /// have priority. 0 means unlimited. Default 128 MiB/s.
+    /// The write rate limit for flushes and compactions, which would otherwise delay fsyncs of the
+    /// Raft log. Flushes have priority. 0 means unlimited. Default 128 MiB/s.
     pub background_bytes_per_second: u64,
 }
 
@@ -100,8 +107,8 @@ impl Default for RocksDbOptions {
 pub(crate) struct RocksDbSettings {
     pub(crate) database: Options,
     pub(crate) cache: Cache,
-    /// How far a table's SST files may exceed the size limit that [`crate::reclaim`] enforces: roughly the output of a
-    /// few flushes.
+    /// How far a table's SST files may exceed the size limit that [`crate::reclaim`] enforces:
+    /// roughly the output of a few flushes.
     pub(crate) slack_bytes: u64,
     memtable_bytes: usize,
 }
@@ -111,9 +118,11 @@ impl RocksDbOptions {
         let memory_bytes = self.memory_bytes.max(MEMORY_BYTES_MIN);
         let memtable_budget =
             (memory_bytes / 100 * MEMTABLE_SHARE_PERCENT).min(MEMTABLE_BUDGET_BYTES_MAX);
-        // An entry charge of 0 means automatic. Memtables are charged to the cache, so entry sizes vary widely.
+        // An entry charge of 0 means automatic. Memtables are charged to the cache, so entry sizes
+        // vary widely.
         let cache = Cache::new_hyper_clock_cache(memory_bytes, 0);
-        // No write stall here: `max_write_buffer_number` already stops a writer that outruns the flushes.
+        // No write stall here: `max_write_buffer_number` already stops a writer that outruns the
+        // flushes.
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             memtable_budget,
             false,
@@ -123,15 +132,16 @@ impl RocksDbOptions {
 
         let mut database = Options::default();
         database.set_write_buffer_manager(&write_buffers);
-        // Without a WAL, atomic flush keeps the column families consistent, so that the applied position in `meta`
-        // describes all of them.
+        // Without a WAL, atomic flush keeps the column families consistent, so that the applied
+        // position in `meta` describes all of them.
         database.set_atomic_flush(true);
         database.set_paranoid_checks(true);
-        // There is a single writer. Without concurrent inserts, ascending keys skip the memtable search.
+        // There is a single writer. Without concurrent inserts, ascending keys skip the memtable
+        // search.
         database.set_allow_concurrent_memtable_write(false);
         database.set_max_background_jobs(jobs);
-        // Compactions keep the normal CPU priority. Writers and snapshots wait for them, and a busy machine can starve
-        // a low-priority thread for a minute.
+        // Compactions keep the normal CPU priority. Writers and snapshots wait for them, and a busy
+        // machine can starve a low-priority thread for a minute.
         database.set_max_subcompactions((jobs as u32 / 2).max(1));
         if self.background_bytes_per_second > 0 {
             let rate = i64::try_from(self.background_bytes_per_second).unwrap_or(i64::MAX);
@@ -140,7 +150,8 @@ impl RocksDbOptions {
         database.set_bytes_per_sync(BYTES_PER_SYNC);
         database.set_writable_file_max_buffer_size(WRITE_BYTES);
         database.set_compaction_readahead_size(READ_AHEAD_BYTES);
-        // Free obsolete files and memtables in the background, not on whichever thread drops the last iterator.
+        // Free obsolete files and memtables in the background, not on whichever thread drops the
+        // last iterator.
         database.set_avoid_unnecessary_blocking_io(true);
         database.set_manifest_preallocation_size(64 * KIBIBYTE);
         database.set_max_open_files(OPEN_FILES_MAX);
@@ -177,18 +188,18 @@ impl RocksDbSettings {
 
     fn latest(&self) -> Options {
         let mut blocks = self.block_options();
-        // Ribbon filters use a third less memory but more CPU to build. That suits the bottommost level, which holds
-        // 90% of the keys and is rewritten least.
+        // Ribbon filters use a third less memory but more CPU to build. That suits the bottommost
+        // level, which holds 90% of the keys and is rewritten least.
         blocks.set_hybrid_ribbon_filter(FILTER_BITS_PER_KEY, LAST_LEVEL);
         blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
         let mut options = self.cf_options(&blocks);
-        // Skip the memtable for keys that were not written recently: a Bloom filter probe costs one cache line, a
-        // memtable search a dozen.
+        // Skip the memtable for keys that were not written recently: a Bloom filter probe costs one
+        // cache line, a memtable search a dozen.
         options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_RATIO);
         options.set_memtable_whole_key_filtering(true);
         options.set_max_bytes_for_level_base(128 * MEBIBYTE as u64);
-        // Hot keys are overwritten within L0, so compacting L0 half as often as by default halves the write
-        // amplification.
+        // Hot keys are overwritten within L0, so compacting L0 half as often as by default halves
+        // the write amplification.
         options.set_level_zero_file_num_compaction_trigger(8);
         options.set_target_file_size_base(32 * MEBIBYTE as u64);
         options.set_compaction_pri(CompactionPri::MinOverlappingRatio);
@@ -196,24 +207,27 @@ impl RocksDbSettings {
     }
 
     fn revisions(&self) -> Result<Options, rocksdb::Error> {
-        // This table needs no Bloom filter. Only existing records are looked up, and since revisions ascend, the key
-        // ranges of the files show which file holds a record.
-        let mut options =
-            self.cf_options(&self.block_options()).get_options_from_string(SEPARATE_LARGE_ROWS)?;
-        // Revisions ascend, so most files move down by trivial moves. A file that is flushed during an MVCC compaction
-        // is the exception: its tombstones and its new records span the whole base level, which must be rewritten. Keep
-        // that level small.
+        // This table needs no Bloom filter. Only existing records are looked up, and since
+        // revisions ascend, the key ranges of the files show which file holds a record.
+        let mut options = self
+            .cf_options(&self.block_options())
+            .get_options_from_string(SEPARATE_LARGE_ROWS)?;
+        // Revisions ascend, so most files move down by trivial moves. A file that is flushed during
+        // an MVCC compaction is the exception: its tombstones and its new records span the
+        // whole base level, which must be rewritten. Keep that level small.
         options.set_max_bytes_for_level_base(32 * MEBIBYTE as u64);
-        // These limits make RocksDB split such a file, instead of moving it down until it overlaps the whole history.
+        // These limits make RocksDB split such a file, instead of moving it down until it overlaps
+        // the whole history.
         options.set_target_file_size_base(16 * MEBIBYTE as u64);
         options.set_max_compaction_bytes(64 * MEBIBYTE as u64);
-        // Use the same compression on all levels: recompressing prevents trivial moves, and the extra rewrite costs
-        // more than zstd saves.
+        // Use the same compression on all levels: recompressing prevents trivial moves, and the
+        // extra rewrite costs more than zstd saves.
         Ok(options)
     }
 
     fn history_index(&self) -> Options {
-        // The history index needs no Bloom filter, because it is read with seeks rather than point lookups.
+        // The history index needs no Bloom filter, because it is read with seeks rather than point
+        // lookups.
         let mut blocks = self.block_options();
         // A seek decodes the rows after a restart point one by one, in each file.
         blocks.set_block_restart_interval(4);
@@ -234,9 +248,10 @@ impl RocksDbSettings {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_cache(&self.cache);
         blocks.set_block_size(BLOCK_BYTES);
-        // Keep filters and indexes in the cache, so that they count towards the memory limit. Indexes are partitioned,
-        // since they grow with the data. Filters are not partitioned, since that would add a cache lookup per key and
-        // file. Partition the filters too if they outgrow the cache.
+        // Keep filters and indexes in the cache, so that they count towards the memory limit.
+        // Indexes are partitioned, since they grow with the data. Filters are not
+        // partitioned, since that would add a cache lookup per key and file. Partition the
+        // filters too if they outgrow the cache.
         blocks.set_cache_index_and_filter_blocks(true);
         blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -262,9 +277,9 @@ impl RocksDbSettings {
     }
 }
 
-/// Enables deletion-triggered compaction. `revisions` and `versions` do not need it: only hashes and exports scan the
-/// compacted history, and `versions` is read with seeks. A regular compaction or [`crate::reclaim`] drops their
-/// tombstones.
+/// Enables deletion-triggered compaction. `revisions` and `versions` do not need it: only hashes
+/// and exports scan the compacted history, and `versions` is read with seeks. A regular compaction
+/// or [`crate::reclaim`] drops their tombstones.
 fn compact_tombstones_early(mut options: Options) -> Options {
     options.add_compact_on_deletion_collector_factory(
         DELETION_WINDOW_ROWS,

@@ -1,7 +1,8 @@
-//! Triggers manual compactions of tombstones that slow down scans, and of files full of deleted rows.
+//! Triggers manual compactions of tombstones that slow down scans, and of files full of deleted
+//! rows.
 //!
-//! RocksDB compacts based on write volume. It does not know that scans keep skipping the same tombstones, or that a
-//! small tombstone covers a large value.
+//! RocksDB compacts based on write volume. It does not know that scans keep skipping the same
+//! tombstones, or that a small tombstone covers a large value.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,15 +23,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A scan that skips fewer entries is not worth recording.
 const SKIPPED_MIN: u64 = 256;
-/// The flush before a compaction costs about as much as skipping this many entries in a scan. A range is compacted once
-/// scans have wasted as much work on it as the compaction costs, so that neither cost dominates.
+/// The flush before a compaction costs about as much as skipping this many entries in a scan. A
+/// range is compacted once scans have wasted as much work on it as the compaction costs, so that
+/// neither cost dominates.
 const FLUSH_COST: u64 = 500_000;
 /// A compaction rewrites this many bytes in the time that a scan takes to skip one entry.
 const BYTES_PER_SKIPPED_ENTRY: u64 = 16;
-/// A batch that deletes this many rows of a table is a bulk deletion. It is recorded as a [`SlowRange`] right away.
+/// A batch that deletes this many rows of a table is a bulk deletion. It is recorded as a
+/// [`SlowRange`] right away.
 const BULK_DELETION_ROWS: u64 = 1024;
-/// Each row that a bulk deletion removes counts as this many skipped entries. About 8,000 rows then trigger a
-/// compaction, so even a single late batch of a large deletion gets compacted.
+/// Each row that a bulk deletion removes counts as this many skipped entries. About 8,000 rows then
+/// trigger a compaction, so even a single late batch of a large deletion gets compacted.
 const SKIPPED_PER_DELETED_ROW: u64 = 64;
 /// A bulk deletion counts as finished after this long without a batch.
 const DELETION_IDLE_TIME: Duration = Duration::from_millis(100);
@@ -40,11 +43,12 @@ const SLOW_RANGES_MAX: usize = 64;
 /// Once a table's files exceed this multiple of the recent peak logical size, writes are throttled.
 const BACKPRESSURE_FACTOR: u64 = 3;
 const BACKPRESSURE_BYTES_PER_SECOND: f64 = (16 << 20) as f64;
-/// The backoff after a compaction that freed little, for example because an export still pins the rows.
+/// The backoff after a compaction that freed little, for example because an export still pins the
+/// rows.
 const BACKOFF: Duration = Duration::from_secs(30);
 
-/// The number of tombstones and old versions that this thread's iterators have skipped. RocksDB also counts each
-/// visited row as one skipped entry.
+/// The number of tombstones and old versions that this thread's iterators have skipped. RocksDB
+/// also counts each visited row as one skipped entry.
 pub(crate) fn skipped_entries() -> u64 {
     let context = PerfContext::default();
     context.metric(PerfMetric::InternalKeySkippedCount)
@@ -76,13 +80,23 @@ impl SlowRange {
     ) -> Option<Self> {
         let rows = Some(keys.clone().count() as u64).filter(|rows| *rows >= BULK_DELETION_ROWS)?;
         let (lower, upper) = (keys.clone().min()?.to_vec(), keys.max().map(Vec::from));
-        Some(Self { family, lower, upper, skipped: 0, deleted_rows: rows })
+        Some(Self {
+            family,
+            lower,
+            upper,
+            skipped: 0,
+            deleted_rows: rows,
+        })
     }
 
-    /// Accounts for the compaction of `compacted`. Returns false if this range needs no further compaction. Rows that
-    /// were deleted while the compaction ran still have their tombstones.
+    /// Accounts for the compaction of `compacted`. Returns false if this range needs no further
+    /// compaction. Rows that were deleted while the compaction ran still have their tombstones.
     fn subtract_compacted(&mut self, compacted: &Self) -> bool {
-        if self.overlaps(compacted.family, &compacted.lower, compacted.upper.as_deref()) {
+        if self.overlaps(
+            compacted.family,
+            &compacted.lower,
+            compacted.upper.as_deref(),
+        ) {
             self.skipped = 0;
             self.deleted_rows = self.deleted_rows.saturating_sub(compacted.deleted_rows);
         }
@@ -108,9 +122,14 @@ struct SpaceUsage {
 impl SpaceUsage {
     /// Whether a table with files of this size should be compacted now.
     fn needs_compaction(self, file_bytes: u64) -> bool {
-        let Self { logical, free, slack, .. } = self;
-        // Tolerate as much garbage as the logical size, or less on a nearly full disk. Always tolerate a quarter of the
-        // logical size, to bound write amplification.
+        let Self {
+            logical,
+            free,
+            slack,
+            ..
+        } = self;
+        // Tolerate as much garbage as the logical size, or less on a nearly full disk. Always
+        // tolerate a quarter of the logical size, to bound write amplification.
         let garbage_max = (free / 4).clamp(logical / 4, logical);
         file_bytes > logical + garbage_max + slack
             && has_space_for_compaction(file_bytes.min(logical), free)
@@ -124,8 +143,8 @@ impl SpaceUsage {
     }
 }
 
-/// Whether a compaction's output leaves disk space for the Raft log and for flushes. The input files are only deleted
-/// when the compaction ends.
+/// Whether a compaction's output leaves disk space for the Raft log and for flushes. The input
+/// files are only deleted when the compaction ends.
 const fn has_space_for_compaction(output_bytes: u64, free_bytes: u64) -> bool {
     output_bytes <= free_bytes / 4 * 3
 }
@@ -154,12 +173,14 @@ struct State {
     closed: AtomicBool,
     /// Scans have wasted so much work that the thread should not wait for its next poll.
     has_slow_scans: AtomicBool,
-    /// Notified on a write burst, and when `throttle_threshold`, `has_slow_scans` or `closed` changes.
+    /// Notified on a write burst, and when `throttle_threshold`, `has_slow_scans` or `closed`
+    /// changes.
     changed: (Mutex<()>, Condvar),
 }
 
 impl Reclaimer {
-    /// Starts the background thread. `slack_bytes` is how far a table's files may exceed their space limit.
+    /// Starts the background thread. `slack_bytes` is how far a table's files may exceed their
+    /// space limit.
     pub(crate) fn start(
         db: Arc<DB>,
         directory: &Path,
@@ -188,10 +209,14 @@ impl Reclaimer {
         };
         let thread = thread::Builder::new().name("reclaim".into()).spawn(run);
         let thread = thread.map_err(|error| io_error("starting a thread for", directory, error))?;
-        Ok(Self { state, thread: Some(thread) })
+        Ok(Self {
+            state,
+            thread: Some(thread),
+        })
     }
 
-    /// Records that a scan of `lower..=upper` visited `visited` rows while [`skipped_entries`] grew by `skipped`.
+    /// Records that a scan of `lower..=upper` visited `visited` rows while [`skipped_entries`] grew
+    /// by `skipped`.
     pub(crate) fn record_scan(
         &self,
         family: &'static str,
@@ -212,12 +237,25 @@ impl Reclaimer {
         }
     }
 
-    /// Records a bulk deletion. A large deletion arrives as several batches, so ranges that arrive in quick succession
-    /// are merged. The batch with the lowest keys arrives last: the store buffers those keys until it commits, but
-    /// writes (spills) the higher keys early to save memory.
+    /// Records a bulk deletion. A large deletion arrives as several batches, so ranges that arrive
+    /// in quick succession are merged. The batch with the lowest keys arrives last: the store
+    /// buffers those keys until it commits, but writes (spills) the higher keys early to save
+    /// memory.
     pub(crate) fn record_deletions(&self, mut new_range: SlowRange, now: Instant) {
-        let previous = self.state.last_deletions.lock().replace((new_range.clone(), now));
-        if let Some((SlowRange { family, lower, upper: Some(upper), .. }, time)) = previous
+        let previous = self
+            .state
+            .last_deletions
+            .lock()
+            .replace((new_range.clone(), now));
+        if let Some((
+            SlowRange {
+                family,
+                lower,
+                upper: Some(upper),
+                ..
+            },
+            time,
+        )) = previous
             && family == new_range.family
             && now - time < POLL_INTERVAL
         {
@@ -231,10 +269,17 @@ impl Reclaimer {
         let mut ranges = self.state.slow_ranges.lock();
         let mut merged = new_range.clone();
         for range in ranges.extract_if(.., |range| {
-            range.overlaps(new_range.family, &new_range.lower, new_range.upper.as_deref())
+            range.overlaps(
+                new_range.family,
+                &new_range.lower,
+                new_range.upper.as_deref(),
+            )
         }) {
             merged.lower = range.lower.min(merged.lower);
-            merged.upper = range.upper.zip(merged.upper).map(|(one, other)| one.max(other));
+            merged.upper = range
+                .upper
+                .zip(merged.upper)
+                .map(|(one, other)| one.max(other));
             merged.skipped += range.skipped;
             merged.deleted_rows += range.deleted_rows;
         }
@@ -250,7 +295,10 @@ impl Reclaimer {
     }
 
     pub(crate) fn set_logical_bytes(&self, bytes: u64) {
-        let logical = self.state.logical_bytes.get_or_init(|| AtomicU64::new(bytes));
+        let logical = self
+            .state
+            .logical_bytes
+            .get_or_init(|| AtomicU64::new(bytes));
         logical.store(bytes, Ordering::Relaxed);
         self.state.peak_bytes.fetch_max(bytes, Ordering::Relaxed);
     }
@@ -265,15 +313,19 @@ impl Reclaimer {
         if written / state.slack_bytes != (written + bytes) / state.slack_bytes {
             state.notify();
         }
-        // While we wait, `throttle_threshold` may be recomputed from a `written_bytes` that already includes this write.
-        // So the total that we compare must include this write too.
+        // While we wait, `throttle_threshold` may be recomputed from a `written_bytes` that already
+        // includes this write. So the total that we compare must include this write too.
         let is_throttled = || written + bytes >= state.throttle_threshold.load(Ordering::Relaxed);
         if is_throttled() {
             let delay = Duration::from_secs_f64(bytes as f64 / BACKPRESSURE_BYTES_PER_SECOND);
             state.wait_while(delay, is_throttled);
         }
         state.failure.get().map_or(Ok(()), |failure| {
-            Err(operation_error("reclaiming space", &state.directory, failure))
+            Err(operation_error(
+                "reclaiming space",
+                &state.directory,
+                failure,
+            ))
         })
     }
 }
@@ -303,17 +355,22 @@ impl State {
     }
 
     fn had_deletion_within(&self, period: Duration) -> bool {
-        self.last_deletions.lock().as_ref().is_some_and(|(_, time)| time.elapsed() < period)
+        self.last_deletions
+            .lock()
+            .as_ref()
+            .is_some_and(|(_, time)| time.elapsed() < period)
     }
 
     fn run(&self) -> Result<(), rocksdb::Error> {
         let is_open = || !self.closed.load(Ordering::Relaxed);
-        // Also wake up after every `slack_bytes` written, so that a write burst is noticed before the next poll.
+        // Also wake up after every `slack_bytes` written, so that a write burst is noticed before
+        // the next poll.
         let bursts_written = || self.written_bytes.load(Ordering::Relaxed) / self.slack_bytes;
         let mut last_burst = 0;
         let mut next_space_check = Instant::now();
         loop {
-            // Tombstones slow down every scan until they are compacted, so poll more often during a bulk deletion.
+            // Tombstones slow down every scan until they are compacted, so poll more often during a
+            // bulk deletion.
             let interval = if self.had_deletion_within(POLL_INTERVAL) {
                 DELETION_IDLE_TIME
             } else {
@@ -355,28 +412,37 @@ impl State {
     }
 
     fn file_bytes(&self, family: &ColumnFamily) -> Result<u64, rocksdb::Error> {
-        let bytes = self.db.property_int_value_cf(family, properties::LIVE_SST_FILES_SIZE)?;
+        let bytes = self
+            .db
+            .property_int_value_cf(family, properties::LIVE_SST_FILES_SIZE)?;
         Ok(bytes.unwrap_or_default())
     }
 
-    /// Sets how many more bytes may be written unthrottled. That budget applies until this function runs again, which
-    /// may be only after a long compaction.
+    /// Sets how many more bytes may be written unthrottled. That budget applies until this function
+    /// runs again, which may be only after a long compaction.
     fn update_backpressure(&self) -> Result<(), rocksdb::Error> {
-        let Some(space) = self.space_usage() else { return Ok(()) };
+        let Some(space) = self.space_usage() else {
+            return Ok(());
+        };
         let mut largest_table_bytes = 0;
         for family in self.families() {
             largest_table_bytes = self.file_bytes(family)?.max(largest_table_bytes);
         }
         let written = self.written_bytes.load(Ordering::Relaxed);
-        self.throttle_threshold
-            .store(written + space.headroom(largest_table_bytes), Ordering::Relaxed);
+        self.throttle_threshold.store(
+            written + space.headroom(largest_table_bytes),
+            Ordering::Relaxed,
+        );
         self.notify();
         Ok(())
     }
 
-    /// Compacts one oversized table and returns whether it shrank by over 10%. Returns `None` if none is oversized.
+    /// Compacts one oversized table and returns whether it shrank by over 10%. Returns `None` if
+    /// none is oversized.
     fn compact_oversized_table(&self) -> Result<Option<bool>, rocksdb::Error> {
-        let Some(space) = self.space_usage() else { return Ok(None) };
+        let Some(space) = self.space_usage() else {
+            return Ok(None);
+        };
         for family in self.families() {
             let bytes_before = self.file_bytes(family)?;
             if space.needs_compaction(bytes_before) {
@@ -393,7 +459,8 @@ impl State {
         Ok(None)
     }
 
-    /// The free disk space, or unlimited if unknown. The limit based on the logical size still applies.
+    /// The free disk space, or unlimited if unknown. The limit based on the logical size still
+    /// applies.
     fn free_bytes(&self) -> u64 {
         let disk = rustix::fs::statvfs(&self.directory);
         disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -403,7 +470,13 @@ impl State {
         let mut ranges = self.slow_ranges.lock().clone();
         // Let a bulk deletion finish, unless its tombstones are already slowing down scans.
         let is_deleting = self.had_deletion_within(DELETION_IDLE_TIME);
-        let waste = |range: &SlowRange| if is_deleting { range.skipped } else { range.waste() };
+        let waste = |range: &SlowRange| {
+            if is_deleting {
+                range.skipped
+            } else {
+                range.waste()
+            }
+        };
         ranges.retain(|range| waste(range) >= FLUSH_COST);
         for range in ranges {
             let mut files = self.db.live_files()?;
@@ -417,14 +490,17 @@ impl State {
                 && let Some(family) = self.db.cf_handle(range.family)
             {
                 self.compact(family, Some(&range.lower), range.upper.as_deref());
-                self.slow_ranges.lock().retain_mut(|slow| slow.subtract_compacted(&range));
+                self.slow_ranges
+                    .lock()
+                    .retain_mut(|slow| slow.subtract_compacted(&range));
             }
         }
         Ok(())
     }
 
-    /// Flushes all tables together, and compacts a range down to the last level, where tombstones are dropped. A
-    /// failure becomes the database's background error, which the next write returns.
+    /// Flushes all tables together, and compacts a range down to the last level, where tombstones
+    /// are dropped. A failure becomes the database's background error, which the next write
+    /// returns.
     fn compact(&self, family: &ColumnFamily, lower: Option<&[u8]>, upper: Option<&[u8]>) {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
@@ -457,22 +533,39 @@ mod tests {
 
     #[test]
     fn compaction_is_skipped_without_enough_free_space() {
-        let nearly_full_disk =
-            SpaceUsage { logical: 1000, peak_logical: 2000, free: 500, slack: 50 };
+        let nearly_full_disk = SpaceUsage {
+            logical: 1000,
+            peak_logical: 2000,
+            free: 500,
+            slack: 50,
+        };
         assert!(!nearly_full_disk.needs_compaction(2000));
-        assert!(SpaceUsage { logical: 300, ..nearly_full_disk }.needs_compaction(2000));
+        assert!(
+            SpaceUsage {
+                logical: 300,
+                ..nearly_full_disk
+            }
+            .needs_compaction(2000)
+        );
     }
 
     #[test]
     fn compaction_threshold_depends_on_logical_size_and_free_space() {
-        let ample_space =
-            SpaceUsage { logical: 1000, peak_logical: 1200, free: 100_000, slack: 50 };
+        let ample_space = SpaceUsage {
+            logical: 1000,
+            peak_logical: 1200,
+            free: 100_000,
+            slack: 50,
+        };
         assert!(!ample_space.needs_compaction(2050));
         assert!(ample_space.needs_compaction(2051));
         assert_eq!(ample_space.headroom(2051), 1599);
         assert!(ample_space.needs_compaction(4000));
         assert_eq!(ample_space.headroom(4000), 0);
-        let low_space = SpaceUsage { free: 2000, ..ample_space };
+        let low_space = SpaceUsage {
+            free: 2000,
+            ..ample_space
+        };
         assert!(!low_space.needs_compaction(1550));
         assert!(low_space.needs_compaction(1551));
         assert_eq!(low_space.headroom(1551), 500);
@@ -488,8 +581,14 @@ mod tests {
         db.flush().unwrap();
         let reclaimer = Reclaimer::start(db, directory.path(), 1).unwrap();
         reclaimer.set_logical_bytes(0);
-        assert_eq!(reclaimer.state.compact_oversized_table().unwrap(), Some(false));
-        assert_eq!(reclaimer.state.throttle_threshold.load(Ordering::Relaxed), 0);
+        assert_eq!(
+            reclaimer.state.compact_oversized_table().unwrap(),
+            Some(false)
+        );
+        assert_eq!(
+            reclaimer.state.throttle_threshold.load(Ordering::Relaxed),
+            0
+        );
     }
 
     #[test]
@@ -512,7 +611,9 @@ mod tests {
         let reclaimer = Reclaimer::start(db, directory.path(), 1 << 20).unwrap();
         let state = &reclaimer.state;
         // At the throttled rate, each of these writes would take a minute.
-        state.throttle_threshold.store((1 << 30) + 1, Ordering::Relaxed);
+        state
+            .throttle_threshold
+            .store((1 << 30) + 1, Ordering::Relaxed);
         reclaimer.admit_write(1 << 30).unwrap();
         thread::scope(|scope| {
             let write = scope.spawn(|| reclaimer.admit_write(1 << 30));

@@ -1,5 +1,5 @@
-//! Read and space amplification: a request's cost is proportional to its result, and a store's size to its contents.
-//! These tests count rows and bytes on both engines. They do not measure time.
+//! Read and space amplification: a request's cost is proportional to its result, and a store's size
+//! to its contents. These tests count rows and bytes on both engines. They do not measure time.
 #![allow(clippy::unwrap_used)]
 
 mod store;
@@ -52,7 +52,8 @@ impl CountingEngine {
 
     fn count_record(&self, record: &RevisionRecord) {
         self.count(1);
-        self.record_bytes.fetch_add(record.key_value.0.len(), Ordering::Relaxed);
+        self.record_bytes
+            .fetch_add(record.key_value.0.len(), Ordering::Relaxed);
     }
 
     fn measure<T>(&self, action: impl FnOnce() -> T) -> (T, ReadCost) {
@@ -82,14 +83,18 @@ impl Engine for CountingEngine {
         parts: RowParts,
         visit: &mut LatestVisitor<'_>,
     ) -> Result<()> {
-        self.inner.scan_latest(range, direction, parts, &mut |key, row| {
-            self.count(1);
-            visit(key, row)
-        })
+        self.inner
+            .scan_latest(range, direction, parts, &mut |key, row| {
+                self.count(1);
+                visit(key, row)
+            })
     }
 
     fn get_revision(&self, revision: Revision) -> Result<Option<(bool, RevisionRecord)>> {
-        Ok(self.inner.get_revision(revision)?.inspect(|(_, record)| self.count_record(record)))
+        Ok(self
+            .inner
+            .get_revision(revision)?
+            .inspect(|(_, record)| self.count_record(record)))
     }
 
     fn scan_revisions(
@@ -98,10 +103,11 @@ impl Engine for CountingEngine {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<()> {
-        self.inner.scan_revisions(from, to, &mut |revision, tombstone, record| {
-            self.count_record(&record);
-            visit(revision, tombstone, record)
-        })
+        self.inner
+            .scan_revisions(from, to, &mut |revision, tombstone, record| {
+                self.count_record(&record);
+                visit(revision, tombstone, record)
+            })
     }
 
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
@@ -117,10 +123,11 @@ impl Engine for CountingEngine {
         direction: Direction,
         visit: &mut RowVisitor<'_>,
     ) -> Result<()> {
-        self.inner.scan_range(table, lower, upper, direction, &mut |key, value| {
-            self.count(1);
-            visit(key, value)
-        })
+        self.inner
+            .scan_range(table, lower, upper, direction, &mut |key, value| {
+                self.count(1);
+                visit(key, value)
+            })
     }
 
     fn seek_rows(&self, table: Table, keys: &[Bytes]) -> Result<Vec<Option<Row>>> {
@@ -165,7 +172,11 @@ fn on_both_engines(test: impl Fn(&CountingEngine, Store)) {
     let directory = tempfile::tempdir().unwrap();
     for inner in [Arc::new(MemoryEngine::new()), rocksdb(directory.path())] {
         println!("on RocksDB: {}", inner.is_persistent());
-        let engine = Arc::new(CountingEngine { inner, rows: 0.into(), record_bytes: 0.into() });
+        let engine = Arc::new(CountingEngine {
+            inner,
+            rows: 0.into(),
+            record_bytes: 0.into(),
+        });
         test(&engine, Store::open(engine.clone()));
     }
 }
@@ -193,13 +204,20 @@ fn incompressible_bytes(length: usize) -> Vec<u8> {
         state ^= state << 17;
         state.to_le_bytes()
     };
-    std::iter::repeat_with(next).flatten().take(length).collect()
+    std::iter::repeat_with(next)
+        .flatten()
+        .take(length)
+        .collect()
 }
 
 fn sst_files(directory: &Path) -> Vec<(std::ffi::OsString, u64)> {
     let entries = std::fs::read_dir(directory).unwrap().flatten();
-    let tables = entries
-        .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "sst"));
+    let tables = entries.filter(|entry| {
+        entry
+            .path()
+            .extension()
+            .is_some_and(|extension| extension == "sst")
+    });
     let mut files: Vec<_> = tables
         .filter_map(|entry| Some((entry.file_name(), entry.metadata().ok()?.len())))
         .collect();
@@ -219,7 +237,10 @@ fn compaction_resumed_from_a_checkpoint_removes_deleted_keys() {
         store.delete_prefix("key");
         store.put_all("live", 0..1, b"value");
         let revision = store.reader.revision();
-        store.apply([Request::Compaction(CompactionRequest { revision, physical: false })]);
+        store.apply([Request::Compaction(CompactionRequest {
+            revision,
+            physical: false,
+        })]);
         for _ in 0..3 {
             assert!(store.reader.collect_garbage_step(300).unwrap());
         }
@@ -239,7 +260,13 @@ fn compaction_resumed_from_a_checkpoint_removes_deleted_keys() {
             rows += 1;
             ControlFlow::Continue(())
         };
-        copy.scan_latest(&KeyRange::all(), Direction::Forward, RowParts::All, &mut count).unwrap();
+        copy.scan_latest(
+            &KeyRange::all(),
+            Direction::Forward,
+            RowParts::All,
+            &mut count,
+        )
+        .unwrap();
         assert_eq!(rows, 1);
         for table in [Table::Versions, Table::DeletedKeys] {
             assert_eq!(reader.scan_rows(table, b"").unwrap(), []);
@@ -256,7 +283,10 @@ fn reads_do_not_visit_deleted_keys_even_before_a_compaction() {
         store.put_all("lock/", 0..1000, b"");
         store.delete_prefix("lock/");
         store.put_all("lock/", 1000..1002, b"");
-        let first_page = RangeRequest { limit: 1, ..list("lock/") };
+        let first_page = RangeRequest {
+            limit: 1,
+            ..list("lock/")
+        };
         let (response, cost) = engine.measure(|| store.reader.range(&first_page).unwrap());
         assert_eq!((response.kvs.len(), response.count), (1, 2));
         assert!(cost.rows < 10, "{cost:?}");
@@ -275,8 +305,15 @@ fn reads_do_not_visit_deleted_keys_even_before_a_compaction() {
                 prev_kv: false,
             }),
         ];
-        let success = success.map(|request| RequestOp { request: Some(request) }).into();
-        let txn = Request::Txn(TxnRequest { success, ..TxnRequest::default() });
+        let success = success
+            .map(|request| RequestOp {
+                request: Some(request),
+            })
+            .into();
+        let txn = Request::Txn(TxnRequest {
+            success,
+            ..TxnRequest::default()
+        });
         let (_, cost) = engine.measure(|| store.apply([txn]));
         assert!(cost.rows < 10, "{cost:?}");
     });
@@ -287,7 +324,10 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
     const KEYS: usize = 100;
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..KEYS, &[0; 500]);
-        let historical = RangeRequest { revision: store.reader.revision(), ..list("key") };
+        let historical = RangeRequest {
+            revision: store.reader.revision(),
+            ..list("key")
+        };
         let expected = store.reader.range(&historical).unwrap().kvs;
         for _ in 0..30 {
             store.put_all("key", 0..KEYS, &[1; 500]);
@@ -299,15 +339,30 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
             let read = |request| engine.measure(|| store.reader.range(&request).unwrap());
             let (response, cost) = read(historical.clone());
             assert_eq!(response.kvs, expected);
-            assert!(cost.rows <= 3 * KEYS && cost.record_bytes < KEYS * 600, "{cost:?}");
-            let (_, cost) = read(RangeRequest { keys_only: true, ..historical.clone() });
+            assert!(
+                cost.rows <= 3 * KEYS && cost.record_bytes < KEYS * 600,
+                "{cost:?}"
+            );
+            let (_, cost) = read(RangeRequest {
+                keys_only: true,
+                ..historical.clone()
+            });
             assert!(cost.rows <= 2 * KEYS && cost.record_bytes == 0, "{cost:?}");
-            let (response, cost) = read(RangeRequest { limit: 1, ..historical.clone() });
-            assert_eq!((&response.kvs[..], response.count), (&expected[..1], KEYS as i64));
+            let (response, cost) = read(RangeRequest {
+                limit: 1,
+                ..historical.clone()
+            });
+            assert_eq!(
+                (&response.kvs[..], response.count),
+                (&expected[..1], KEYS as i64)
+            );
             assert!(cost.rows < KEYS + 10 && cost.record_bytes < 600, "{cost:?}");
             let key = put("key", 7, b"").key;
-            let (response, cost) =
-                read(RangeRequest { key, range_end: Bytes::new(), ..historical.clone() });
+            let (response, cost) = read(RangeRequest {
+                key,
+                range_end: Bytes::new(),
+                ..historical.clone()
+            });
             assert_eq!(response.kvs, expected[7..8]);
             assert!(cost.rows <= 4, "{cost:?}");
         }
@@ -318,8 +373,11 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
 fn a_key_that_was_overwritten_once_needs_no_seek() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..100, b"old");
-        let historical =
-            RangeRequest { revision: store.reader.revision(), keys_only: true, ..list("key") };
+        let historical = RangeRequest {
+            revision: store.reader.revision(),
+            keys_only: true,
+            ..list("key")
+        };
         let expected = store.reader.range(&historical).unwrap().kvs;
         store.put_all("key", 0..100, b"new");
         let (response, cost) = engine.measure(|| store.reader.range(&historical).unwrap());
@@ -332,8 +390,11 @@ fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
     const KEYS: usize = 3000;
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..KEYS, b"");
-        let historical =
-            RangeRequest { revision: store.reader.revision(), count_only: true, ..list("key") };
+        let historical = RangeRequest {
+            revision: store.reader.revision(),
+            count_only: true,
+            ..list("key")
+        };
         store.put_all("other", 0..10, &[0; 64 << 10]);
         store.delete_prefix("key000001");
         for key_numbers in [KEYS..KEYS + 7, 1000..KEYS] {
@@ -349,7 +410,10 @@ fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
 fn filtered_and_sorted_ranges_load_only_returned_values() {
     on_both_engines(|engine, mut store| {
         store.put_all("pod", 0..200, &[0; 4096]);
-        let no_matches = RangeRequest { min_mod_revision: 1000, ..list("pod") };
+        let no_matches = RangeRequest {
+            min_mod_revision: 1000,
+            ..list("pod")
+        };
         let newest = RangeRequest {
             limit: 10,
             sort_target: SortTarget::Mod.into(),
@@ -394,7 +458,13 @@ fn a_large_delete_does_not_load_all_values_for_watchers() {
         assert!(cost.record_bytes < 1200 << 10, "{cost:?}");
         let events = &committed.events[0].events;
         assert!(events[0].previous_key_value.is_some());
-        assert!(store.reader.previous_key_value(events[99].previous).unwrap().is_some());
+        assert!(
+            store
+                .reader
+                .previous_key_value(events[99].previous)
+                .unwrap()
+                .is_some()
+        );
     });
 }
 
@@ -406,7 +476,12 @@ fn a_batch_preloads_a_bounded_amount_of_previous_values() {
         let ((), cost) = engine.measure(|| store.put_all("pod", 0..200, b""));
         assert!((8 << 20..9 << 20).contains(&cost.record_bytes), "{cost:?}");
         let next_batch = store.delete_prefix("pod");
-        assert!(next_batch.events[0].events.iter().all(|event| event.previous_key_value.is_some()));
+        assert!(
+            next_batch.events[0]
+                .events
+                .iter()
+                .all(|event| event.previous_key_value.is_some())
+        );
     });
 }
 
@@ -418,11 +493,18 @@ fn an_event_scan_loads_a_bounded_amount_of_previous_values() {
         store.put_all("pod", 0..100, b"");
         let mut prev_kv_count = 0;
         while next <= store.reader.revision() {
-            let read = || store.reader.events(next, i64::MAX, 256 << 10, &|_| true, true).unwrap();
+            let read = || {
+                store
+                    .reader
+                    .events(next, i64::MAX, 256 << 10, &|_| true, true)
+                    .unwrap()
+            };
             let (scan, cost) = engine.measure(read);
             assert!(cost.record_bytes < 512 << 10, "{cost:?}");
             let events = scan.batches.iter().flat_map(|batch| &batch.events);
-            prev_kv_count += events.filter(|event| event.previous_key_value.is_some()).count();
+            prev_kv_count += events
+                .filter(|event| event.previous_key_value.is_some())
+                .count();
             next = scan.next;
         }
         assert_eq!(prev_kv_count, 100);
@@ -444,7 +526,10 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
             ControlFlow::Continue(())
         };
         let reader = &store.reader;
-        reader.engine().with_view(&mut |view| scan_history(view, &mut count)).unwrap();
+        reader
+            .engine()
+            .with_view(&mut |view| scan_history(view, &mut count))
+            .unwrap();
         let keys = reader.range(&list(&prefix)).unwrap();
         (
             keys,
@@ -454,23 +539,40 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
             reader.logical_bytes(),
         )
     };
-    let deleted_rows =
-        |store: &Store| store.reader.scan_rows(Table::DeletedKeys, b"").unwrap().len();
+    let deleted_rows = |store: &Store| {
+        store
+            .reader
+            .scan_rows(Table::DeletedKeys, b"")
+            .unwrap()
+            .len()
+    };
     let before = state(&store);
     let RangeRequest { key, range_end, .. } = list(&prefix);
-    store.execute(Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
-    assert!(deleted_rows(&store) > KEYS / 2, "most deletions are spilled");
+    store.execute(Request::DeleteRange(DeleteRangeRequest {
+        key,
+        range_end,
+        prev_kv: false,
+    }));
+    assert!(
+        deleted_rows(&store) > KEYS / 2,
+        "most deletions are spilled"
+    );
     assert!(state(&store) == before);
 
     // A checkpoint taken before the commit simulates a crash.
-    engine.checkpoint(&directory.path().join("copy"), Table::Meta, b"").unwrap();
+    engine
+        .checkpoint(&directory.path().join("copy"), Table::Meta, b"")
+        .unwrap();
     let mut copy = Store::open(rocksdb(&directory.path().join("copy")));
     assert_eq!(deleted_rows(&copy), 0);
     assert!(state(&copy) == before);
 
     assert!(store.apply([]).events[0].events.len() < KEYS / 2);
     copy.delete_prefix(&prefix);
-    assert_eq!((deleted_rows(&store), store.reader.key_count().unwrap()), (KEYS, 0));
+    assert_eq!(
+        (deleted_rows(&store), store.reader.key_count().unwrap()),
+        (KEYS, 0)
+    );
     assert_eq!(state(&copy), state(&store));
     assert_eq!(state(&Store::open(engine)), state(&store));
 }
@@ -483,7 +585,13 @@ fn a_long_read_stops_promptly_and_estimates_its_size() {
 
         for prefix in ["small", "large"] {
             let whole = ReadBudget::long(&|_| true);
-            assert!(store.reader.try_range(&list(prefix), &whole).unwrap().is_some());
+            assert!(
+                store
+                    .reader
+                    .try_range(&list(prefix), &whole)
+                    .unwrap()
+                    .is_some()
+            );
 
             let limited = ReadBudget::long(&|bytes| bytes < 100_000);
             let (response, cost) =
@@ -508,22 +616,56 @@ fn try_range_aborts_when_over_budget() {
         store.put_all("key", 0..2000, b"");
         store.put_all("large", 0..100, b"");
         let read = |request| {
-            engine.measure(|| store.reader.try_range(&request, &ReadBudget::short()).unwrap())
+            engine.measure(|| {
+                store
+                    .reader
+                    .try_range(&request, &ReadBudget::short())
+                    .unwrap()
+            })
         };
-        assert!(read(RangeRequest { limit: 1000, ..list("key") }).0.is_some());
+        assert!(
+            read(RangeRequest {
+                limit: 1000,
+                ..list("key")
+            })
+            .0
+            .is_some()
+        );
         for request in [
-            RangeRequest { limit: 1000, revision, ..list("key") },
-            RangeRequest { limit: 100, revision, ..list("large") },
+            RangeRequest {
+                limit: 1000,
+                revision,
+                ..list("key")
+            },
+            RangeRequest {
+                limit: 100,
+                revision,
+                ..list("large")
+            },
         ] {
             let (response, cost) = read(request);
             assert!(response.is_none(), "{cost:?}");
             assert!(cost.rows < 4200 && cost.record_bytes < 3 << 20, "{cost:?}");
         }
-        let get =
-            RangeRequest { key: put("large", 0, b"").key, revision, ..RangeRequest::default() };
-        let get = RequestOp { request: Some(request_op::Request::RequestRange(get)) };
-        let txn = TxnRequest { success: vec![get; 50], ..TxnRequest::default() };
-        assert!(store.reader.try_read_only_txn(&txn, &ReadBudget::short()).unwrap().is_none());
+        let get = RangeRequest {
+            key: put("large", 0, b"").key,
+            revision,
+            ..RangeRequest::default()
+        };
+        let get = RequestOp {
+            request: Some(request_op::Request::RequestRange(get)),
+        };
+        let txn = TxnRequest {
+            success: vec![get; 50],
+            ..TxnRequest::default()
+        };
+        assert!(
+            store
+                .reader
+                .try_read_only_txn(&txn, &ReadBudget::short())
+                .unwrap()
+                .is_none()
+        );
     });
 }
 
@@ -531,11 +673,22 @@ fn try_range_aborts_when_over_budget() {
 fn try_lease_keys_aborts_for_a_lease_with_many_keys() {
     on_both_engines(|engine, mut store| {
         for (lease, numbers) in [(1, 0..3), (2, 3..3000)] {
-            store.apply([Request::LeaseGrant(LeaseGrantRequest { id: lease, ttl: 100 })]);
-            store.apply(numbers.map(|n| Request::Put(PutRequest { lease, ..put("key", n, b"") })));
+            store.apply([Request::LeaseGrant(LeaseGrantRequest {
+                id: lease,
+                ttl: 100,
+            })]);
+            store.apply(numbers.map(|n| {
+                Request::Put(PutRequest {
+                    lease,
+                    ..put("key", n, b"")
+                })
+            }));
         }
         let read = |id| engine.measure(|| store.reader.try_lease_keys(LeaseId(id)).unwrap());
-        assert_eq!(read(1).0, Some(store.reader.lease_keys(LeaseId(1)).unwrap()));
+        assert_eq!(
+            read(1).0,
+            Some(store.reader.lease_keys(LeaseId(1)).unwrap())
+        );
         let (keys, cost) = read(2);
         assert!(keys.is_none() && cost.rows < 1000, "{cost:?}");
     });
@@ -547,7 +700,10 @@ fn a_historical_read_does_not_visit_deletions_before_its_revision() {
         store.put_all("lock/", 0..1002, b"");
         store.delete_prefix("lock/00000");
         store.put_all("other", 0..1, b"");
-        let request = RangeRequest { revision: store.reader.revision(), ..list("lock/") };
+        let request = RangeRequest {
+            revision: store.reader.revision(),
+            ..list("lock/")
+        };
         let expected = store.reader.range(&request).unwrap().kvs;
         assert_eq!(expected.len(), 2);
         for deleted_prefix in ["other", "lock/00001001", "lock/00001000"] {
@@ -565,14 +721,22 @@ fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = Store::open(rocksdb(directory.path()));
     store.apply([Request::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 100 })]);
-    store.apply((0..KEYS).map(|n| Request::Put(PutRequest { lease: 1, ..put("lock/", n, b"") })));
+    store.apply((0..KEYS).map(|n| {
+        Request::Put(PutRequest {
+            lease: 1,
+            ..put("lock/", n, b"")
+        })
+    }));
     store.delete_prefix("lock/");
     let reader = store.reader;
-    let first_page = RangeRequest { limit: 1, ..list("lock/") };
-    let scans: [&dyn Fn(); 2] =
-        [&|| assert_eq!(reader.range(&first_page).unwrap().count, 0), &|| {
-            assert!(reader.lease_keys(LeaseId(1)).unwrap().is_empty())
-        }];
+    let first_page = RangeRequest {
+        limit: 1,
+        ..list("lock/")
+    };
+    let scans: [&dyn Fn(); 2] = [
+        &|| assert_eq!(reader.range(&first_page).unwrap().count, 0),
+        &|| assert!(reader.lease_keys(LeaseId(1)).unwrap().is_empty()),
+    ];
     assert_eq!(
         reader.try_range(&first_page, &ReadBudget::short()).unwrap(),
         None,
@@ -600,15 +764,24 @@ fn small_values_are_read_without_their_large_neighbours() {
     store.reader.hash_kv(0).unwrap();
     let bytes = counter_delta(PerfMetric::BlockReadByte, read);
     assert!((20 * 2048..20 * 4096).contains(&bytes), "{bytes}");
-    assert_eq!(counter_delta(PerfMetric::BlockReadByte, read), 0, "the blocks are cached");
+    assert_eq!(
+        counter_delta(PerfMetric::BlockReadByte, read),
+        0,
+        "the blocks are cached"
+    );
 }
 
 #[test]
 fn the_space_of_compacted_large_values_is_reclaimed_automatically() {
     const MEMORY_BYTES: usize = 16 << 20;
     let directory = tempfile::tempdir().unwrap();
-    let options = RocksDbOptions { memory_bytes: MEMORY_BYTES, ..RocksDbOptions::default() };
-    let mut store = Store::open(Arc::new(RocksDbEngine::open(directory.path(), &options).unwrap()));
+    let options = RocksDbOptions {
+        memory_bytes: MEMORY_BYTES,
+        ..RocksDbOptions::default()
+    };
+    let mut store = Store::open(Arc::new(
+        RocksDbEngine::open(directory.path(), &options).unwrap(),
+    ));
     let value = incompressible_bytes(1 << 20);
     for _ in 0..40 {
         store.put_all("key", 0..1, &value);
@@ -616,7 +789,9 @@ fn the_space_of_compacted_large_values_is_reclaimed_automatically() {
     store.reader.engine().flush().unwrap();
     assert!(file_bytes(directory.path()) > 40 << 20);
     store.compact_at(store.reader.revision());
-    eventually("the files shrink", || file_bytes(directory.path()) < MEMORY_BYTES as u64);
+    eventually("the files shrink", || {
+        file_bytes(directory.path()) < MEMORY_BYTES as u64
+    });
 }
 
 #[test]
@@ -635,12 +810,18 @@ fn defragmentation_skips_clean_tables_and_the_size_covers_all_files() {
     engine.compact_files().unwrap();
     assert_eq!(sst_files(directory.path()), files);
     let size = store.reader.size().unwrap();
-    assert!(size.physical_bytes >= file_bytes(directory.path()), "{size:?}");
+    assert!(
+        size.physical_bytes >= file_bytes(directory.path()),
+        "{size:?}"
+    );
     assert!(size.used_bytes * 10 > size.physical_bytes * 9, "{size:?}");
 
     put_all(&mut store);
     store.compact_at(store.reader.revision());
     engine.compact_files().unwrap();
     let after = store.reader.size().unwrap();
-    assert!(after.physical_bytes * 10 < size.physical_bytes * 11, "{size:?} {after:?}");
+    assert!(
+        after.physical_bytes * 10 < size.physical_bytes * 11,
+        "{size:?} {after:?}"
+    );
 }

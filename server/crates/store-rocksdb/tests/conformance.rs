@@ -42,17 +42,24 @@ fn revision() -> impl Strategy<Value = Revision> {
 }
 
 fn row() -> impl Strategy<Value = LatestRow> {
-    (revision(), any::<i64>(), revision(), any::<bool>(), prop::option::of(value())).prop_map(
-        |(revision, number, previous, tombstone, key_value)| LatestRow {
-            revision,
-            create_revision: number,
-            version: number,
-            lease: number,
-            previous,
-            tombstone,
-            key_value: key_value.map(EncodedKeyValue),
-        },
+    (
+        revision(),
+        any::<i64>(),
+        revision(),
+        any::<bool>(),
+        prop::option::of(value()),
     )
+        .prop_map(
+            |(revision, number, previous, tombstone, key_value)| LatestRow {
+                revision,
+                create_revision: number,
+                version: number,
+                lease: number,
+                previous,
+                tombstone,
+                key_value: key_value.map(EncodedKeyValue),
+            },
+        )
 }
 
 fn stored_record() -> impl Strategy<Value = RevisionRecord> {
@@ -70,12 +77,14 @@ fn batch() -> impl Strategy<Value = WriteBatch> {
         vec(revision(), 0..4),
         vec((table(), key(), prop::option::weighted(0.7, value())), 0..8),
     )
-        .prop_map(|(latest, put_revisions, delete_revisions, rows)| WriteBatch {
-            latest,
-            put_revisions,
-            delete_revisions,
-            rows,
-        })
+        .prop_map(
+            |(latest, put_revisions, delete_revisions, rows)| WriteBatch {
+                latest,
+                put_revisions,
+                delete_revisions,
+                rows,
+            },
+        )
 }
 
 fn range() -> impl Strategy<Value = KeyRange> {
@@ -98,23 +107,40 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn check_get_latest(engine: &dyn Engine, model: &Model, keys: &[Bytes]) {
-    let expected: Vec<_> = keys.iter().map(|key| model.latest.get(key).cloned()).collect();
-    let all = engine.multi_get_latest(keys, RowParts::All).expect("read the rows");
+    let expected: Vec<_> = keys
+        .iter()
+        .map(|key| model.latest.get(key).cloned())
+        .collect();
+    let all = engine
+        .multi_get_latest(keys, RowParts::All)
+        .expect("read the rows");
     assert_eq!(all, expected);
-    let metadata = engine.multi_get_latest(keys, RowParts::Metadata).expect("read the rows");
+    let metadata = engine
+        .multi_get_latest(keys, RowParts::Metadata)
+        .expect("read the rows");
     for ((key, expected), metadata) in keys.iter().zip(expected).zip(metadata) {
         let one = engine.get_latest(key, RowParts::All).expect("read the row");
         assert_eq!(one, expected);
-        let without_value = expected.map(|row| LatestRow { key_value: None, ..row });
-        let metadata = metadata.map(|row| LatestRow { key_value: None, ..row });
+        let without_value = expected.map(|row| LatestRow {
+            key_value: None,
+            ..row
+        });
+        let metadata = metadata.map(|row| LatestRow {
+            key_value: None,
+            ..row
+        });
         assert_eq!(metadata, without_value);
     }
 }
 
 fn check_get_revisions(engine: &dyn Engine, model: &Model, revisions: &[Revision]) {
-    let expected: Vec<_> =
-        revisions.iter().map(|revision| model.revisions.get(revision).cloned()).collect();
-    let actual = engine.multi_get_revisions(revisions).expect("read the records");
+    let expected: Vec<_> = revisions
+        .iter()
+        .map(|revision| model.revisions.get(revision).cloned())
+        .collect();
+    let actual = engine
+        .multi_get_revisions(revisions)
+        .expect("read the records");
     assert_eq!(actual, expected);
     for (revision, expected) in revisions.iter().zip(expected) {
         let actual = engine.get_revision(*revision).expect("read the record");
@@ -194,7 +220,9 @@ fn engine_with_many_rows() -> (tempfile::TempDir, impl Engine) {
         let revision = Revision::new(number, 0);
         let row = latest_row(revision, b"value");
         batch.latest.push((key_of(number), Some(row)));
-        batch.put_revisions.push((revision, false, record(Revision::NONE, b"value")));
+        batch
+            .put_revisions
+            .push((revision, false, record(Revision::NONE, b"value")));
     }
     engine.write(batch).expect("the batch is written");
     (directory, engine)
@@ -219,21 +247,26 @@ fn rows_that_are_rewritten_while_a_scan_runs_are_visited_once() {
     for direction in [Direction::Forward, Direction::Backward] {
         let mut visited = Vec::new();
         engine
-            .scan_latest(&KeyRange::all(), direction, RowParts::Metadata, &mut |key, _| {
-                // Overwrite rows near the segment boundary, including the current one.
-                if visited.len() % 10_000 >= 9_990 {
-                    let mut batch = WriteBatch::default();
-                    for number in 1..=MANY_ROWS / 100 {
+            .scan_latest(
+                &KeyRange::all(),
+                direction,
+                RowParts::Metadata,
+                &mut |key, _| {
+                    // Overwrite rows near the segment boundary, including the current one.
+                    if visited.len() % 10_000 >= 9_990 {
+                        let mut batch = WriteBatch::default();
+                        for number in 1..=MANY_ROWS / 100 {
+                            let row = latest_row(Revision::new(MANY_ROWS + 1, 0), b"newer");
+                            batch.latest.push((key_of(number * 100), Some(row)));
+                        }
                         let row = latest_row(Revision::new(MANY_ROWS + 1, 0), b"newer");
-                        batch.latest.push((key_of(number * 100), Some(row)));
+                        batch.latest.push((Bytes::copy_from_slice(key), Some(row)));
+                        engine.write(batch).expect("the batch is written");
                     }
-                    let row = latest_row(Revision::new(MANY_ROWS + 1, 0), b"newer");
-                    batch.latest.push((Bytes::copy_from_slice(key), Some(row)));
-                    engine.write(batch).expect("the batch is written");
-                }
-                visited.push(Bytes::copy_from_slice(key));
-                ControlFlow::Continue(())
-            })
+                    visited.push(Bytes::copy_from_slice(key));
+                    ControlFlow::Continue(())
+                },
+            )
             .expect("the scan succeeds");
         if direction == Direction::Backward {
             visited.reverse();
@@ -248,10 +281,14 @@ fn a_visitor_that_breaks_ends_the_scan() {
     let (_directory, engine) = engine_with_many_rows();
     let mut visited = 0;
     engine
-        .scan_revisions(Revision::NONE, Revision::new(i64::MAX, 0), &mut |_, _, _| {
-            visited += 1;
-            break_if(visited == 10_000)
-        })
+        .scan_revisions(
+            Revision::NONE,
+            Revision::new(i64::MAX, 0),
+            &mut |_, _, _| {
+                visited += 1;
+                break_if(visited == 10_000)
+            },
+        )
         .expect("the scan succeeds");
     assert_eq!(visited, 10_000);
 }
@@ -267,7 +304,9 @@ fn compaction_reclaims_the_space_of_deleted_rows() {
             .map(|byte| (((number + 7) * (byte + 3) * 2_654_435_761) >> 13) as u8)
             .collect();
         let mut batch = WriteBatch::default();
-        batch.put_revisions.push((revision, false, record(Revision::NONE, &value)));
+        batch
+            .put_revisions
+            .push((revision, false, record(Revision::NONE, &value)));
         engine.write(batch).expect("the batch is written");
     }
     engine.compact_files().expect("the compaction succeeds");

@@ -24,7 +24,10 @@ const CRASHES: u64 = 6;
 fn a_killed_process_leaves_whole_batches_in_all_tables() {
     if let Ok(directory) = std::env::var(DIRECTORY_VARIABLE) {
         let batches = std::env::var(BATCHES_VARIABLE).expect("both variables are set");
-        write_until_abort(&PathBuf::from(directory), batches.parse().expect("a number"));
+        write_until_abort(
+            &PathBuf::from(directory),
+            batches.parse().expect("a number"),
+        );
     }
     let mut random = RandomCommands::new(metastore_mutations::seed(), KeyDistribution::Narrow);
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -45,13 +48,20 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
         numbered_model(recovered).assert_equals(&engine);
         last_recovered = recovered;
     }
-    assert!(last_recovered > 0, "nothing survived, so nothing was tested");
+    assert!(
+        last_recovered > 0,
+        "nothing survived, so nothing was tested"
+    );
 }
 
 /// Runs this binary as the writer. Returns the last batch that it reported as flushed.
 fn run_until_abort(directory: &Path, batches: u64) -> i64 {
     let output = Command::new(std::env::current_exe().expect("a test has a binary"))
-        .args(["--exact", "a_killed_process_leaves_whole_batches_in_all_tables", "--nocapture"])
+        .args([
+            "--exact",
+            "a_killed_process_leaves_whole_batches_in_all_tables",
+            "--nocapture",
+        ])
         .env(DIRECTORY_VARIABLE, directory)
         .env(BATCHES_VARIABLE, batches.to_string())
         .stderr(Stdio::null())
@@ -59,7 +69,10 @@ fn run_until_abort(directory: &Path, batches: u64) -> i64 {
         .expect("the binary starts");
     assert!(!output.status.success(), "the writer should have aborted");
     let stdout_text = String::from_utf8_lossy(&output.stdout);
-    assert!(stdout_text.contains("writing"), "the writer never started writing: {stdout_text}");
+    assert!(
+        stdout_text.contains("writing"),
+        "the writer never started writing: {stdout_text}"
+    );
     stdout_text
         .lines()
         .filter_map(|line| line.strip_prefix("flushed "))
@@ -73,7 +86,9 @@ fn write_until_abort(directory: &Path, batches: u64) -> ! {
     let first = last_batch_number(&engine) + 1;
     println!("\nwriting");
     for number in first..first + batches as i64 {
-        engine.write(numbered_batch(number)).expect("the batch is written");
+        engine
+            .write(numbered_batch(number))
+            .expect("the batch is written");
         if number % 1500 == 0 {
             engine.flush().expect("the flush succeeds");
             println!("flushed {number}");
@@ -103,24 +118,42 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
             let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
                 number += 1;
-                engine.write(numbered_batch(number)).expect("the batch is written");
+                engine
+                    .write(numbered_batch(number))
+                    .expect("the batch is written");
             }
         });
         let stop_guard = StopWriter(&stop);
         for copy in 0..5 {
             let checkpoint_dir = directory.path().join(format!("copy-{copy}"));
             // Read only one table: the writer could advance between the reads of two tables.
-            let written =
-                decode_counter(engine.get_row(Table::Meta, common::COUNTER).expect("read the row"));
+            let written = decode_counter(
+                engine
+                    .get_row(Table::Meta, common::COUNTER)
+                    .expect("read the row"),
+            );
             let row = engine
                 .checkpoint(&checkpoint_dir, Table::Meta, common::COUNTER)
                 .expect("checkpoint works");
-            assert!(!checkpoint_dir.join("LOG").exists(), "reading must not create files");
+            assert!(
+                !checkpoint_dir.join("LOG").exists(),
+                "reading must not create files"
+            );
             let copy = open(&checkpoint_dir);
             let recovered = last_batch_number(&copy);
-            assert_eq!(decode_counter(row), recovered, "the row does not match the checkpoint");
-            assert!(recovered >= written, "wrote {written} batches, recovered {recovered}");
-            assert!(recovered >= previous, "a later checkpoint has fewer batches");
+            assert_eq!(
+                decode_counter(row),
+                recovered,
+                "the row does not match the checkpoint"
+            );
+            assert!(
+                recovered >= written,
+                "wrote {written} batches, recovered {recovered}"
+            );
+            assert!(
+                recovered >= previous,
+                "a later checkpoint has fewer batches"
+            );
             numbered_model(recovered).assert_equals(&copy);
             previous = recovered;
         }

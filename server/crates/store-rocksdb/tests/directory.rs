@@ -27,7 +27,9 @@ fn populated_database() -> (TempDir, PathBuf) {
 }
 
 fn open_error(directory: &Path) -> String {
-    RocksDbEngine::open(directory, &small_options()).expect_err("must not open").to_string()
+    RocksDbEngine::open(directory, &small_options())
+        .expect_err("must not open")
+        .to_string()
 }
 
 #[track_caller]
@@ -70,7 +72,10 @@ fn a_new_directory_is_created_with_its_parents() {
 fn a_second_open_fails_on_the_lock() {
     let (_parent, directory) = populated_database();
     let _engine = open(&directory);
-    assert_contains(&open_error(&directory), &["in use by another process", "stop the other"]);
+    assert_contains(
+        &open_error(&directory),
+        &["in use by another process", "stop the other"],
+    );
 }
 
 #[test]
@@ -82,13 +87,20 @@ fn a_second_process_fails_on_the_lock() {
     let (_parent, directory) = populated_database();
     let _engine = open(&directory);
     let output = Command::new(std::env::current_exe().expect("a test has a binary"))
-        .args(["--exact", "a_second_process_fails_on_the_lock", "--nocapture"])
+        .args([
+            "--exact",
+            "a_second_process_fails_on_the_lock",
+            "--nocapture",
+        ])
         .env(DIRECTORY_VARIABLE, &directory)
         .output()
         .expect("the binary starts");
     let error = String::from_utf8_lossy(&output.stdout);
     let path_text = directory.to_string_lossy();
-    assert_contains(&error, &["in use by another process", &path_text, "stop the other"]);
+    assert_contains(
+        &error,
+        &["in use by another process", &path_text, "stop the other"],
+    );
 }
 
 #[test]
@@ -109,8 +121,15 @@ fn a_missing_sst_file_is_rejected() {
     let (_parent, directory) = populated_database();
     let tables = files(&directory, |name| name.ends_with(".sst"));
     fs::remove_file(&tables[0]).expect("the file is removed");
-    let name = tables[0].file_name().expect("a name").to_string_lossy().into_owned();
-    assert_contains(&open_error(&directory), &[&name, "missing", "replace this member"]);
+    let name = tables[0]
+        .file_name()
+        .expect("a name")
+        .to_string_lossy()
+        .into_owned();
+    assert_contains(
+        &open_error(&directory),
+        &[&name, "missing", "replace this member"],
+    );
 }
 
 #[test]
@@ -124,7 +143,10 @@ fn a_database_without_its_current_file_is_not_treated_as_new() {
 fn a_foreign_directory_is_rejected_and_left_untouched() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     fs::write(directory.path().join("thesis.txt"), "years of work").expect("written");
-    assert_contains(&open_error(directory.path()), &["thesis.txt", "not a database", "not empty"]);
+    assert_contains(
+        &open_error(directory.path()),
+        &["thesis.txt", "not a database", "not empty"],
+    );
     assert_eq!(files(directory.path(), |_| true).len(), 1);
 }
 
@@ -142,7 +164,10 @@ fn a_foreign_database_is_rejected() {
     db.put(b"theirs", b"theirs").expect("write the row");
     db.flush().expect("flush the database");
     drop(db);
-    assert_contains(&open_error(directory.path()), &["another application", "another directory"]);
+    assert_contains(
+        &open_error(directory.path()),
+        &["another application", "another directory"],
+    );
     let db = DB::open_default(directory.path()).expect("reopen the database");
     assert!(db.get(b"theirs").expect("read the row").is_some());
 }
@@ -156,14 +181,18 @@ fn edit_raw_database(directory: &Path, change: impl FnOnce(&mut DB)) {
 }
 
 fn write_format(db: &DB, format: u32) {
-    db.put(b"metastore-rocksdb-format", format.to_be_bytes()).expect("write the row");
+    db.put(b"metastore-rocksdb-format", format.to_be_bytes())
+        .expect("write the row");
 }
 
 #[test]
 fn a_newer_format_is_rejected() {
     let (_parent, directory) = populated_database();
     edit_raw_database(&directory, |db| write_format(db, 4));
-    assert_contains(&open_error(&directory), &["format 4", "reads format 3", "newer version"]);
+    assert_contains(
+        &open_error(&directory),
+        &["format 4", "reads format 3", "newer version"],
+    );
 }
 
 #[test]
@@ -171,7 +200,8 @@ fn a_newer_format_with_more_tables_is_rejected() {
     let (_parent, directory) = populated_database();
     edit_raw_database(&directory, |db| {
         write_format(db, 4);
-        db.create_cf("version_index", &Options::default()).expect("create the column family");
+        db.create_cf("version_index", &Options::default())
+            .expect("create the column family");
     });
     assert_contains(&open_error(&directory), &["format 4", "newer version"]);
 }
@@ -181,23 +211,31 @@ fn an_earlier_format_is_rejected_and_left_untouched() {
     let (_parent, directory) = populated_database();
     edit_raw_database(&directory, |db| {
         db.drop_cf("versions").expect("drop the column family");
-        db.create_cf("history_index", &Options::default()).expect("create the column family");
+        db.create_cf("history_index", &Options::default())
+            .expect("create the column family");
         write_format(db, 2);
     });
     let contents = || -> Vec<_> {
         let paths = files(&directory, |_| true).into_iter();
-        paths.map(|path| (fs::read(&path).expect("read the file"), path)).collect()
+        paths
+            .map(|path| (fs::read(&path).expect("read the file"), path))
+            .collect()
     };
 
     let before = contents();
-    assert_contains(&open_error(&directory), &["format 2", "reads format 3", "save a snapshot"]);
+    assert_contains(
+        &open_error(&directory),
+        &["format 2", "reads format 3", "save a snapshot"],
+    );
     assert!(contents() == before);
 }
 
 #[test]
 fn a_missing_column_family_is_rejected() {
     let (_parent, directory) = populated_database();
-    edit_raw_database(&directory, |db| db.drop_cf("lease").expect("drop the column family"));
+    edit_raw_database(&directory, |db| {
+        db.drop_cf("lease").expect("drop the column family")
+    });
     assert_contains(&open_error(&directory), &["damaged", "missing [\"lease\"]"]);
 }
 
@@ -206,7 +244,9 @@ fn an_interrupted_creation_is_completed() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     drop(DB::open_default(directory.path()).expect("open the database"));
     let engine = open(directory.path());
-    engine.write(numbered_batch(1)).expect("the batch is written");
+    engine
+        .write(numbered_batch(1))
+        .expect("the batch is written");
     drop(engine);
     numbered_model(1).assert_equals(&open(directory.path()));
 }
@@ -216,7 +256,10 @@ fn a_file_in_place_of_the_directory_is_rejected() {
     let parent = tempfile::tempdir().expect("a temporary directory");
     let path = parent.path().join("file");
     fs::write(&path, "").expect("written");
-    assert_contains(&open_error(&path), &["Not a directory", &path.to_string_lossy()]);
+    assert_contains(
+        &open_error(&path),
+        &["Not a directory", &path.to_string_lossy()],
+    );
 }
 
 #[test]
@@ -240,15 +283,20 @@ fn a_corrupt_block_is_an_error_and_never_wrong_data() {
     }
     errors.extend(
         engine
-            .scan_revisions(Revision::NONE, Revision::new(i64::MAX, 0), &mut |_, _, _| {
-                std::ops::ControlFlow::Continue(())
-            })
+            .scan_revisions(
+                Revision::NONE,
+                Revision::new(i64::MAX, 0),
+                &mut |_, _, _| std::ops::ControlFlow::Continue(()),
+            )
             .err(),
     );
     let error = errors.last().expect("the corruption is detected");
     assert!(matches!(error, EngineError::Corrupt(_)), "{error}");
     let path_text = directory.to_string_lossy();
-    assert_contains(&error.to_string(), &["Corruption", &path_text, "replace this member"]);
+    assert_contains(
+        &error.to_string(),
+        &["Corruption", &path_text, "replace this member"],
+    );
 }
 
 #[test]
@@ -259,5 +307,8 @@ fn a_checkpoint_into_an_existing_directory_fails() {
         .checkpoint(parent.path(), Table::Meta, b"")
         .expect_err("the directory already exists")
         .to_string();
-    assert_contains(&error, &["writing a checkpoint to", &parent.path().to_string_lossy()]);
+    assert_contains(
+        &error,
+        &["writing a checkpoint to", &parent.path().to_string_lossy()],
+    );
 }

@@ -1,4 +1,5 @@
-//! Differential tests of the RocksDB engine against the reference model: responses, events and hashes.
+//! Differential tests of the RocksDB engine against the reference model: responses, events and
+//! hashes.
 
 mod common;
 

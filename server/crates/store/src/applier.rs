@@ -1,6 +1,6 @@
-//! The write path: executes commands on an in-memory overlay, commits the overlay to the engine, and then *publishes*
-//! the new revision, which makes it visible to readers. To bound memory, part of a large deletion is *spilled*: written
-//! to the engine before the commit.
+//! The write path: executes commands on an in-memory overlay, commits the overlay to the engine,
+//! and then *publishes* the new revision, which makes it visible to readers. To bound memory, part
+//! of a large deletion is *spilled*: written to the engine before the commit.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -39,16 +39,17 @@ use crate::spill;
 use crate::validate::LEASE_TTL_MAX_SECONDS;
 use crate::view::{ScanError, count_live};
 
-/// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be watched at all. The
-/// watch hub loads the rest on demand.
+/// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be
+/// watched at all. The watch hub loads the rest on demand.
 const PREV_KV_BYTES_PER_COMMAND: usize = 1 << 20;
 /// How many bytes of `prev_kv` a whole batch preloads, unless `deletion_bytes_max` is smaller.
 const PREV_KV_BYTES_PER_BATCH: usize = 8 << 20;
-/// The size limit of the in-memory log of recent key creations and deletions. A count query may scan that whole log
-/// under a lock, which takes about 1 ms.
+/// The size limit of the in-memory log of recent key creations and deletions. A count query may
+/// scan that whole log under a lock, which takes about 1 ms.
 const KEY_CHANGES_BYTES_MAX: usize = 8 << 20;
 
-/// Executes commands on the apply thread. Deterministic: the result depends only on the state and the command.
+/// Executes commands on the apply thread. Deterministic: the result depends only on the state and
+/// the command.
 pub struct Applier {
     shared: Arc<Shared>,
     /// The store's revisions and size, including the effects of uncommitted commands.
@@ -59,14 +60,17 @@ pub struct Applier {
     leases: HashMap<i64, LeaseRecord>,
     cache: MetadataCache,
     key_changes_bytes_max: usize,
-    /// Memory used by deletions in the overlay. Past `deletion_bytes_max`, they are spilled to the engine early.
+    /// Memory used by deletions in the overlay. Past `deletion_bytes_max`, they are spilled to the
+    /// engine early.
     deletion_bytes: usize,
     deletion_bytes_max: usize,
-    /// Negative cache: keys that the prefetch did not find, so that creating them needs no second lookup.
+    /// Negative cache: keys that the prefetch did not find, so that creating them needs no second
+    /// lookup.
     negative_cache: HashSet<Bytes>,
     /// The bytes of `prev_kv` preloaded in this batch.
     prev_kv_bytes: usize,
-    /// The current command preloads `prev_kv` until `prev_kv_bytes` reaches this; 0 if no watcher needs it.
+    /// The current command preloads `prev_kv` until `prev_kv_bytes` reaches this; 0 if no watcher
+    /// needs it.
     prev_kv_bytes_max: usize,
     /// See [`Committed::counts_rebuilt`].
     counts_rebuilt: bool,
@@ -121,7 +125,10 @@ impl DeletionChunk {
 }
 
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
-    Some(ResponseHeader { revision, ..ResponseHeader::default() })
+    Some(ResponseHeader {
+        revision,
+        ..ResponseHeader::default()
+    })
 }
 
 impl Applier {
@@ -151,7 +158,8 @@ impl Applier {
         }
     }
 
-    /// Prefetches the metadata of the keys in `commands` with one multi-get. Purely an optimization.
+    /// Prefetches the metadata of the keys in `commands` with one multi-get. Purely an
+    /// optimization.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -185,7 +193,10 @@ impl Applier {
         // Sorted lookups have better locality.
         let mut keys: Vec<Bytes> = keys.into_iter().collect();
         keys.sort_unstable();
-        let rows = self.shared.engine.multi_get_latest(&keys, RowParts::Metadata)?;
+        let rows = self
+            .shared
+            .engine
+            .multi_get_latest(&keys, RowParts::Metadata)?;
         for (key, row) in keys.into_iter().zip(rows) {
             match row {
                 Some(row) => self.cache.insert(&key, Metadata::from(&row)),
@@ -224,17 +235,22 @@ impl Applier {
     /// Executes a command on top of all earlier ones. `term` is the term of its log entry.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails. The member must stop, since the command may be partially applied. Errors
-    /// for the client are in the inner result.
+    /// [`EngineError`] if the engine fails. The member must stop, since the command may be
+    /// partially applied. Errors for the client are in the inner result.
     ///
     /// # Panics
     /// If the command is not a key-value, compaction or lease command.
     pub fn execute(&mut self, command: &Command, term: Term) -> Result<CommandResult, EngineError> {
         let preload = self.shared.preload_prev_kv.load(Ordering::Relaxed);
-        let batch_max =
-            self.deletion_bytes_max.clamp(PREV_KV_BYTES_PER_COMMAND, PREV_KV_BYTES_PER_BATCH);
+        let batch_max = self
+            .deletion_bytes_max
+            .clamp(PREV_KV_BYTES_PER_COMMAND, PREV_KV_BYTES_PER_BATCH);
         let command_max = self.prev_kv_bytes + PREV_KV_BYTES_PER_COMMAND;
-        self.prev_kv_bytes_max = if preload { command_max.min(batch_max) } else { 0 };
+        self.prev_kv_bytes_max = if preload {
+            command_max.min(batch_max)
+        } else {
+            0
+        };
         let result = match &command.request {
             Some(Request::Put(put)) => self.execute_put(put),
             Some(Request::DeleteRange(delete)) => self.execute_delete_range(delete),
@@ -249,11 +265,13 @@ impl Applier {
         result
     }
 
-    /// Like [`execute`](Self::execute), with the same checks, writes and metrics, but skips the unbounded reads that
-    /// only serve the response. The result lacks ranges and `prev_kvs`, so it must not be sent to a client.
+    /// Like [`execute`](Self::execute), with the same checks, writes and metrics, but skips the
+    /// unbounded reads that only serve the response. The result lacks ranges and `prev_kvs`, so
+    /// it must not be sent to a client.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails. The member must stop, since the command may be partially applied.
+    /// [`EngineError`] if the engine fails. The member must stop, since the command may be
+    /// partially applied.
     pub fn execute_without_response(
         &mut self,
         command: &Command,
@@ -265,7 +283,8 @@ impl Applier {
         result
     }
 
-    /// Adds a row of an auxiliary table to the next batch. In `meta`, the key must start with `server/`.
+    /// Adds a row of an auxiliary table to the next batch. In `meta`, the key must start with
+    /// `server/`.
     pub fn put_row(&mut self, table: Table, key: Bytes, value: Bytes) {
         assert_server_owned(table, &key);
         self.overlay.set_row(table, key, Some(value));
@@ -277,7 +296,8 @@ impl Applier {
         self.overlay.set_row(table, key, None);
     }
 
-    /// Returns the rows of an auxiliary table with this key prefix, in order, including uncommitted changes.
+    /// Returns the rows of an auxiliary table with this key prefix, in order, including uncommitted
+    /// changes.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -309,15 +329,17 @@ impl Applier {
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
     pub fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
-        let rows = self.overlay.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
+        let rows = self
+            .overlay
+            .scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
         rows.iter()
             .map(|(key, _)| Ok(Bytes::copy_from_slice(lease_rows::attached_key(key)?)))
             .collect()
     }
 
-    /// Spilled deletions are [omitted](RevisionEvents::omitted) from the events in memory. Loads those events for
-    /// watched ranges, using about 250 bytes of memory per event. Call this before the commit, after which a compaction
-    /// could remove the events.
+    /// Spilled deletions are [omitted](RevisionEvents::omitted) from the events in memory. Loads
+    /// those events for watched ranges, using about 250 bytes of memory per event. Call this
+    /// before the commit, after which a compaction could remove the events.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -325,14 +347,24 @@ impl Applier {
         &mut self,
         is_watched: impl Fn(&KeyRange) -> bool,
     ) -> Result<(), EngineError> {
-        for RevisionEvents { revision: main, events, omitted } in &mut self.events {
+        for RevisionEvents {
+            revision: main,
+            events,
+            omitted,
+        } in &mut self.events
+        {
             if omitted.take_if(|range| is_watched(range)).is_none() {
                 continue;
             }
-            spill::scan(&*self.shared.engine, *main - 1, *main, |key, revision, previous| {
-                events.push(StoredEvent::deletion(&key, revision, previous)?);
-                Ok(())
-            })?;
+            spill::scan(
+                &*self.shared.engine,
+                *main - 1,
+                *main,
+                |key, revision, previous| {
+                    events.push(StoredEvent::deletion(&key, revision, previous)?);
+                    Ok(())
+                },
+            )?;
             events.sort_unstable_by_key(|event| event.revision);
         }
         Ok(())
@@ -347,7 +379,8 @@ impl Applier {
         self.publish(changes)
     }
 
-    /// The first half of [`commit`](Self::commit): writes the batch, while readers stay at the previous revision.
+    /// The first half of [`commit`](Self::commit): writes the batch, while readers stay at the
+    /// previous revision.
     pub(crate) fn write(&mut self) -> Result<BlockChanges, EngineError> {
         self.negative_cache.clear();
         self.deletion_bytes = 0;
@@ -376,14 +409,19 @@ impl Applier {
         }
         let batch = self.overlay.take_batch();
         {
-            // Add the deletions to `recent_changes` before the write removes the keys from `latest`. A concurrent scan
-            // then knows in which part of the history index to look for those keys.
+            // Add the deletions to `recent_changes` before the write removes the keys from
+            // `latest`. A concurrent scan then knows in which part of the history index
+            // to look for those keys.
             let mut counts = self.shared.counts.write();
             for events in &self.events {
-                counts.recent_changes.push(events, self.key_changes_bytes_max);
+                counts
+                    .recent_changes
+                    .push(events, self.key_changes_bytes_max);
             }
         }
-        self.shared.last_deletion.store(self.overlay.last_deletion, Ordering::Release);
+        self.shared
+            .last_deletion
+            .store(self.overlay.last_deletion, Ordering::Release);
         if !batch.is_empty() {
             self.shared.engine.write(batch)?;
         }
@@ -425,19 +463,25 @@ impl Applier {
         }
     }
 
-    /// Rebuilds key counts that disagree with the keys. The counts are only an index, so no data is lost and other
-    /// members are unaffected.
+    /// Rebuilds key counts that disagree with the keys. The counts are only an index, so no data is
+    /// lost and other members are unaffected.
     ///
-    /// Readers switch to the new counts atomically. The rows are written with the next batch; after a crash before
-    /// then, the rebuild is repeated.
+    /// Readers switch to the new counts atomically. The rows are written with the next batch; after
+    /// a crash before then, the rebuild is repeated.
     pub(crate) fn rebuild_key_counts(&mut self) -> Result<(), EngineError> {
-        // Only this thread writes keys, so the engine matches the published revision except for spilled deletions.
+        // Only this thread writes keys, so the engine matches the published revision except for
+        // spilled deletions.
         let mut rebuilt_counts = count_keys(&self.shared.engine, self.shared.revision())?;
-        spill::scan(&*self.shared.engine, self.shared.revision(), i64::MAX, |key, _, _| {
-            let (fence, count) = rebuilt_counts.block_of(&key);
-            rebuilt_counts.set(fence.clone(), count + 1);
-            Ok(())
-        })?;
+        spill::scan(
+            &*self.shared.engine,
+            self.shared.revision(),
+            i64::MAX,
+            |key, _, _| {
+                let (fence, count) = rebuilt_counts.block_of(&key);
+                rebuilt_counts.set(fence.clone(), count + 1);
+                Ok(())
+            },
+        )?;
         let changes = self.shared.counts.read().changes_to(&rebuilt_counts);
         if !changes.is_empty() {
             self.store_blocks(&changes);
@@ -455,23 +499,32 @@ impl Applier {
             "the revision regressed from {published} to {}",
             self.state.revision
         );
-        let StoreState { revision, compact_revision, bytes_added } = self.state;
+        let StoreState {
+            revision,
+            compact_revision,
+            bytes_added,
+        } = self.state;
         let oversized_blocks: Vec<Bytes> = changes
             .iter()
             .filter(|(_, count)| count.is_some_and(|count| count >= SPLIT_KEYS))
             .map(|(fence, _)| fence.clone())
             .collect();
         {
-            // Update counts and revision together, so that a range's `kvs` and `count` are from the same revision.
+            // Update counts and revision together, so that a range's `kvs` and `count` are from the
+            // same revision.
             let mut counts = self.shared.counts.write();
             counts.apply(changes);
             counts.revision = revision;
             self.shared.revision.store(revision, Ordering::Release);
         }
         self.overlay.committed_revision = revision;
-        self.shared.bytes_added.store(bytes_added, Ordering::Relaxed);
+        self.shared
+            .bytes_added
+            .store(bytes_added, Ordering::Relaxed);
         self.shared.report_size();
-        self.shared.compact_revision.store(compact_revision, Ordering::Release);
+        self.shared
+            .compact_revision
+            .store(compact_revision, Ordering::Release);
         for fence in oversized_blocks {
             if !self.split_block(fence)? {
                 // The rebuild replaces all blocks, so nothing is left to split.
@@ -487,9 +540,9 @@ impl Applier {
         })
     }
 
-    /// Splits a block of the count index into blocks of the standard size. The rows are written with the next batch;
-    /// until then, the stored unsplit block is still correct. Returns false and changes nothing if the block's count is
-    /// wrong.
+    /// Splits a block of the count index into blocks of the standard size. The rows are written
+    /// with the next batch; until then, the stored unsplit block is still correct. Returns
+    /// false and changes nothing if the block's count is wrong.
     fn split_block(&mut self, fence: Bytes) -> Result<bool, EngineError> {
         let (range, expected) = {
             let counts = self.shared.counts.read();
@@ -499,8 +552,10 @@ impl Applier {
         if Some(blocks.iter().map(|(_, count)| count).sum::<u64>()) != expected {
             return Ok(false);
         }
-        let changes: BlockChanges =
-            blocks.into_iter().map(|(fence, count)| (fence, Some(count))).collect();
+        let changes: BlockChanges = blocks
+            .into_iter()
+            .map(|(fence, count)| (fence, Some(count)))
+            .collect();
         self.store_blocks(&changes);
         self.shared.counts.write().apply(changes);
         Ok(true)
@@ -525,7 +580,11 @@ impl Applier {
                 Box::new(KeyRange::new(lowest, [&highest[..], b"\0"].concat().into()))
             });
             self.state.revision = revision;
-            self.events.push(RevisionEvents { revision, events: write.events, omitted });
+            self.events.push(RevisionEvents {
+                revision,
+                events: write.events,
+                omitted,
+            });
         }
         revision
     }
@@ -573,10 +632,18 @@ impl Applier {
             Some(pair) if put.ignore_value => encoding::fields(pair)?.value,
             _ => &[],
         };
-        let value = if put.ignore_value { old_value } else { &put.value[..] };
+        let value = if put.ignore_value {
+            old_value
+        } else {
+            &put.value[..]
+        };
         self.op_counts.puts += 1;
         self.op_counts.put_bytes += (put.key.len() + value.len()) as u64;
-        let lease = if put.ignore_lease { live.map_or(0, |live| live.lease) } else { put.lease };
+        let lease = if put.ignore_lease {
+            live.map_or(0, |live| live.lease)
+        } else {
+            put.lease
+        };
         let revision = write.next_revision();
         let version = live.map_or(1, |live| live.version + 1);
         let create_revision = live.map_or(revision.main, |live| live.create_revision);
@@ -589,7 +656,8 @@ impl Applier {
             lease,
         }
         .encode();
-        // Slice the key from the key-value pair, so that they share one allocation and do not pin the command's buffer.
+        // Slice the key from the key-value pair, so that they share one allocation and do not pin
+        // the command's buffer.
         let key = encoding::key(&pair)?;
         self.change_lease(&key, live.map_or(0, |live| live.lease), lease);
         let previous = Metadata::predecessor(before, revision.main);
@@ -645,19 +713,28 @@ impl Applier {
             let chunk;
             (chunk, rest) = self.first_live_keys(&range)?;
             response.deleted += chunk.keys.len() as i64;
-            self.delete_chunk(write, chunk, needs_previous.then_some(&mut response.prev_kvs))?;
+            self.delete_chunk(
+                write,
+                chunk,
+                needs_previous.then_some(&mut response.prev_kvs),
+            )?;
         }
-        Ok(DeleteRangeResponse { header: header(write.revision()), ..response })
+        Ok(DeleteRangeResponse {
+            header: header(write.revision()),
+            ..response
+        })
     }
 
-    /// Deletes keys and appends their old key-value pairs to `previous_pairs`. Spills deletions if the overlay is full.
+    /// Deletes keys and appends their old key-value pairs to `previous_pairs`. Spills deletions if
+    /// the overlay is full.
     fn delete_chunk(
         &mut self,
         write: &mut WriteTxn,
         chunk: DeletionChunk,
         mut previous_pairs: Option<&mut Vec<EncodedKeyValue>>,
     ) -> Result<(), EngineError> {
-        // The deletion of a single key is never spilled, because it needs no more memory than a put.
+        // The deletion of a single key is never spilled, because it needs no more memory than a
+        // put.
         let may_spill = chunk.keys.len() > 1 && self.shared.engine.is_persistent();
         let mut spilled = WriteBatch::default();
         for (key, live) in chunk.keys {
@@ -683,11 +760,15 @@ impl Applier {
             let (lowest, highest) = write
                 .spilled_bounds
                 .as_ref()
-                .map_or((first, last), |(lowest, highest)| (lowest.min(first), highest.max(last)));
+                .map_or((first, last), |(lowest, highest)| {
+                    (lowest.min(first), highest.max(last))
+                });
             write.spilled_bounds = Some((lowest.clone(), highest.clone()));
             self.overlay.has_spilled = true;
             self.overlay.last_deletion = write.main();
-            self.shared.last_deletion.store(write.main(), Ordering::Release);
+            self.shared
+                .last_deletion
+                .store(write.main(), Ordering::Release);
             self.shared.engine.write(spilled)?;
         }
         Ok(())
@@ -701,7 +782,11 @@ impl Applier {
         previous_pair: Option<&EncodedKeyValue>,
     ) -> Result<(), EngineError> {
         let revision = write.next_revision();
-        let tombstone_pair = KeyValueRef { key, ..KeyValueRef::default() }.encode();
+        let tombstone_pair = KeyValueRef {
+            key,
+            ..KeyValueRef::default()
+        }
+        .encode();
         let key = encoding::key(&tombstone_pair)?;
         let row = LatestRow {
             revision,
@@ -714,7 +799,15 @@ impl Applier {
         };
         let previous = self.prev_kv_revision(live.revision, revision.main)?;
         let event = StoredEvent::deletion(&key, revision, previous)?;
-        self.record_change(write, key, row, tombstone_pair, event, previous_pair, Some(live))
+        self.record_change(
+            write,
+            key,
+            row,
+            tombstone_pair,
+            event,
+            previous_pair,
+            Some(live),
+        )
     }
 
     /// Records a change in the overlay, the cache and the events.
@@ -744,7 +837,10 @@ impl Applier {
                 None => None,
             };
         }
-        let record = RevisionRecord { previous: row.previous, key_value: pair };
+        let record = RevisionRecord {
+            previous: row.previous,
+            key_value: pair,
+        };
         if let Some(replaced) = live {
             self.overlay.set_row(
                 history_index::table(tombstone),
@@ -765,7 +861,10 @@ impl Applier {
             }
         }
         debug_assert!(
-            self.overlay.history.last().is_none_or(|(last, _, _)| *last < revision),
+            self.overlay
+                .history
+                .last()
+                .is_none_or(|(last, _, _)| *last < revision),
             "revisions must increase"
         );
         self.overlay.history.push((revision, tombstone, record));
@@ -773,8 +872,8 @@ impl Applier {
         Ok(())
     }
 
-    /// The revision of a watch's `prev_kv`: the key's state at `main` - 1. This is not the immediate predecessor if a
-    /// transaction changed the key twice.
+    /// The revision of a watch's `prev_kv`: the key's state at `main` - 1. This is not the
+    /// immediate predecessor if a transaction changed the key twice.
     fn prev_kv_revision(&self, mut previous: Revision, main: i64) -> Result<Revision, EngineError> {
         if previous.main != main {
             // The common case. The caller has already checked for a tombstone.
@@ -783,8 +882,8 @@ impl Applier {
         while previous.main == main {
             previous = self.record_at(previous)?.1.previous;
         }
-        // Only a tombstone before `main` means that the key did not exist. A tombstone in the same transaction links to
-        // the version that it deleted.
+        // Only a tombstone before `main` means that the key did not exist. A tombstone in the same
+        // transaction links to the version that it deleted.
         if !previous.is_none() && self.record_at(previous)?.0 {
             return Ok(Revision::NONE);
         }
@@ -801,15 +900,18 @@ impl Applier {
         }
         if to != 0 {
             let row = lease_rows::attachment_row_key(to, key);
-            self.overlay.set_row(Table::LeaseKeys, row, Some(Bytes::new()));
+            self.overlay
+                .set_row(Table::LeaseKeys, row, Some(Bytes::new()));
         }
     }
 
-    /// Detaches a key from a lease that does not exist in this store. The stored pair keeps the lease id.
+    /// Detaches a key from a lease that does not exist in this store. The stored pair keeps the
+    /// lease id.
     pub(crate) fn detach(&mut self, key: &[u8], lease: i64) {
         self.change_lease(key, lease, 0);
         let revision = lease_rows::encode_unattached(self.state.revision + 1);
-        self.overlay.set_row(Table::Meta, lease_rows::UNATTACHED_ROW, Some(revision));
+        self.overlay
+            .set_row(Table::Meta, lease_rows::UNATTACHED_ROW, Some(revision));
     }
 
     // ---- reads of the current state ---------------------------------------------------------
@@ -861,7 +963,10 @@ impl Applier {
             &mut |key, row| {
                 let key = Bytes::copy_from_slice(key);
                 if chunk.is_full() {
-                    rest = Some(KeyRange { start: key, end: range.end.clone() });
+                    rest = Some(KeyRange {
+                        start: key,
+                        end: range.end.clone(),
+                    });
                     return ControlFlow::Break(());
                 }
                 if !row.tombstone {
@@ -896,7 +1001,11 @@ impl Applier {
             requested => (requested, requested == current),
         };
         let mut count = |range: &KeyRange| {
-            if is_current { self.count(range) } else { count_live(&self.overlay, range, revision) }
+            if is_current {
+                self.count(range)
+            } else {
+                count_live(&self.overlay, range, revision)
+            }
         };
         let result = range::execute(&self.overlay, request, revision, &mut count)
             .map_err(ScanError::into_engine_error)?;
@@ -926,9 +1035,12 @@ impl Applier {
             return Err(EtcdError::FutureRev);
         }
         self.state.compact_revision = compaction.revision;
-        // etcd reads a key to get the revision for the header, and counts that as a range in its metrics.
+        // etcd reads a key to get the revision for the header, and counts that as a range in its
+        // metrics.
         self.op_counts.ranges += 1;
-        Ok(CommandResponse::Compaction(CompactionResponse { header: header(self.state.revision) }))
+        Ok(CommandResponse::Compaction(CompactionResponse {
+            header: header(self.state.revision),
+        }))
     }
 
     pub(crate) fn execute_lease_grant(&mut self, grant: &LeaseGrantRequest) -> CommandResult {
@@ -942,8 +1054,15 @@ impl Applier {
             return Err(EtcdError::LeaseExist);
         }
         self.state.bytes_added += LEASE_BYTES;
-        self.set_lease(LeaseRecord { id: grant.id, granted_ttl: grant.ttl, remaining_ttl: 0 });
-        self.lease_changes.push(LeaseChange::Granted { id: LeaseId(grant.id), ttl: grant.ttl });
+        self.set_lease(LeaseRecord {
+            id: grant.id,
+            granted_ttl: grant.ttl,
+            remaining_ttl: 0,
+        });
+        self.lease_changes.push(LeaseChange::Granted {
+            id: LeaseId(grant.id),
+            ttl: grant.ttl,
+        });
         Ok(CommandResponse::LeaseGrant(LeaseGrantResponse {
             header: header(self.state.revision),
             id: grant.id,
@@ -957,7 +1076,8 @@ impl Applier {
         revoke: &LeaseRevokeCommand,
         term: Term,
     ) -> Result<CommandResult, EngineError> {
-        // A deposed leader may have seen the lease expire although the new leader renewed it (etcd #15247).
+        // A deposed leader may have seen the lease expire although the new leader renewed it (etcd
+        // #15247).
         if revoke.expired_in_term != 0 && revoke.expired_in_term != term.0 {
             return Ok(Err(EtcdError::LeaderChanged));
         }
@@ -983,9 +1103,13 @@ impl Applier {
         let row = LeaseRecord::row_key(revoke.id);
         self.overlay.set_row(Table::Lease, row, None);
         self.state.bytes_added -= LEASE_BYTES;
-        self.lease_changes.push(LeaseChange::Revoked { id: LeaseId(revoke.id) });
+        self.lease_changes.push(LeaseChange::Revoked {
+            id: LeaseId(revoke.id),
+        });
         let revision = self.finish(write);
-        Ok(Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse { header: header(revision) })))
+        Ok(Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse {
+            header: header(revision),
+        })))
     }
 
     fn execute_lease_checkpoint(&mut self, request: &LeaseCheckpointRequest) -> CommandResult {
@@ -995,9 +1119,14 @@ impl Applier {
                 continue;
             };
             let remaining_ttl = checkpoint.remaining_ttl;
-            self.set_lease(LeaseRecord { remaining_ttl, ..*lease });
-            self.lease_changes
-                .push(LeaseChange::Checkpointed { id: LeaseId(checkpoint.id), remaining_ttl });
+            self.set_lease(LeaseRecord {
+                remaining_ttl,
+                ..*lease
+            });
+            self.lease_changes.push(LeaseChange::Checkpointed {
+                id: LeaseId(checkpoint.id),
+                remaining_ttl,
+            });
         }
         Ok(CommandResponse::LeaseCheckpoint(LeaseCheckpointResponse {
             header: header(self.state.revision),
@@ -1007,7 +1136,8 @@ impl Applier {
     fn set_lease(&mut self, lease: LeaseRecord) {
         self.leases.insert(lease.id, lease);
         let row = LeaseRecord::row_key(lease.id);
-        self.overlay.set_row(Table::Lease, row, Some(lease.encode()));
+        self.overlay
+            .set_row(Table::Lease, row, Some(lease.encode()));
     }
 }
 
@@ -1021,10 +1151,18 @@ fn assert_server_owned(table: Table, key: &[u8]) {
         | Table::Versions
         | Table::DeletedKeys => false,
     };
-    assert!(is_server_owned, "only commands may write the store's own rows in {}", table.name());
+    assert!(
+        is_server_owned,
+        "only commands may write the store's own rows in {}",
+        table.name()
+    );
 }
 
 /// The operations of a transaction's chosen branch.
 pub(crate) fn branch(txn: &TxnRequest, succeeded: bool) -> &[RequestOp] {
-    if succeeded { &txn.success } else { &txn.failure }
+    if succeeded {
+        &txn.success
+    } else {
+        &txn.failure
+    }
 }

@@ -22,7 +22,8 @@ const TOTAL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
 const SAMPLES_PER_START_KEY: usize = 16;
 /// Bounds the memory of one read, since a value can be 1.5 MiB.
 const VALUES_PER_READ: usize = 32;
-/// Once this many bytes of a prefix have been sampled, only one read is made at each remaining start key.
+/// Once this many bytes of a prefix have been sampled, only one read is made at each remaining
+/// start key.
 const SAMPLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Prefixes with up to this many keys are scanned in full to find a child prefix.
 const FULL_SCAN_KEYS_MAX: i64 = 20_000;
@@ -66,8 +67,8 @@ fn prefix_range(prefix: &[u8]) -> KeyRange {
     KeyRange::new(Bytes::copy_from_slice(start), prefix_end(prefix))
 }
 
-/// The position after the first slash that follows the prefix. A path segment has at least one byte, so `/a/b` is in
-/// `/a/` rather than `/`.
+/// The position after the first slash that follows the prefix. A path segment has at least one
+/// byte, so `/a/b` is in `/a/` rather than `/`.
 fn child_prefix_end(key: &[u8], prefix_bytes: usize) -> Option<usize> {
     let suffix = key.get(prefix_bytes + 1..)?;
     let slash = suffix.iter().position(|byte| *byte == DELIMITER)?;
@@ -79,7 +80,9 @@ fn contains_all(key: &[u8], search_terms: &[Vec<u8>]) -> bool {
         return true;
     }
     let key = key.to_ascii_lowercase();
-    search_terms.iter().all(|term| key.windows(term.len()).any(|part| part == term))
+    search_terms
+        .iter()
+        .all(|term| key.windows(term.len()).any(|part| part == term))
 }
 
 impl Reader {
@@ -99,11 +102,15 @@ impl Reader {
         }
         let samples = TOTAL_SAMPLES_MAX / prefixes.len().max(1);
         let samples = samples.clamp(SAMPLES_PER_START_KEY, SAMPLES_MAX);
-        prefixes.into_iter().map(|prefix| self.prefix_stats(prefix, samples)).collect()
+        prefixes
+            .into_iter()
+            .map(|prefix| self.prefix_stats(prefix, samples))
+            .collect()
     }
 
-    /// Searches for keys with this prefix that contain all the lowercase `search_terms`. `after` is the last key of the
-    /// previous page. Returns a partial result as soon as `is_cancelled` returns true.
+    /// Searches for keys with this prefix that contain all the lowercase `search_terms`. `after` is
+    /// the last key of the previous page. Returns a partial result as soon as `is_cancelled`
+    /// returns true.
     ///
     /// # Errors
     /// [`ReadError::Engine`] if the engine fails.
@@ -117,7 +124,8 @@ impl Reader {
     ) -> Result<KeyPage, ReadError> {
         let mut range = prefix_range(prefix);
         if search_terms.is_empty() && !after.is_empty() {
-            // `after` must not move the start outside the prefix, which is all that the client may read.
+            // `after` must not move the start outside the prefix, which is all that the client may
+            // read.
             range.start = range.start.max([after, b"\0"].concat().into());
         }
         let mut count = 0;
@@ -133,7 +141,8 @@ impl Reader {
             if key > after && keys.len() < limit {
                 keys.push(Bytes::copy_from_slice(key));
             }
-            // Without search words, the total comes from the count index, so the scan can stop at a full page.
+            // Without search words, the total comes from the count index, so the scan can stop at a
+            // full page.
             break_if(search_terms.is_empty() && keys.len() == limit)
         })?;
         if search_terms.is_empty() {
@@ -142,7 +151,10 @@ impl Reader {
         let mut matches = Vec::with_capacity(keys.len());
         for key in keys {
             // Read one at a time: a whole page of values can be large.
-            let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+            let request = RangeRequest {
+                key: key.clone(),
+                ..RangeRequest::default()
+            };
             if let Some(pair) = self.range(&request)?.kvs.first() {
                 let fields = encoding::fields(pair).map_err(EngineError::from)?;
                 let bytes = fields.value.len() as u64;
@@ -152,7 +164,8 @@ impl Reader {
         Ok(KeyPage { count, matches })
     }
 
-    /// The revision that deleted a key. `None` if the key exists, never existed, or its deletion was compacted.
+    /// The revision that deleted a key. `None` if the key exists, never existed, or its deletion
+    /// was compacted.
     ///
     /// # Errors
     /// [`ReadError::Engine`] if the engine fails.
@@ -168,8 +181,17 @@ impl Reader {
             ControlFlow::Break(())
         };
         let table = Table::DeletedKeys;
-        engine.scan_range(table, &lower, upper.as_deref(), Direction::Backward, &mut visit)?;
-        let deletion = last.transpose().map_err(EngineError::from)?.map(|change| change.main);
+        engine.scan_range(
+            table,
+            &lower,
+            upper.as_deref(),
+            Direction::Backward,
+            &mut visit,
+        )?;
+        let deletion = last
+            .transpose()
+            .map_err(EngineError::from)?
+            .map(|change| change.main);
         Ok(deletion.filter(|at| (self.compact_revision() + 1..=self.revision()).contains(at)))
     }
 
@@ -194,8 +216,13 @@ impl Reader {
     fn prefix_stats(&self, prefix: Bytes, samples: usize) -> Result<PrefixStats, ReadError> {
         let keys = self.count_with_prefix(&prefix)?;
         let start_keys = self.sample_start_keys(&prefix_range(&prefix), keys, samples);
-        let mut stats =
-            PrefixStats { prefix, keys, bytes: 0, is_estimate: false, has_children: false };
+        let mut stats = PrefixStats {
+            prefix,
+            keys,
+            bytes: 0,
+            is_estimate: false,
+            has_children: false,
+        };
         let (mut sampled_keys, mut sampled_bytes) = (0_u32, 0);
         for start_key in &start_keys {
             let mut request = RangeRequest {
@@ -240,7 +267,8 @@ impl Reader {
         Ok(self.range(&request)?.count)
     }
 
-    /// Where to sample: the start of the range if the sample covers all keys, otherwise evenly spaced keys.
+    /// Where to sample: the start of the range if the sample covers all keys, otherwise evenly
+    /// spaced keys.
     fn sample_start_keys(&self, range: &KeyRange, keys: i64, samples: usize) -> Vec<Bytes> {
         let mut start_keys = vec![range.start.clone()];
         if keys > samples as i64 {

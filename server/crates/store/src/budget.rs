@@ -35,7 +35,13 @@ impl<'a> ReadBudget<'a> {
 
     fn new(limit: Limit<'a>) -> Self {
         let [rows, pairs, bytes, expected_bytes] = Default::default();
-        Self { limit, rows, pairs, bytes, expected_bytes }
+        Self {
+            limit,
+            rows,
+            pairs,
+            bytes,
+            expected_bytes,
+        }
     }
 
     /// About how much memory the pairs take that have been read.
@@ -63,18 +69,24 @@ impl<'a> ReadBudget<'a> {
 
     pub(crate) fn retain(&self, pairs: usize, bytes: usize) {
         self.pairs.set(self.pairs.get() + pairs);
-        self.bytes.set(self.bytes.get() + pairs * PAIR_OVERHEAD_BYTES + bytes);
+        self.bytes
+            .set(self.bytes.get() + pairs * PAIR_OVERHEAD_BYTES + bytes);
     }
 
     /// Records that the read would have retained this many more bytes.
     pub(crate) fn expect_more(&self, bytes: usize) {
         let total = self.bytes.get().saturating_add(bytes);
-        self.expected_bytes.set(self.expected_bytes.get().max(total));
+        self.expected_bytes
+            .set(self.expected_bytes.get().max(total));
     }
 
     /// Records that the read would have retained this many pairs, of the size seen so far.
     pub(crate) fn expect_pairs(&self, pairs: usize) {
         let average = self.bytes.get().checked_div(self.pairs.get()).unwrap_or(0);
-        self.expect_more(pairs.saturating_sub(self.pairs.get()).saturating_mul(average));
+        self.expect_more(
+            pairs
+                .saturating_sub(self.pairs.get())
+                .saturating_mul(average),
+        );
     }
 }

@@ -1,9 +1,10 @@
 //! Garbage collection of compacted records.
 //!
-//! Compacting from revision C₀ to C₁ reads only the records in [C₀, C₁]. Each record after C₀ supersedes the record
-//! that its `previous` field points to. The superseded records are deleted, and so are the tombstones below C₁. A
-//! tombstone exactly at C₁ stays until the next compaction, because a watch may start at C₁ and must see the deletion
-//! (etcd #19179). Records are deleted in ascending order, so a superseded record never outlives its successor.
+//! Compacting from revision C₀ to C₁ reads only the records in [C₀, C₁]. Each record after C₀
+//! supersedes the record that its `previous` field points to. The superseded records are deleted,
+//! and so are the tombstones below C₁. A tombstone exactly at C₁ stays until the next compaction,
+//! because a watch may start at C₁ and must see the deletion (etcd #19179). Records are deleted in
+//! ascending order, so a superseded record never outlives its successor.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
@@ -17,14 +18,15 @@ use crate::garbage::{CompactionWindow, RecentSizes, record_bytes};
 use crate::history_index;
 use crate::shared::{GC_PROGRESS_ROW, GcProgress, Shared};
 
-/// How many records one [`collect_step`] may read for each record that it may delete. A read costs about a tenth of a
-/// delete, and after a bulk load most records supersede nothing.
+/// How many records one [`collect_step`] may read for each record that it may delete. A read costs
+/// about a tenth of a delete, and after a bulk load most records supersede nothing.
 const READS_PER_DELETE: usize = 10;
 /// How many dead records are loaded at once. Each can be as large as a request.
 const LOADED_RECORDS_MAX: usize = 16;
 
-/// Deletes at most `batch_revisions` records that compactions up to `revision_max` have made obsolete. Returns whether
-/// any garbage remains, including that of compactions above `revision_max`.
+/// Deletes at most `batch_revisions` records that compactions up to `revision_max` have made
+/// obsolete. Returns whether any garbage remains, including that of compactions above
+/// `revision_max`.
 pub(crate) fn collect_step(
     shared: &Shared,
     batch_revisions: usize,
@@ -52,7 +54,11 @@ pub(crate) fn collect_step(
     let is_last = batch.next.is_none();
     let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + batch.bytes;
     let progress = GcProgress {
-        finished_revision: if is_last { window.to } else { finished_revision },
+        finished_revision: if is_last {
+            window.to
+        } else {
+            finished_revision
+        },
         bytes_removed,
     };
     let record_count = batch.dead_records.len();
@@ -72,7 +78,9 @@ pub(crate) fn collect_step(
         Some(next) => window.next = next,
         None => {
             garbage.window = None;
-            shared.finished_compact_revision.store(progress.finished_revision, Ordering::Release);
+            shared
+                .finished_compact_revision
+                .store(progress.finished_revision, Ordering::Release);
         }
     }
     Ok(!is_last || shared.compact_revision() > progress.finished_revision)
@@ -105,41 +113,47 @@ fn scan_window(
     let mut record_count = 0;
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
-    shared.engine.scan_revisions(window.next, to, &mut |revision, tombstone, record| {
-        let dead_records = batch.dead_records.len() + superseded.len();
-        if dead_records >= dead_max || record_count == dead_max.saturating_mul(READS_PER_DELETE) {
-            batch.next = Some(revision);
-            return ControlFlow::Break(());
-        }
-        record_count += 1;
-        if !tombstone {
-            window.sizes.push(revision, &record);
-        } else if revision.main < window.to {
-            batch.add_dead(revision, record_bytes(&record));
-        }
-        if revision.main > window.from && !record.previous.is_none() {
-            match window.sizes.get(record.previous) {
-                Some(bytes) => batch.add_dead(record.previous, bytes),
-                None => superseded.push(record.previous),
+    shared
+        .engine
+        .scan_revisions(window.next, to, &mut |revision, tombstone, record| {
+            let dead_records = batch.dead_records.len() + superseded.len();
+            if dead_records >= dead_max || record_count == dead_max.saturating_mul(READS_PER_DELETE)
+            {
+                batch.next = Some(revision);
+                return ControlFlow::Break(());
             }
-            match encoding::fields(&record.key_value) {
-                Ok(fields) => {
-                    let row = history_index::row_key(fields.key, revision);
-                    batch.index_rows.push((history_index::table(tombstone), row, None));
+            record_count += 1;
+            if !tombstone {
+                window.sizes.push(revision, &record);
+            } else if revision.main < window.to {
+                batch.add_dead(revision, record_bytes(&record));
+            }
+            if revision.main > window.from && !record.previous.is_none() {
+                match window.sizes.get(record.previous) {
+                    Some(bytes) => batch.add_dead(record.previous, bytes),
+                    None => superseded.push(record.previous),
                 }
-                Err(error) => {
-                    failure = Some(error);
-                    return ControlFlow::Break(());
+                match encoding::fields(&record.key_value) {
+                    Ok(fields) => {
+                        let row = history_index::row_key(fields.key, revision);
+                        batch
+                            .index_rows
+                            .push((history_index::table(tombstone), row, None));
+                    }
+                    Err(error) => {
+                        failure = Some(error);
+                        return ControlFlow::Break(());
+                    }
                 }
             }
-        }
-        ControlFlow::Continue(())
-    })?;
+            ControlFlow::Continue(())
+        })?;
     if let Some(error) = failure {
         return Err(error.into());
     }
-    // Load the superseded records whose sizes were not in `window.sizes`. Some may already be deleted, because after a
-    // crash the collector scans the compaction window again from its start.
+    // Load the superseded records whose sizes were not in `window.sizes`. Some may already be
+    // deleted, because after a crash the collector scans the compaction window again from its
+    // start.
     superseded.sort_unstable();
     for revisions in superseded.chunks(LOADED_RECORDS_MAX) {
         let stored = shared.engine.multi_get_revisions(revisions)?;

@@ -1,7 +1,8 @@
 //! Operation counters for metrics.
 //!
-//! They follow etcd's rules, because dashboards and tests compare exact numbers. Compares and `prev_kv` lookups
-//! count as ranges. A request with more than one operation counts as a transaction.
+//! They follow etcd's rules, because dashboards and tests compare exact numbers. Compares and
+//! `prev_kv` lookups count as ranges. A request with more than one operation counts as a
+//! transaction.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -48,7 +49,8 @@ impl StoreCounters {
     }
 
     pub(crate) fn count_collected(&self, records: usize) {
-        self.collected_records.fetch_add(records as u64, Ordering::Relaxed);
+        self.collected_records
+            .fetch_add(records as u64, Ordering::Relaxed);
     }
 
     /// Counts a read outside the apply thread.
@@ -60,7 +62,8 @@ impl StoreCounters {
     }
 }
 
-/// The apply thread's counts since its last commit. Plain integers, to keep atomics off the hot path.
+/// The apply thread's counts since its last commit. Plain integers, to keep atomics off the hot
+/// path.
 #[derive(Debug, Default)]
 pub(crate) struct UncommittedCounts {
     /// Operations of the current command.
@@ -74,7 +77,13 @@ pub(crate) struct UncommittedCounts {
 impl UncommittedCounts {
     /// Ends a command, or its read phase.
     pub fn finish_command(&mut self) {
-        let Self { ranges, puts, deletes, put_bytes, batch_totals } = self;
+        let Self {
+            ranges,
+            puts,
+            deletes,
+            put_bytes,
+            batch_totals,
+        } = self;
         batch_totals.transactions += u64::from(*ranges + *puts + *deletes > 1);
         batch_totals.ranges += std::mem::take(ranges);
         batch_totals.puts += std::mem::take(puts);

@@ -1,6 +1,7 @@
 //! A hand-written codec for `mvccpb.KeyValue` whose output is byte-identical to etcd's.
 //!
-//! The hot path encodes a key-value pair once, with exact capacity, and all readers share the result.
+//! The hot path encodes a key-value pair once, with exact capacity, and all readers share the
+//! result.
 
 use bytes::Bytes;
 use metastore_proto::{EncodedKeyValue, varint_len};
@@ -71,7 +72,10 @@ fn put_bytes(encoded: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
 
 /// Decodes a stored key-value pair without copying.
 pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<KeyValueRef<'_>, RecordError> {
-    let error = || RecordError { what: "key-value pair", bytes: encoded.0.len() };
+    let error = || RecordError {
+        what: "key-value pair",
+        bytes: encoded.0.len(),
+    };
     let mut fields = KeyValueRef::default();
     let mut rest = &encoded.0[..];
     while let Some((&tag, after)) = rest.split_first() {
@@ -118,8 +122,14 @@ mod tests {
             (&[7; 200], &[9; 70_000], [2, 128, 1, i64::MIN]),
         ] {
             let [create_revision, mod_revision, version, lease] = numbers;
-            let original =
-                KeyValueRef { key, create_revision, mod_revision, version, value, lease };
+            let original = KeyValueRef {
+                key,
+                create_revision,
+                mod_revision,
+                version,
+                value,
+                lease,
+            };
             let expected = EncodedKeyValue::from(&KeyValue {
                 key: Bytes::copy_from_slice(key),
                 create_revision,
@@ -133,7 +143,12 @@ mod tests {
             let decoded = fields(&encoded).expect("just encoded");
             assert_eq!((decoded.key, decoded.value), (key, value));
             assert_eq!(
-                [decoded.create_revision, decoded.mod_revision, decoded.version, decoded.lease],
+                [
+                    decoded.create_revision,
+                    decoded.mod_revision,
+                    decoded.version,
+                    decoded.lease
+                ],
                 numbers
             );
         }
@@ -141,7 +156,13 @@ mod tests {
 
     #[test]
     fn corrupt_pairs_are_an_error_not_a_panic() {
-        for bytes in [&b"\x0a"[..], b"\x0a\x05ab", b"\x10", b"\x99\x01", b"\x10\xff"] {
+        for bytes in [
+            &b"\x0a"[..],
+            b"\x0a\x05ab",
+            b"\x10",
+            b"\x99\x01",
+            b"\x10\xff",
+        ] {
             assert!(fields(&EncodedKeyValue(Bytes::copy_from_slice(bytes))).is_err());
         }
     }

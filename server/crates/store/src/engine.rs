@@ -1,6 +1,7 @@
 //! The storage engine interface: ordered tables of rows.
 //!
-//! All semantics (revisions, versions, leases, compaction) live above this trait, so engines cannot disagree on them.
+//! All semantics (revisions, versions, leases, compaction) live above this trait, so engines cannot
+//! disagree on them.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -12,8 +13,8 @@ use metastore_revision_model::{
     KeyRange, LatestRow, RecordError, Revision, RevisionRecord, prefix_end,
 };
 
-/// The auxiliary tables: all but `latest` (each live key's newest version) and `revisions` (one record per change).
-/// Keys and values are opaque bytes.
+/// The auxiliary tables: all but `latest` (each live key's newest version) and `revisions` (one
+/// record per change). Keys and values are opaque bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
     /// The count index: first key of a block of adjacent keys → number of live keys in the block.
@@ -28,7 +29,8 @@ pub enum Table {
     Members,
     /// The active alarms. Keyed by member and alarm type, with empty values.
     Alarms,
-    /// Named metadata rows: the applied position, current and compact revisions, logical size, format version.
+    /// Named metadata rows: the applied position, current and compact revisions, logical size,
+    /// format version.
     Meta,
     /// Key and revision of an overwrite → the metadata of the version that it replaced.
     Versions,
@@ -75,13 +77,15 @@ impl Table {
 pub const CORRUPTION_ADVICE: &str = "; unless the damage is repaired automatically, replace this member, or restore a snapshot; keep its data \
     directory until then";
 
-/// A storage engine error. After a failed write the on-disk state is unknown, so the member must stop.
+/// A storage engine error. After a failed write the on-disk state is unknown, so the member must
+/// stop.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// A stored row could not be decoded. Repair or replace the member.
     #[error(transparent)]
     Decode(#[from] RecordError),
-    /// Stored data has a wrong checksum, is missing, or cannot be read from the disk. Repair or replace the member.
+    /// Stored data has a wrong checksum, is missing, or cannot be read from the disk. Repair or
+    /// replace the member.
     #[error("storage engine: {0}{CORRUPTION_ADVICE}")]
     Corrupt(String),
     /// The disk or the database library failed. Report the message to the administrator.
@@ -104,7 +108,8 @@ impl EngineError {
     }
 }
 
-/// Reports corruption as `Unavailable`, so that the client retries on another member, which still has the data.
+/// Reports corruption as `Unavailable`, so that the client retries on another member, which still
+/// has the data.
 impl From<EngineError> for RequestError {
     fn from(error: EngineError) -> Self {
         if error.is_corruption() {
@@ -146,8 +151,8 @@ pub enum RowParts {
 /// The rows of one atomic write, in apply order.
 #[derive(Debug, Default)]
 pub struct WriteBatch {
-    /// Rows of `latest`; `None` deletes the row. Each row carries its key-value pair. An engine may drop that pair,
-    /// because `revisions` stores it too.
+    /// Rows of `latest`; `None` deletes the row. Each row carries its key-value pair. An engine
+    /// may drop that pair, because `revisions` stores it too.
     pub latest: Vec<(Bytes, Option<LatestRow>)>,
     /// Records to add to `revisions`, each with its tombstone flag.
     pub put_revisions: Vec<(Revision, bool, RevisionRecord)>,
@@ -174,7 +179,8 @@ pub struct EngineSize {
     pub physical_bytes: u64,
     /// The part of `physical_bytes` that holds the history, including deleted records.
     pub history_bytes: u64,
-    /// The part of `physical_bytes` that holds live rows of the other tables. The logical size excludes these.
+    /// The part of `physical_bytes` that holds live rows of the other tables. The logical size
+    /// excludes these.
     pub index_bytes: u64,
 }
 
@@ -194,7 +200,11 @@ pub type ViewVisitor<'a> = dyn FnMut(&dyn ReadView) -> Result<(), EngineError> +
 /// Returns `Break` if `is_done`, which ends a scan, and `Continue` otherwise.
 #[inline]
 pub const fn break_if(is_done: bool) -> ControlFlow<()> {
-    if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    if is_done {
+        ControlFlow::Break(())
+    } else {
+        ControlFlow::Continue(())
+    }
 }
 
 /// Visits the live keys of a range, ascending.
@@ -203,10 +213,16 @@ pub(crate) fn scan_keys(
     range: &KeyRange,
     mut visit: impl FnMut(&[u8]) -> ControlFlow<()>,
 ) -> Result<(), EngineError> {
-    engine.scan_latest(range, Direction::Forward, RowParts::Metadata, &mut |key, _| visit(key))
+    engine.scan_latest(
+        range,
+        Direction::Forward,
+        RowParts::Metadata,
+        &mut |key, _| visit(key),
+    )
 }
 
-/// Like [`Engine::scan_revisions`], with a visitor that can fail. Stops at the first error and returns it.
+/// Like [`Engine::scan_revisions`], with a visitor that can fail. Stops at the first error and
+/// returns it.
 pub(crate) fn try_for_each_revision(
     engine: &dyn Engine,
     from: Revision,
@@ -223,10 +239,12 @@ pub(crate) fn try_for_each_revision(
 
 /// A consistent point-in-time view that later writes do not affect. Used for exports.
 pub trait ReadView {
-    /// Visits all records, ascending. [`crate::export::scan_history`] leaves out the uncommitted ones.
+    /// Visits all records, ascending. [`crate::export::scan_history`] leaves out the uncommitted
+    /// ones.
     fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError>;
 
-    /// Visits the rows of an auxiliary table with this key prefix, ascending. A view may omit the history index.
+    /// Visits the rows of an auxiliary table with this key prefix, ascending. A view may omit the
+    /// history index.
     fn scan_rows(
         &self,
         table: Table,
@@ -237,12 +255,13 @@ pub trait ReadView {
 
 /// An ordered store of rows.
 ///
-/// One thread writes the changes of commands through [`Engine::write`]. A background thread may concurrently write
-/// batches that contain only `delete_revisions`, deletions from the history index, and [`Table::Meta`] rows that no
-/// command touches.
+/// One thread writes the changes of commands through [`Engine::write`]. A background thread may
+/// concurrently write batches that contain only `delete_revisions`, deletions from the history
+/// index, and [`Table::Meta`] rows that no command touches.
 ///
-/// Any thread may read at any time. A scan returns everything written before it began, and never misses a row that is
-/// overwritten concurrently. It may also return newer rows; readers then find the older version in the history index.
+/// Any thread may read at any time. A scan returns everything written before it began, and never
+/// misses a row that is overwritten concurrently. It may also return newer rows; readers then find
+/// the older version in the history index.
 pub trait Engine: Send + Sync + 'static {
     /// The newest row of a key; `None` when the key is not live.
     fn get_latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError>;
@@ -263,8 +282,9 @@ pub trait Engine: Send + Sync + 'static {
         visit: &mut LatestVisitor<'_>,
     ) -> Result<(), EngineError>;
 
-    /// Like [`Engine::scan_latest`], but gives up and returns false rather than skip more than `skipped_max` deleted
-    /// rows. The default implementation suits engines that delete rows immediately.
+    /// Like [`Engine::scan_latest`], but gives up and returns false rather than skip more than
+    /// `skipped_max` deleted rows. The default implementation suits engines that delete rows
+    /// immediately.
     fn try_scan_latest(
         &self,
         range: &KeyRange,
@@ -273,10 +293,12 @@ pub trait Engine: Send + Sync + 'static {
         _skipped_max: u64,
         visit: &mut LatestVisitor<'_>,
     ) -> Result<bool, EngineError> {
-        self.scan_latest(range, direction, parts, visit).map(|()| true)
+        self.scan_latest(range, direction, parts, visit)
+            .map(|()| true)
     }
 
-    /// Reads a history record and its tombstone flag. `None` if it never existed or has been compacted.
+    /// Reads a history record and its tombstone flag. `None` if it never existed or has been
+    /// compacted.
     fn get_revision(
         &self,
         revision: Revision,
@@ -287,7 +309,10 @@ pub trait Engine: Send + Sync + 'static {
         &self,
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        revisions.iter().map(|revision| self.get_revision(*revision)).collect()
+        revisions
+            .iter()
+            .map(|revision| self.get_revision(*revision))
+            .collect()
     }
 
     /// Visits the history records in `from..=to`, ascending.
@@ -325,18 +350,20 @@ pub trait Engine: Send + Sync + 'static {
     /// For each key, seeks to the first row of an auxiliary table at or after it.
     fn seek_rows(&self, table: Table, keys: &[Bytes]) -> Result<Vec<Option<Row>>, EngineError>;
 
-    /// Calls `read` with a consistent view between two batches. Writers are not blocked, but the rows that they delete
-    /// are retained until `read` returns.
+    /// Calls `read` with a consistent view between two batches. Writers are not blocked, but the
+    /// rows that they delete are retained until `read` returns.
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError>;
 
     /// Applies a batch atomically. It need not be durable when this returns.
     fn write(&self, batch: WriteBatch) -> Result<(), EngineError>;
 
-    /// Makes all completed writes durable. A no-op for the memory engine, which persists only through checkpoints.
+    /// Makes all completed writes durable. A no-op for the memory engine, which persists only
+    /// through checkpoints.
     fn flush(&self) -> Result<(), EngineError>;
 
-    /// Writes a durable, consistent copy of the state into the new directory `into`, without blocking writers. Returns
-    /// the value that `key` in `table` has in the copy. Callers use this to learn the copy's applied position.
+    /// Writes a durable, consistent copy of the state into the new directory `into`, without
+    /// blocking writers. Returns the value that `key` in `table` has in the copy. Callers use
+    /// this to learn the copy's applied position.
     fn checkpoint(
         &self,
         into: &Path,
@@ -354,7 +381,8 @@ pub trait Engine: Send + Sync + 'static {
     /// The size of the database.
     fn size(&self) -> Result<EngineSize, EngineError>;
 
-    /// Whether the engine stores its rows on disk. If not, it must be restored from a checkpoint after a restart.
+    /// Whether the engine stores its rows on disk. If not, it must be restored from a checkpoint
+    /// after a restart.
     fn is_persistent(&self) -> bool;
 }
 

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use metastore_revision_model::{Revision, RevisionRecord};
 
-/// A record's overhead on top of its key-value pair: its key in `revisions`, its row in `latest`, and the engine's own
-/// bytes. Counts towards the quota.
+/// A record's overhead on top of its key-value pair: its key in `revisions`, its row in `latest`,
+/// and the engine's own bytes. Counts towards the quota.
 const RECORD_OVERHEAD_BYTES: i64 = 64;
 
 /// The logical size of a record.
@@ -31,8 +31,9 @@ pub(crate) struct CompactionWindow {
     pub sizes: RecentSizes,
 }
 
-/// The logical sizes of the puts that a compaction scanned recently. Most records are superseded soon after they were
-/// written, so the compaction can usually subtract a superseded record's size without reading the record again.
+/// The logical sizes of the puts that a compaction scanned recently. Most records are superseded
+/// soon after they were written, so the compaction can usually subtract a superseded record's size
+/// without reading the record again.
 pub(crate) struct RecentSizes {
     sizes: VecDeque<(Revision, i64)>,
     len_max: usize,
@@ -41,8 +42,12 @@ pub(crate) struct RecentSizes {
 impl RecentSizes {
     pub fn new(bytes_max: usize) -> Self {
         let len_max = bytes_max / size_of::<(Revision, i64)>();
-        // Round down to a power of two, so that the deque's capacity, which grows by doubling, stays within the limit.
-        Self { sizes: VecDeque::new(), len_max: 1 << len_max.max(1).ilog2() }
+        // Round down to a power of two, so that the deque's capacity, which grows by doubling,
+        // stays within the limit.
+        Self {
+            sizes: VecDeque::new(),
+            len_max: 1 << len_max.max(1).ilog2(),
+        }
     }
 
     /// Adds a record. Revisions must increase.
@@ -54,7 +59,10 @@ impl RecentSizes {
     }
 
     pub fn get(&self, revision: Revision) -> Option<i64> {
-        let index = self.sizes.binary_search_by_key(&revision, |(at, _)| *at).ok()?;
+        let index = self
+            .sizes
+            .binary_search_by_key(&revision, |(at, _)| *at)
+            .ok()?;
         Some(self.sizes[index].1)
     }
 }

@@ -1,13 +1,16 @@
-//! Computes HashKV and the hash of the whole store. For the same history, HashKV gives the same result as in etcd.
+//! Computes HashKV and the hash of the whole store. For the same history, HashKV gives the same
+//! result as in etcd.
 //!
-//! HashKV(R) with compact revision C is the CRC-32C of the bucket name `key`, followed by the revision key and
-//! the encoded `KeyValue` of each of these records, in revision order:
+//! HashKV(R) with compact revision C is the CRC-32C of the bucket name `key`, followed by the
+//! revision key and the encoded `KeyValue` of each of these records, in revision order:
 //!
 //! * every record in (C, R]
-//! * a record at or below C if it was live at C and nothing at or below **R** superseded it. If no key is live at R,
-//!   etcd skips the second condition, and so do we. A key that R deleted and recreated counts as deleted here.
+//! * a record at or below C if it was live at C and nothing at or below **R** superseded it. If no
+//!   key is live at R, etcd skips the second condition, and so do we. A key that R deleted and
+//!   recreated counts as deleted here.
 //!
-//! So a tombstone at or below C never counts, and the hash does not depend on the garbage collector's progress.
+//! So a tombstone at or below C never counts, and the hash does not depend on the garbage
+//! collector's progress.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -24,7 +27,8 @@ const BUCKET_NAME: &[u8] = b"key";
 pub(crate) enum HashPurpose {
     /// A HashKV request.
     HashKv,
-    /// The hash that etcd computes while compacting. A key deleted at the new compact revision still counts as live.
+    /// The hash that etcd computes while compacting. A key deleted at the new compact revision
+    /// still counts as live.
     Compaction,
 }
 
@@ -51,8 +55,8 @@ impl History<'_> {
     }
 }
 
-/// Computes HashKV at `revision`. `finished_revision` is the revision of the last physically finished compaction. The
-/// caller must check afterwards that the compact revision has not changed.
+/// Computes HashKV at `revision`. `finished_revision` is the revision of the last physically
+/// finished compaction. The caller must check afterwards that the compact revision has not changed.
 pub(crate) fn hash_at(
     history: History<'_>,
     revision: i64,
@@ -84,7 +88,11 @@ pub(crate) fn hash_at(
         }
         Ok(())
     })?;
-    let mut hash = if any_live { filtered_hash } else { unfiltered_hash };
+    let mut hash = if any_live {
+        filtered_hash
+    } else {
+        unfiltered_hash
+    };
     let from = Revision::new(compact_revision.max(0) + 1, 0);
     let to = Revision::new(revision, i64::MAX);
     history.for_each(from, to, |at, tombstone, record| {
@@ -94,8 +102,8 @@ pub(crate) fn hash_at(
     Ok(hash)
 }
 
-/// Hashes everything that clients can change. Stable across restarts, and equal on members whose physical
-/// compaction has reached the same point.
+/// Hashes everything that clients can change. Stable across restarts, and equal on members whose
+/// physical compaction has reached the same point.
 pub(crate) fn hash_all(history: History<'_>, revision: i64) -> Result<u32, EngineError> {
     let mut hash = crc32c::crc32c(BUCKET_NAME);
     let to = Revision::new(revision, i64::MAX);
@@ -148,7 +156,8 @@ fn find_superseded(
         }
         records.ends_with_tombstone |= tombstone && at.main == revision;
         let created = !tombstone && encoding::fields(&record.key_value)?.version == 1;
-        // etcd treats a key deleted at the hashed revision as deleted, even if the same revision recreates it.
+        // etcd treats a key deleted at the hashed revision as deleted, even if the same revision
+        // recreates it.
         let recreated = created && previous.main == revision;
         if !tombstone && !recreated {
             records.live_after_compaction += 1;

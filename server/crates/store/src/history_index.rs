@@ -1,10 +1,12 @@
 //! The history index: an undo log for the `latest` table, ordered by key.
 //!
-//! `latest` holds only live keys. A change that replaces a version stores that version's metadata under the key and
-//! the change's revision: in [`Table::Versions`] for an overwrite, in [`Table::DeletedKeys`] for a deletion. A key's
-//! first row after a revision therefore holds its state at that revision.
+//! `latest` holds only live keys. A change that replaces a version stores that version's metadata
+//! under the key and the change's revision: in [`Table::Versions`] for an overwrite, in
+//! [`Table::DeletedKeys`] for a deletion. A key's first row after a revision therefore holds its
+//! state at that revision.
 //!
-//! A row is needed only for reads from before its change, so it is deleted once that change's revision is compacted.
+//! A row is needed only for reads from before its change, so it is deleted once that change's
+//! revision is compacted.
 
 use bytes::Bytes;
 use metastore_revision_model::{KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision};
@@ -17,7 +19,11 @@ const ESCAPED_ZERO: [u8; 2] = [0, 0xff];
 const KEY_END: [u8; 2] = [0, 0];
 
 pub(crate) fn table(tombstone: bool) -> Table {
-    if tombstone { Table::DeletedKeys } else { Table::Versions }
+    if tombstone {
+        Table::DeletedKeys
+    } else {
+        Table::Versions
+    }
 }
 
 pub(crate) fn row_key(key: &[u8], change: Revision) -> Bytes {
@@ -29,11 +35,25 @@ pub(crate) fn row_key(key: &[u8], change: Revision) -> Bytes {
 
 /// The value of a change's row: the metadata of the replaced version.
 pub(crate) fn row_value(replaced: Metadata) -> Bytes {
-    let Metadata { revision, create_revision, version, lease, tombstone } = replaced;
+    let Metadata {
+        revision,
+        create_revision,
+        version,
+        lease,
+        tombstone,
+    } = replaced;
     let previous = Revision::NONE;
-    LatestRow { revision, create_revision, version, lease, previous, tombstone, key_value: None }
-        .encode()
-        .into()
+    LatestRow {
+        revision,
+        create_revision,
+        version,
+        lease,
+        previous,
+        tombstone,
+        key_value: None,
+    }
+    .encode()
+    .into()
 }
 
 /// The seek position for the first change to `key` after the revision `main`.
@@ -49,14 +69,20 @@ pub(crate) fn is_same_key(left: &[u8], right: &[u8]) -> bool {
 
 /// The row key bounds for a key range: inclusive lower, exclusive upper.
 pub(crate) fn bounds(range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
-    (escape(&range.start), range.end_bytes().map(|end| escape(&end)))
+    (
+        escape(&range.start),
+        range.end_bytes().map(|end| escape(&end)),
+    )
 }
 
 /// The revision of the change that a row belongs to.
 pub(crate) fn revision_of(row_key: &[u8]) -> Result<Revision, RecordError> {
-    let revision =
-        row_key.last_chunk::<REVISION_KEY_LEN>().and_then(|suffix| Revision::from_key(suffix));
-    revision.map(|(revision, _)| revision).ok_or_else(|| malformed_key(row_key))
+    let revision = row_key
+        .last_chunk::<REVISION_KEY_LEN>()
+        .and_then(|suffix| Revision::from_key(suffix));
+    revision
+        .map(|(revision, _)| revision)
+        .ok_or_else(|| malformed_key(row_key))
 }
 
 /// The user key that a row belongs to.
@@ -74,7 +100,10 @@ pub(crate) fn key_of(row_key: &[u8]) -> Result<Bytes, RecordError> {
 }
 
 fn malformed_key(row_key: &[u8]) -> RecordError {
-    RecordError { what: "key of the history index", bytes: row_key.len() }
+    RecordError {
+        what: "key of the history index",
+        bytes: row_key.len(),
+    }
 }
 
 fn escape(key: &[u8]) -> Vec<u8> {
@@ -94,9 +123,14 @@ mod tests {
 
     #[test]
     fn rows_sort_by_key_then_revision_and_bounds_match_the_range() {
-        let keys: [&[u8]; 8] =
-            [b"\0", b"\0\0", b"\0\xff", b"a", b"a\0", b"a\0\0b", b"a\x01", b"a\xff"];
-        let revisions = [Revision::new(1, 0), Revision::new(1, 1), Revision::new(i64::MAX, 0)];
+        let keys: [&[u8]; 8] = [
+            b"\0", b"\0\0", b"\0\xff", b"a", b"a\0", b"a\0\0b", b"a\x01", b"a\xff",
+        ];
+        let revisions = [
+            Revision::new(1, 0),
+            Revision::new(1, 1),
+            Revision::new(i64::MAX, 0),
+        ];
         let mut rows = Vec::new();
         for key in keys {
             for revision in revisions {

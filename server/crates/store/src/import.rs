@@ -1,7 +1,7 @@
 //! Imports data from another format into an empty engine.
 //!
-//! The input provides the history and the leases. Everything else is derived: each key's latest row, the lease
-//! attachments, the key counts and the sizes.
+//! The input provides the history and the leases. Everything else is derived: each key's latest
+//! row, the lease attachments, the key counts and the sizes.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -42,7 +42,8 @@ pub struct Importer {
 }
 
 impl Importer {
-    /// Creates an importer for an empty `engine`. `compact_revision` is -1 if the input was never compacted.
+    /// Creates an importer for an empty `engine`. `compact_revision` is -1 if the input was never
+    /// compacted.
     pub fn new(engine: SharedEngine, compact_revision: i64) -> Self {
         Self {
             engine,
@@ -71,11 +72,12 @@ impl Importer {
         self.rows.push((table, key, Some(value)));
     }
 
-    /// Adds the next history record. A record without a key is a placeholder, which etcd's tools write to bump the
-    /// revision.
+    /// Adds the next history record. A record without a key is a placeholder, which etcd's tools
+    /// write to bump the revision.
     ///
     /// # Errors
-    /// [`EngineError`] if the record is out of order or malformed, or the engine fails. Discard the engine.
+    /// [`EngineError`] if the record is out of order or malformed, or the engine fails. Discard the
+    /// engine.
     pub fn record(
         &mut self,
         revision: Revision,
@@ -88,8 +90,8 @@ impl Importer {
                 self.last_revision
             )));
         }
-        // Never split a revision across batches: if a key is deleted and recreated in one revision, the new record
-        // points to the tombstone.
+        // Never split a revision across batches: if a key is deleted and recreated in one revision,
+        // the new record points to the tombstone.
         let is_full =
             self.pending_records.len() >= BATCH_RECORDS || self.pending_bytes >= BATCH_BYTES;
         if is_full && revision.main != self.last_revision.main {
@@ -97,7 +99,8 @@ impl Importer {
         }
         self.last_revision = revision;
         self.pending_bytes += key_value.len();
-        self.pending_records.push((revision, tombstone, EncodedKeyValue(key_value)));
+        self.pending_records
+            .push((revision, tombstone, EncodedKeyValue(key_value)));
         Ok(())
     }
 
@@ -105,8 +108,10 @@ impl Importer {
         let pending_records = std::mem::take(&mut self.pending_records);
         self.pending_bytes = 0;
         let mut latest = self.latest_rows(&pending_records)?;
-        let mut batch =
-            WriteBatch { rows: std::mem::take(&mut self.rows), ..WriteBatch::default() };
+        let mut batch = WriteBatch {
+            rows: std::mem::take(&mut self.rows),
+            ..WriteBatch::default()
+        };
         for (revision, tombstone, key_value) in pending_records {
             let fields = encoding::fields(&key_value)?;
             let mut previous = Revision::NONE;
@@ -139,12 +144,18 @@ impl Importer {
                 };
                 latest.insert(key, Some(row));
             }
-            let record = RevisionRecord { previous, key_value };
+            let record = RevisionRecord {
+                previous,
+                key_value,
+            };
             self.bytes_added += record_bytes(&record);
             batch.put_revisions.push((revision, tombstone, record));
         }
         let drop_tombstone = |row: Option<LatestRow>| row.filter(|row| !row.tombstone);
-        batch.latest = latest.into_iter().map(|(key, row)| (key, drop_tombstone(row))).collect();
+        batch.latest = latest
+            .into_iter()
+            .map(|(key, row)| (key, drop_tombstone(row)))
+            .collect();
         self.engine.write(batch)
     }
 
@@ -165,7 +176,8 @@ impl Importer {
         Ok(keys.into_iter().zip(rows).collect())
     }
 
-    /// Moves `key` from its previous lease to `lease`. Skips attachments to missing leases, as etcd does at startup.
+    /// Moves `key` from its previous lease to `lease`. Skips attachments to missing leases, as etcd
+    /// does at startup.
     fn change_lease(
         &mut self,
         rows: &mut Vec<(Table, Bytes, Option<Bytes>)>,
@@ -178,7 +190,11 @@ impl Importer {
             return;
         }
         if self.leases.contains(&from) {
-            rows.push((Table::LeaseKeys, lease_rows::attachment_row_key(from, key), None));
+            rows.push((
+                Table::LeaseKeys,
+                lease_rows::attachment_row_key(from, key),
+                None,
+            ));
         } else if from != 0 {
             self.unattached_keys -= 1;
         }
@@ -193,9 +209,14 @@ impl Importer {
     /// Writes the last batch and flushes the engine.
     ///
     /// # Errors
-    /// [`EngineError`] if `revisions` contradicts the records, or the engine fails. Discard the engine.
+    /// [`EngineError`] if `revisions` contradicts the records, or the engine fails. Discard the
+    /// engine.
     pub fn finish(mut self, revisions: StoreRevisions) -> Result<SharedEngine, EngineError> {
-        let StoreRevisions { revision, compact_revision, finished_compact_revision } = revisions;
+        let StoreRevisions {
+            revision,
+            compact_revision,
+            finished_compact_revision,
+        } = revisions;
         if self.last_revision.main > revision || compact_revision != self.compact_revision {
             return Err(EngineError::Storage(format!(
                 "the import is inconsistent: its last record has revision {}, but its header has revision \
@@ -204,20 +225,37 @@ impl Importer {
             )));
         }
         self.write_batch()?;
-        let state = StoreState { revision, compact_revision, bytes_added: self.bytes_added };
+        let state = StoreState {
+            revision,
+            compact_revision,
+            bytes_added: self.bytes_added,
+        };
         // If the input's compaction has left replaced versions behind, collect them again.
-        let collected = self.first_replacement.map_or(i64::MAX, |revision| revision - 1);
+        let collected = self
+            .first_replacement
+            .map_or(i64::MAX, |revision| revision - 1);
         let finished_revision = finished_compact_revision.min(collected);
-        let gc_progress = GcProgress { finished_revision, bytes_removed: 0 };
+        let gc_progress = GcProgress {
+            finished_revision,
+            bytes_removed: 0,
+        };
         let mut batch = WriteBatch::default();
-        batch.rows.push((Table::Meta, STATE_ROW, Some(state.encode())));
-        batch.rows.push((Table::Meta, GC_PROGRESS_ROW, Some(gc_progress.encode())));
+        batch
+            .rows
+            .push((Table::Meta, STATE_ROW, Some(state.encode())));
+        batch
+            .rows
+            .push((Table::Meta, GC_PROGRESS_ROW, Some(gc_progress.encode())));
         if self.unattached_keys > 0 {
             let row = lease_rows::encode_unattached(revision);
-            batch.rows.push((Table::Meta, lease_rows::UNATTACHED_ROW, Some(row)));
+            batch
+                .rows
+                .push((Table::Meta, lease_rows::UNATTACHED_ROW, Some(row)));
         }
         for (fence, count) in scan_blocks(&*self.engine, &KeyRange::all(), Bytes::new())? {
-            batch.rows.push((Table::KeyCounts, fence, Some(KeyCounts::encode(count))));
+            batch
+                .rows
+                .push((Table::KeyCounts, fence, Some(KeyCounts::encode(count))));
         }
         self.engine.write(batch)?;
         self.engine.flush()?;

@@ -1,8 +1,8 @@
 //! The count index: counts the live keys in a range without visiting them.
 //!
-//! etcd returns a range's total count with every page, and Kubernetes lists in pages of 500. Visiting a million keys
-//! per page would take 0.3 s on RocksDB, so the keyspace is split into blocks of about 128 live keys, each with a
-//! stored count.
+//! etcd returns a range's total count with every page, and Kubernetes lists in pages of 500.
+//! Visiting a million keys per page would take 0.3 s on RocksDB, so the keyspace is split into
+//! blocks of about 128 live keys, each with a stored count.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -13,12 +13,14 @@ use metastore_revision_model::{KeyRange, RangeEnd, RecordError};
 use crate::engine::{Engine, EngineError, SharedEngine, scan_keys};
 use crate::key_changes::KeyChanges;
 
-/// Live keys in a block after a split. Small enough that scanning the partly covered block at each end of a range costs
-/// little more than seeking to it, and large enough that a million keys need 8000 blocks (600 KB).
+/// Live keys in a block after a split. Small enough that scanning the partly covered block at each
+/// end of a range costs little more than seeking to it, and large enough that a million keys need
+/// 8000 blocks (600 KB).
 const BLOCK_KEYS: u64 = 128;
 /// A block is split when it reaches this many live keys.
 pub(crate) const SPLIT_KEYS: u64 = 2 * BLOCK_KEYS;
-/// A block with fewer live keys is merged into its predecessor, if together they have at most [`BLOCK_KEYS`] keys.
+/// A block with fewer live keys is merged into its predecessor, if together they have at most
+/// [`BLOCK_KEYS`] keys.
 const MERGE_KEYS: u64 = BLOCK_KEYS / 4;
 
 /// The blocks of the committed state. A block begins at its fence key and ends before the next one;
@@ -28,7 +30,8 @@ pub(crate) struct KeyCounts {
     blocks: BTreeMap<Bytes, u64>,
     /// The revision whose live keys are counted.
     pub revision: i64,
-    /// The creations and deletions that led to these counts, and those of the batch that is being written.
+    /// The creations and deletions that led to these counts, and those of the batch that is being
+    /// written.
     pub recent_changes: KeyChanges,
 }
 
@@ -68,8 +71,8 @@ impl KeyCounts {
         }
     }
 
-    /// Adds a key's creation or deletion to `changes`. Returns false if a count would underflow, which means that the
-    /// counts are wrong.
+    /// Adds a key's creation or deletion to `changes`. Returns false if a count would underflow,
+    /// which means that the counts are wrong.
     pub fn count_change(&self, changes: &mut BlockChanges, key: &Bytes, created: bool) -> bool {
         let (fence, count) = self.block_of(key);
         let new_count = changes.entry(fence.clone()).or_insert(Some(count));
@@ -102,9 +105,10 @@ impl KeyCounts {
     }
 
     pub fn decode(stored: &[u8]) -> Result<u64, RecordError> {
-        let bytes = stored
-            .try_into()
-            .map_err(|_| RecordError { what: "key count row", bytes: stored.len() })?;
+        let bytes = stored.try_into().map_err(|_| RecordError {
+            what: "key count row",
+            bytes: stored.len(),
+        })?;
         Ok(u64::from_be_bytes(bytes))
     }
 
@@ -118,11 +122,15 @@ impl KeyCounts {
         }
     }
 
-    /// Sums the blocks that lie entirely within `range`. The caller must scan the partial blocks at either end.
+    /// Sums the blocks that lie entirely within `range`. The caller must scan the partial blocks at
+    /// either end.
     pub fn sum(&self, range: &KeyRange) -> BlockSum {
         let end = match &range.end {
             RangeEnd::Single => {
-                return BlockSum { full_block_keys: 0, partial: vec![range.clone()] };
+                return BlockSum {
+                    full_block_keys: 0,
+                    partial: vec![range.clone()],
+                };
             }
             RangeEnd::Open => None,
             RangeEnd::Before(end) => Some(end),
@@ -130,7 +138,8 @@ impl KeyCounts {
         if range.is_empty() {
             return BlockSum::default();
         }
-        // "\0" is the smallest valid key, so starting there is the same as starting at the first fence.
+        // "\0" is the smallest valid key, so starting there is the same as starting at the first
+        // fence.
         let start = match &range.start[..] {
             b"\0" => Bytes::new(),
             _ => range.start.clone(),
@@ -145,14 +154,23 @@ impl KeyCounts {
             sum.full_block_keys += *count as i64;
         }
         let (Some(first_fence), Some((last_fence, last_count))) = (first_fence, last_fence) else {
-            return BlockSum { full_block_keys: 0, partial: vec![range.clone()] };
+            return BlockSum {
+                full_block_keys: 0,
+                partial: vec![range.clone()],
+            };
         };
         if *first_fence > start {
-            sum.partial.push(KeyRange { start, end: RangeEnd::Before(first_fence.clone()) });
+            sum.partial.push(KeyRange {
+                start,
+                end: RangeEnd::Before(first_fence.clone()),
+            });
         }
         if self.fence_after(last_fence) != end {
             sum.full_block_keys -= last_count as i64;
-            sum.partial.push(KeyRange { start: last_fence.clone(), end: range.end.clone() });
+            sum.partial.push(KeyRange {
+                start: last_fence.clone(),
+                end: range.end.clone(),
+            });
         }
         sum
     }
@@ -198,8 +216,12 @@ impl KeyCounts {
                 .range(before)
                 .next_back()
                 .expect("the first fence is the empty key and is never merged");
-            let merged_count =
-                changes.get(previous).copied().flatten().unwrap_or(*previous_count) + count;
+            let merged_count = changes
+                .get(previous)
+                .copied()
+                .flatten()
+                .unwrap_or(*previous_count)
+                + count;
             if merged_count <= BLOCK_KEYS {
                 changes.insert(previous.clone(), Some(merged_count));
                 changes.insert(fence, None);
@@ -211,11 +233,14 @@ impl KeyCounts {
 /// Builds the counts by scanning the engine, which must be at `revision`.
 pub(crate) fn count_keys(engine: &SharedEngine, revision: i64) -> Result<KeyCounts, EngineError> {
     let mut counts = KeyCounts::new(revision);
-    counts.blocks.extend(scan_blocks(&**engine, &KeyRange::all(), Bytes::new())?);
+    counts
+        .blocks
+        .extend(scan_blocks(&**engine, &KeyRange::all(), Bytes::new())?);
     Ok(counts)
 }
 
-/// Divides the live keys of a range into blocks of [`BLOCK_KEYS`] keys. Returns each block's fence and count.
+/// Divides the live keys of a range into blocks of [`BLOCK_KEYS`] keys. Returns each block's fence
+/// and count.
 pub(crate) fn scan_blocks(
     engine: &dyn Engine,
     range: &KeyRange,
@@ -263,7 +288,10 @@ mod tests {
             (range("e", ""), 0, vec![range("e", "")]),
             (range("f", "e"), 0, vec![]),
         ] {
-            let expected = BlockSum { full_block_keys, partial };
+            let expected = BlockSum {
+                full_block_keys,
+                partial,
+            };
             assert_eq!(counts.sum(&query), expected, "{query:?}");
         }
     }
@@ -277,7 +305,11 @@ mod tests {
         }
         counts.merge_small_blocks(&mut changes);
         counts.apply(changes);
-        assert_eq!(counts.blocks, BTreeMap::from([(Bytes::new(), 81)]), "50 + 31 + 0");
+        assert_eq!(
+            counts.blocks,
+            BTreeMap::from([(Bytes::new(), 81)]),
+            "50 + 31 + 0"
+        );
         let mut counts = self::counts(&[("m", 0)]);
         assert!(!counts.count_change(&mut BlockChanges::new(), &"x".into(), false));
         let rebuilt_counts = self::counts(&[("", 3), ("d", 5)]);

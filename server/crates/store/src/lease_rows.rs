@@ -13,8 +13,8 @@ pub(crate) const UNATTACHED_ROW: Bytes = Bytes::from_static(b"store/unattached")
 /// The format version, stored as the first byte of every `lease` row.
 const FORMAT: u8 = 1;
 
-/// A lease's logical size, as etcd estimates it. If leases were not counted, they could fill the store and bypass the
-/// quota.
+/// A lease's logical size, as etcd estimates it. If leases were not counted, they could fill the
+/// store and bypass the quota.
 pub(crate) const LEASE_BYTES: i64 = 64;
 
 /// The replicated part of a lease. Only the leader knows its deadline.
@@ -42,7 +42,10 @@ impl LeaseRecord {
     }
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self, RecordError> {
-        let error = || RecordError { what: "lease row", bytes: value.len() };
+        let error = || RecordError {
+            what: "lease row",
+            bytes: value.len(),
+        };
         let id = key.try_into().map(i64::from_be_bytes);
         let Some((&FORMAT, mut rest)) = value.split_first() else {
             return Err(error());
@@ -68,7 +71,10 @@ pub(crate) fn attachment_row_key(id: i64, key: &[u8]) -> Bytes {
 pub(crate) fn attached_key(row_key: &[u8]) -> Result<&[u8], RecordError> {
     match row_key.get(8..) {
         Some(key) if !key.is_empty() => Ok(key),
-        _ => Err(RecordError { what: "lease key row", bytes: row_key.len() }),
+        _ => Err(RecordError {
+            what: "lease key row",
+            bytes: row_key.len(),
+        }),
     }
 }
 
@@ -89,6 +95,11 @@ pub(crate) fn unattached_up_to(engine: &dyn Engine) -> Result<Option<i64>, Engin
     let Some(stored) = engine.get_row(Table::Meta, &UNATTACHED_ROW)? else {
         return Ok(None);
     };
-    let error = RecordError { what: "row for unattached keys", bytes: stored.len() };
-    Ok(Some(i64::from_be_bytes(stored[..].try_into().map_err(|_| error)?)))
+    let error = RecordError {
+        what: "row for unattached keys",
+        bytes: stored.len(),
+    };
+    Ok(Some(i64::from_be_bytes(
+        stored[..].try_into().map_err(|_| error)?,
+    )))
 }

@@ -1,7 +1,7 @@
 //! The MVCC key-value store on top of a storage engine trait, and the in-memory engine.
 //!
-//! Implements revisions, versions, lease attachments, transactions, compaction and hashes, without consensus, network
-//! or clock. One thread writes ([`Applier`]), and any thread reads ([`Reader`]).
+//! Implements revisions, versions, lease attachments, transactions, compaction and hashes, without
+//! consensus, network or clock. One thread writes ([`Applier`]), and any thread reads ([`Reader`]).
 //!
 //! ```text
 //! Command ─► Applier::execute ─► overlay (uncommitted rows) ─► Applier::commit ─► Engine::write
@@ -10,9 +10,10 @@
 //! read at revision R ─► Reader::range ─► `latest`, or the history index for keys changed after R
 //! ```
 //!
-//! A *pair* is an `mvccpb.KeyValue`. The `revisions` table has one *record* per change, and `latest` has the newest
-//! version of each live key. An engine only stores rows, so all engines have the same semantics. In this crate,
-//! *committed* means written to the engine by [`Applier::commit`], not committed by Raft.
+//! A *pair* is an `mvccpb.KeyValue`. The `revisions` table has one *record* per change, and
+//! `latest` has the newest version of each live key. An engine only stores rows, so all engines
+//! have the same semantics. In this crate, *committed* means written to the engine by
+//! [`Applier::commit`], not committed by Raft.
 //!
 //! ```
 //! # use metastore_store::{MemoryEngine, StoreOptions, open};

@@ -16,23 +16,23 @@ use crate::engine::{
 use crate::memory_rows::{Rows, record_bytes};
 use crate::snapshot_file;
 
-/// Rows that a scan copies per lock acquisition. This bounds a writer's wait to about 50 µs. The visitor runs without
-/// the lock, so it may call the engine.
+/// Rows that a scan copies per lock acquisition. This bounds a writer's wait to about 50 µs. The
+/// visitor runs without the lock, so it may call the engine.
 const CHUNK_ROWS_MAX: usize = 1024;
 /// The first chunk is small, because most scans need a page or less.
 const CHUNK_ROWS_FIRST: usize = 32;
 /// The view sequence number for reading the current state, which is newer than every view.
 const CURRENT_VIEW: u64 = u64::MAX;
-/// An engine that keeps all rows in memory. It persists through the snapshot file that [`Engine::checkpoint`] writes;
-/// later changes are replayed from the Raft log.
+/// An engine that keeps all rows in memory. It persists through the snapshot file that
+/// [`Engine::checkpoint`] writes; later changes are replayed from the Raft log.
 #[derive(Default)]
 pub struct MemoryEngine {
     rows: RwLock<Rows>,
     bytes: AtomicI64,
 }
 
-/// A point-in-time view. The auxiliary tables are cloned. The history is shared with the engine: the view sees the
-/// records up to `newest` that still existed when the view was opened.
+/// A point-in-time view. The auxiliary tables are cloned. The history is shared with the engine:
+/// the view sees the records up to `newest` that still existed when the view was opened.
 struct MemoryView<'a> {
     engine: &'a MemoryEngine,
     sequence: u64,
@@ -49,21 +49,24 @@ impl MemoryEngine {
     /// Loads the checkpoint that [`Engine::checkpoint`] wrote to `directory`.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if the file is missing or corrupt, [`EngineError::Io`] if it cannot be read. Do not use
-    /// the checkpoint.
+    /// [`EngineError::Corrupt`] if the file is missing or corrupt, [`EngineError::Io`] if it cannot
+    /// be read. Do not use the checkpoint.
     pub fn open_checkpoint(directory: &Path) -> Result<Self, EngineError> {
         let rows = snapshot_file::read(directory, |_, _| {})?;
         let bytes = rows.bytes();
-        Ok(Self { rows: RwLock::new(rows), bytes: AtomicI64::new(bytes) })
+        Ok(Self {
+            rows: RwLock::new(rows),
+            bytes: AtomicI64::new(bytes),
+        })
     }
 
-    /// Verifies all checksums of the checkpoint in `directory` and returns the value of `key` in `table`.
-    /// `throttle` is called with
+    /// Verifies all checksums of the checkpoint in `directory` and returns the value of `key` in
+    /// `table`. `throttle` is called with
     /// the size of each read.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if the file is missing or corrupt, [`EngineError::Io`] if it cannot be read. Do not use
-    /// the checkpoint.
+    /// [`EngineError::Corrupt`] if the file is missing or corrupt, [`EngineError::Io`] if it cannot
+    /// be read. Do not use the checkpoint.
     pub fn verify_checkpoint(
         directory: &Path,
         table: Table,
@@ -73,7 +76,10 @@ impl MemoryEngine {
         let rows = snapshot_file::read(directory, |rows, bytes| {
             rows.revisions.clear();
             rows.latest.clear();
-            for index in Table::ALL.into_iter().filter(|table| table.is_history_index()) {
+            for index in Table::ALL
+                .into_iter()
+                .filter(|table| table.is_history_index())
+            {
                 rows.tables[index as usize].clear();
             }
             throttle(bytes);
@@ -89,8 +95,12 @@ impl MemoryEngine {
         MemoryView {
             engine: self,
             sequence,
-            newest: rows.revisions.last_key_value().map_or(Revision::NONE, |(newest, _)| *newest),
-            // The history index is too large to clone under the lock. Loading a snapshot rebuilds it.
+            newest: rows
+                .revisions
+                .last_key_value()
+                .map_or(Revision::NONE, |(newest, _)| *newest),
+            // The history index is too large to clone under the lock. Loading a snapshot rebuilds
+            // it.
             tables: Table::ALL.map(|table| {
                 if table.is_history_index() {
                     BTreeMap::new()
@@ -121,7 +131,10 @@ impl MemoryEngine {
                 }
             }
             let resume_after = chunk.get(chunk_rows - 1).map(|(key, _)| key.clone());
-            if chunk.drain(..).any(|(key, value)| visit(&key, value).is_break()) {
+            if chunk
+                .drain(..)
+                .any(|(key, value)| visit(&key, value).is_break())
+            {
                 return;
             }
             match (resume_after, direction) {
@@ -132,7 +145,8 @@ impl MemoryEngine {
         }
     }
 
-    /// Visits the records in a revision range that are visible to `view` (a sequence number), copying them in chunks.
+    /// Visits the records in a revision range that are visible to `view` (a sequence number),
+    /// copying them in chunks.
     fn scan_history(
         &self,
         view: u64,
@@ -142,7 +156,10 @@ impl MemoryEngine {
     ) {
         let mut chunk = Vec::new();
         for chunk_rows in chunk_sizes() {
-            let last = self.rows.read().copy_records(view, from, to, chunk_rows, &mut chunk);
+            let last = self
+                .rows
+                .read()
+                .copy_records(view, from, to, chunk_rows, &mut chunk);
             if chunk
                 .drain(..)
                 .any(|(at, tombstone, record)| visit(at, tombstone, record).is_break())
@@ -156,7 +173,9 @@ impl MemoryEngine {
 }
 
 fn chunk_sizes() -> impl Iterator<Item = usize> {
-    std::iter::successors(Some(CHUNK_ROWS_FIRST), |rows| Some(CHUNK_ROWS_MAX.min(rows * 4)))
+    std::iter::successors(Some(CHUNK_ROWS_FIRST), |rows| {
+        Some(CHUNK_ROWS_MAX.min(rows * 4))
+    })
 }
 
 impl Engine for MemoryEngine {
@@ -170,7 +189,10 @@ impl Engine for MemoryEngine {
         _: RowParts,
     ) -> Result<Vec<Option<LatestRow>>, EngineError> {
         let rows = self.rows.read();
-        Ok(keys.iter().map(|key| rows.latest.get(key).cloned()).collect())
+        Ok(keys
+            .iter()
+            .map(|key| rows.latest.get(key).cloned())
+            .collect())
     }
 
     fn scan_latest(
@@ -233,23 +255,37 @@ impl Engine for MemoryEngine {
             return Ok(());
         }
         let start = Bound::Included(Bytes::copy_from_slice(lower));
-        let end = upper.map(Bytes::copy_from_slice).map_or(Bound::Unbounded, Bound::Excluded);
+        let end = upper
+            .map(Bytes::copy_from_slice)
+            .map_or(Bound::Unbounded, Bound::Excluded);
         let visit = |key: &[u8], value: Bytes| visit(key, &value);
-        self.scan_table(|rows| &rows.tables[table as usize], (start, end), direction, visit);
+        self.scan_table(
+            |rows| &rows.tables[table as usize],
+            (start, end),
+            direction,
+            visit,
+        );
         Ok(())
     }
 
     fn seek_rows(&self, table: Table, keys: &[Bytes]) -> Result<Vec<Option<Row>>, EngineError> {
         let rows = self.rows.read();
         let seek = |key: &Bytes| {
-            let (key, value) = rows.tables[table as usize].range::<Bytes, _>(key..).next()?;
+            let (key, value) = rows.tables[table as usize]
+                .range::<Bytes, _>(key..)
+                .next()?;
             Some((key.clone(), value.clone()))
         };
         Ok(keys.iter().map(seek).collect())
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
-        let WriteBatch { latest, put_revisions, delete_revisions, rows: table_rows } = batch;
+        let WriteBatch {
+            latest,
+            put_revisions,
+            delete_revisions,
+            rows: table_rows,
+        } = batch;
         let mut size_delta = 0;
         let mut freed_records = Vec::new();
         {
@@ -290,7 +326,9 @@ impl Engine for MemoryEngine {
     ) -> Result<Option<Bytes>, EngineError> {
         let view = self.view();
         snapshot_file::write(into, &view.tables, |from, chunk| {
-            self.rows.read().copy_records(view.sequence, from, view.newest, CHUNK_ROWS_MAX, chunk)
+            self.rows
+                .read()
+                .copy_records(view.sequence, from, view.newest, CHUNK_ROWS_MAX, chunk)
         })?;
         Ok(view.tables[table as usize].get(key).cloned())
     }
@@ -314,7 +352,8 @@ impl Engine for MemoryEngine {
 
 impl ReadView for MemoryView<'_> {
     fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError> {
-        self.engine.scan_history(self.sequence, Bound::Unbounded, self.newest, visit);
+        self.engine
+            .scan_history(self.sequence, Bound::Unbounded, self.newest, visit);
         Ok(())
     }
 
@@ -340,7 +379,11 @@ impl Drop for MemoryView<'_> {
             let mut rows = self.engine.rows.write();
             rows.views.remove(&self.sequence);
             let oldest_view = rows.views.first().copied().unwrap_or(u64::MAX);
-            let Rows { deferred_deletes, revisions, .. } = &mut *rows;
+            let Rows {
+                deferred_deletes,
+                revisions,
+                ..
+            } = &mut *rows;
             for (revision, _) in
                 deferred_deletes.extract_if(|_, last_view| *last_view < oldest_view)
             {

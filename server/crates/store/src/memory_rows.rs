@@ -20,8 +20,8 @@ pub(crate) struct Rows {
     pub views: BTreeSet<u64>,
     /// The sequence number of the most recent view.
     pub last_view: u64,
-    /// Records deleted while views were open, each with the sequence number of the newest view at its deletion. Only
-    /// that view and older ones still see the record.
+    /// Records deleted while views were open, each with the sequence number of the newest view at
+    /// its deletion. Only that view and older ones still see the record.
     pub deferred_deletes: HashMap<Revision, u64>,
 }
 
@@ -32,11 +32,15 @@ impl Rows {
 
     pub fn get_revision(&self, revision: Revision) -> Option<(bool, RevisionRecord)> {
         let (tombstone, record) = self.revisions.get(&revision)?;
-        if self.is_deleted(revision) { None } else { Some((*tombstone, record.clone())) }
+        if self.is_deleted(revision) {
+            None
+        } else {
+            Some((*tombstone, record.clone()))
+        }
     }
 
-    /// Scans at most `limit` records up to `to`, and appends those that `view` sees to `chunk`. Returns the last
-    /// revision scanned if there may be more.
+    /// Scans at most `limit` records up to `to`, and appends those that `view` sees to `chunk`.
+    /// Returns the last revision scanned if there may be more.
     pub fn copy_records(
         &self,
         view: u64,
@@ -49,7 +53,11 @@ impl Rows {
         let mut last = None;
         for (revision, (tombstone, record)) in in_range.by_ref().take(limit) {
             last = Some(*revision);
-            if self.deferred_deletes.get(revision).is_none_or(|last_view| *last_view >= view) {
+            if self
+                .deferred_deletes
+                .get(revision)
+                .is_none_or(|last_view| *last_view >= view)
+            {
                 chunk.push((*revision, *tombstone, record.clone()));
             }
         }
@@ -67,8 +75,8 @@ impl Rows {
         self.revisions.remove(&revision).map(|(_, record)| record)
     }
 
-    /// Sets or deletes a row of `latest`, and returns the change in memory use. The key-value pair's bytes are shared with the
-    /// record and counted there.
+    /// Sets or deletes a row of `latest`, and returns the change in memory use. The key-value
+    /// pair's bytes are shared with the record and counted there.
     pub fn set_latest(&mut self, key: Bytes, row: Option<LatestRow>) -> i64 {
         let Some(row) = row else {
             return self.latest.remove(&key).map_or(0, |_| -latest_bytes(&key));
@@ -77,7 +85,8 @@ impl Rows {
             *existing = row;
             return 0;
         }
-        // Copy the key: it is a slice of the key-value pair, and would keep the key's first value in memory forever.
+        // Copy the key: it is a slice of the key-value pair, and would keep the key's first value
+        // in memory forever.
         let size_delta = latest_bytes(&key);
         self.latest.insert(Bytes::copy_from_slice(&key), row);
         size_delta
@@ -95,9 +104,17 @@ impl Rows {
 
     pub fn bytes(&self) -> i64 {
         let latest: i64 = self.latest.keys().map(|key| latest_bytes(key)).sum();
-        let revisions: i64 = self.revisions.values().map(|(_, record)| record_bytes(record)).sum();
-        let rows: i64 =
-            self.tables.iter().flatten().map(|(key, value)| row_bytes(key, value)).sum();
+        let revisions: i64 = self
+            .revisions
+            .values()
+            .map(|(_, record)| record_bytes(record))
+            .sum();
+        let rows: i64 = self
+            .tables
+            .iter()
+            .flatten()
+            .map(|(key, value)| row_bytes(key, value))
+            .sum();
         latest + revisions + rows
     }
 }
@@ -118,7 +135,10 @@ const _: () = {
     // `tables` is indexed by `Table as usize`.
     let mut index = 0;
     while index < Table::ALL.len() {
-        assert!(Table::ALL[index] as usize == index, "Table::ALL is in the order of the enum");
+        assert!(
+            Table::ALL[index] as usize == index,
+            "Table::ALL is in the order of the enum"
+        );
         index += 1;
     }
 };

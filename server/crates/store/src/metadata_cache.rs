@@ -1,7 +1,7 @@
 //! A bounded cache of the key metadata that the apply thread needs for a write.
 //!
-//! A put needs the key's version, create revision and lease. Reading them from RocksDB takes 8 to 12 µs, several times
-//! as long as the rest of the put.
+//! A put needs the key's version, create revision and lease. Reading them from RocksDB takes 8 to
+//! 12 µs, several times as long as the rest of the put.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
@@ -25,13 +25,19 @@ pub(crate) struct Metadata {
 impl Metadata {
     /// The state of a key that was deleted at `revision`.
     pub const fn deleted(revision: Revision) -> Self {
-        Self { revision, create_revision: 0, version: 0, lease: 0, tombstone: true }
+        Self {
+            revision,
+            create_revision: 0,
+            version: 0,
+            lease: 0,
+            tombstone: true,
+        }
     }
 
-    /// Returns the revision that a new record links to as its `previous`. `main` is the record's main revision, and
-    /// `before` is the key's prior state. The link must be the same on every member, so it points to a tombstone only
-    /// within the same main revision. An older tombstone has no row in `latest`, and only some members may still have
-    /// it cached.
+    /// Returns the revision that a new record links to as its `previous`. `main` is the record's
+    /// main revision, and `before` is the key's prior state. The link must be the same on every
+    /// member, so it points to a tombstone only within the same main revision. An older
+    /// tombstone has no row in `latest`, and only some members may still have it cached.
     pub fn predecessor(before: Option<Self>, main: i64) -> Revision {
         let linkable = before.filter(|before| !before.tombstone || before.revision.main == main);
         linkable.map_or(Revision::NONE, |before| before.revision)
@@ -50,12 +56,13 @@ impl From<&LatestRow> for Metadata {
     }
 }
 
-/// An approximate LRU cache with two generations. A hit moves the entry to the young generation. When the young
-/// generation is full, it replaces the old one, whose entries are evicted.
+/// An approximate LRU cache with two generations. A hit moves the entry to the young generation.
+/// When the young generation is full, it replaces the old one, whose entries are evicted.
 ///
-/// Entries are keyed by a 128-bit SipHash of the key, with a random seed per process. Compared with storing the key,
-/// this touches one cache line instead of three and needs a third of the memory. The chance of a collision among a
-/// billion keys is below 1 in 10^20, and clients cannot craft one.
+/// Entries are keyed by a 128-bit SipHash of the key, with a random seed per process. Compared with
+/// storing the key, this touches one cache line instead of three and needs a third of the memory.
+/// The chance of a collision among a billion keys is below 1 in 10^20, and clients cannot craft
+/// one.
 pub(crate) struct MetadataCache {
     hasher: SipHasher13,
     young: Generation,
@@ -170,12 +177,24 @@ impl MetadataCache {
 
     fn fingerprint(&self, key: &[u8]) -> Fingerprint {
         let (hash_prefix, hash_suffix) = self.hasher.hash(key).as_u64();
-        Fingerprint { hash_prefix, hash_suffix }
+        Fingerprint {
+            hash_prefix,
+            hash_suffix,
+        }
     }
 
     fn insert_young(&mut self, fingerprint: Fingerprint, metadata: PackedMetadata) {
-        let Fingerprint { hash_prefix, hash_suffix } = fingerprint;
-        self.young.insert(hash_prefix, Entry { hash_suffix, metadata });
+        let Fingerprint {
+            hash_prefix,
+            hash_suffix,
+        } = fingerprint;
+        self.young.insert(
+            hash_prefix,
+            Entry {
+                hash_suffix,
+                metadata,
+            },
+        );
         if self.young.len() >= self.generation_entries_max {
             // Swapping reuses the allocations.
             std::mem::swap(&mut self.young, &mut self.old);
@@ -184,7 +203,8 @@ impl MetadataCache {
     }
 }
 
-/// The capacity of a hash table that fits in `bytes`: a power-of-two slot count, at a load factor of 7/8.
+/// The capacity of a hash table that fits in `bytes`: a power-of-two slot count, at a load factor
+/// of 7/8.
 fn capacity_for(bytes: usize) -> usize {
     match bytes / SLOT_BYTES {
         0 => 0,
@@ -241,10 +261,17 @@ mod tests {
     fn a_slot_collision_is_a_miss() {
         let mut cache = MetadataCache::new(1 << 20);
         cache.insert(b"a", metadata(1));
-        let Fingerprint { hash_prefix, hash_suffix } = cache.fingerprint(b"a");
-        cache
-            .young
-            .insert(hash_prefix, Entry { hash_suffix: !hash_suffix, metadata: metadata(2).into() });
+        let Fingerprint {
+            hash_prefix,
+            hash_suffix,
+        } = cache.fingerprint(b"a");
+        cache.young.insert(
+            hash_prefix,
+            Entry {
+                hash_suffix: !hash_suffix,
+                metadata: metadata(2).into(),
+            },
+        );
         assert_eq!(cache.get(b"a"), None);
         assert!(!cache.contains(b"a"));
     }

@@ -39,12 +39,13 @@ struct Change {
 }
 
 impl Applier {
-    /// Applies mirrored changes. Idempotent: already applied revisions are skipped. Returns each newly applied revision
-    /// with its first key. The returned list omits revisions that only delete leased keys, because those are presumed
-    /// to be lease expiries.
+    /// Applies mirrored changes. Idempotent: already applied revisions are skipped. Returns each
+    /// newly applied revision with its first key. The returned list omits revisions that only
+    /// delete leased keys, because those are presumed to be lease expiries.
     ///
     /// # Errors
-    /// [`EngineError`] is fatal for the member. On an inner [`MirrorError`], the preceding revisions have been applied.
+    /// [`EngineError`] is fatal for the member. On an inner [`MirrorError`], the preceding
+    /// revisions have been applied.
     pub fn apply_mirrored(
         &mut self,
         batch: &MirrorBatch,
@@ -74,7 +75,10 @@ impl Applier {
         for id in &batch.revoked_leases {
             // Skip a lease that still has keys: their delete events may be in flight.
             if self.lease_keys(LeaseId(*id))?.is_empty() {
-                let revoke = LeaseRevokeCommand { id: *id, expired_in_term: 0 };
+                let revoke = LeaseRevokeCommand {
+                    id: *id,
+                    expired_in_term: 0,
+                };
                 // An error means that the lease is already gone.
                 let _ = self.execute_lease_revoke(&revoke, Term(0))?;
             }
@@ -82,13 +86,16 @@ impl Applier {
         let revision = batch.compact_revision;
         if revision > 0 && revision <= self.revision() {
             // An error means that the revision is already compacted.
-            let _ = self.execute_compaction(&CompactionRequest { revision, physical: false });
+            let _ = self.execute_compaction(&CompactionRequest {
+                revision,
+                physical: false,
+            });
         }
         Ok(Ok(applied_revisions))
     }
 
-    /// Checks all changes of one revision against the local state, before any is written. Returns whether they only
-    /// delete keys with leases.
+    /// Checks all changes of one revision against the local state, before any is written. Returns
+    /// whether they only delete keys with leases.
     fn check_changes(
         &mut self,
         changes: &[Change],
@@ -134,8 +141,10 @@ impl Applier {
         let mut write = self.begin();
         for Change { is_deletion, pair } in changes {
             if *is_deletion {
-                let delete =
-                    DeleteRangeRequest { key: pair.key.clone(), ..DeleteRangeRequest::default() };
+                let delete = DeleteRangeRequest {
+                    key: pair.key.clone(),
+                    ..DeleteRangeRequest::default()
+                };
                 self.delete_range(&mut write, &delete)?;
                 continue;
             }
@@ -147,7 +156,8 @@ impl Applier {
             };
             self.put(&mut write, &put)?;
             if pair.lease != 0 && self.lease(LeaseId(pair.lease)).is_none() {
-                // The lease has already expired in the source cluster, so a later event will delete the key.
+                // The lease has already expired in the source cluster, so a later event will delete
+                // the key.
                 self.detach(&pair.key, pair.lease);
             }
         }

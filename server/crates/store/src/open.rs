@@ -71,7 +71,11 @@ fn check_state(
         future_revision = Some(revision);
         ControlFlow::Break(())
     })?;
-    let corrupt = |what: String| Err(EngineError::Corrupt(format!("the store is damaged: {what}")));
+    let corrupt = |what: String| {
+        Err(EngineError::Corrupt(format!(
+            "the store is damaged: {what}"
+        )))
+    };
     if let Some(future_revision) = future_revision {
         return corrupt(format!(
             "the history contains revision {future_revision}, but the current revision is {}",
@@ -89,7 +93,8 @@ fn check_state(
     Ok(())
 }
 
-/// Loads the key counts. The flag is false if they are missing or malformed, and must be rebuilt from the keys.
+/// Loads the key counts. The flag is false if they are missing or malformed, and must be rebuilt
+/// from the keys.
 fn load_counts(engine: &SharedEngine, revision: i64) -> Result<(KeyCounts, bool), EngineError> {
     let mut counts = KeyCounts::new(revision);
     let mut all_are_valid = true;

@@ -22,14 +22,16 @@ pub(crate) struct ChangedKey {
     pub was_live: bool,
 }
 
-/// The writes of the next batch. Reads merge them with the engine, so that each command sees the earlier ones.
+/// The writes of the next batch. Reads merge them with the engine, so that each command sees the
+/// earlier ones.
 pub(crate) struct Overlay {
     shared: Arc<Shared>,
     /// The last revision committed to the engine.
     pub committed_revision: i64,
     /// An upper bound on the revision of the most recent deletion.
     pub last_deletion: i64,
-    /// Whether uncommitted deletions were [spilled](crate::spill): written to the engine early, to save memory.
+    /// Whether uncommitted deletions were [spilled](crate::spill): written to the engine early, to
+    /// save memory.
     pub has_spilled: bool,
     pub keys: BTreeMap<Bytes, ChangedKey>,
     /// New records, in the order of their revisions.
@@ -56,7 +58,9 @@ impl Overlay {
         revision: Revision,
     ) -> Result<Option<(bool, RevisionRecord)>, EngineError> {
         if revision.main > self.committed_revision
-            && let Ok(index) = self.history.binary_search_by_key(&revision, |(at, _, _)| *at)
+            && let Ok(index) = self
+                .history
+                .binary_search_by_key(&revision, |(at, _, _)| *at)
         {
             let (_, tombstone, record) = &self.history[index];
             return Ok(Some((*tombstone, record.clone())));
@@ -75,10 +79,12 @@ impl Overlay {
         prefix: &[u8],
     ) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
         let mut merged = BTreeMap::new();
-        self.shared.engine.scan_rows(table, prefix, &mut |key, value| {
-            merged.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-            ControlFlow::Continue(())
-        })?;
+        self.shared
+            .engine
+            .scan_rows(table, prefix, &mut |key, value| {
+                merged.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+                ControlFlow::Continue(())
+            })?;
         let from = (table, Bytes::copy_from_slice(prefix));
         for ((_, key), value) in self
             .rows
@@ -105,12 +111,17 @@ impl Overlay {
         merge(
             changed.map(|(key, changed)| (&key[..], changed.row.clone())),
             direction,
-            |visit| self.shared.engine.scan_latest(range, direction, parts, visit),
+            |visit| {
+                self.shared
+                    .engine
+                    .scan_latest(range, direction, parts, visit)
+            },
             visit,
         )
     }
 
-    /// The uncommitted rows of a history index table. Commands add such rows, but never delete them.
+    /// The uncommitted rows of a history index table. Commands add such rows, but never delete
+    /// them.
     fn index_rows<'a>(
         &'a self,
         table: Table,
@@ -146,7 +157,10 @@ impl Overlay {
                 .collect(),
             put_revisions: std::mem::take(&mut self.history),
             delete_revisions: Vec::new(),
-            rows: rows.into_iter().map(|((table, key), value)| (table, key, value)).collect(),
+            rows: rows
+                .into_iter()
+                .map(|((table, key), value)| (table, key, value))
+                .collect(),
         }
     }
 
@@ -183,7 +197,12 @@ fn merge<'a, T>(
         {
             visit(newer_key, row)?;
         }
-        visit(key, newer.next_if(|(newer_key, _)| *newer_key == key).map_or(row, |(_, row)| row))
+        visit(
+            key,
+            newer
+                .next_if(|(newer_key, _)| *newer_key == key)
+                .map_or(row, |(_, row)| row),
+        )
     };
     scan(&mut |key, row| {
         flow = visit_up_to(key, row);
@@ -241,9 +260,10 @@ impl View for Overlay {
             rows.into_iter(),
             direction,
             |visit| {
-                self.shared.scan_deleted(lower, upper, direction, &mut |key, value| {
-                    visit(key, Bytes::copy_from_slice(value))
-                })
+                self.shared
+                    .scan_deleted(lower, upper, direction, &mut |key, value| {
+                        visit(key, Bytes::copy_from_slice(value))
+                    })
             },
             &mut |key, value| visit(key, &value),
         )
@@ -255,13 +275,20 @@ impl View for Overlay {
             let uncommitted = uncommitted.map(|(key, value)| (key.clone(), value.clone()));
             committed.into_iter().chain(uncommitted).min()
         };
-        Ok(keys.iter().zip(self.shared.seek_versions(keys)?).map(earliest_row).collect())
+        Ok(keys
+            .iter()
+            .zip(self.shared.seek_versions(keys)?)
+            .map(earliest_row)
+            .collect())
     }
 
     fn revisions(
         &self,
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        revisions.iter().map(|revision| self.get_revision(*revision)).collect()
+        revisions
+            .iter()
+            .map(|revision| self.get_revision(*revision))
+            .collect()
     }
 }

@@ -20,7 +20,8 @@ pub(crate) struct RangeResult {
     pub key_values: Vec<EncodedKeyValue>,
     pub more: bool,
     pub count: i64,
-    /// Positions in `key_values` that are not loaded yet. Values are loaded last, and only for the returned keys.
+    /// Positions in `key_values` that are not loaded yet. Values are loaded last, and only for the
+    /// returned keys.
     unloaded: Vec<(usize, Revision)>,
 }
 
@@ -33,11 +34,20 @@ impl RangeResult {
     }
 
     pub fn into_response(self, header: Option<ResponseHeader>) -> RangeResponse {
-        RangeResponse { header, kvs: self.key_values, more: self.more, count: self.count }
+        RangeResponse {
+            header,
+            kvs: self.key_values,
+            more: self.more,
+            count: self.count,
+        }
     }
 
     fn sorted(entries: Vec<SortEntry>, more: bool, count: i64) -> Self {
-        let mut result = Self { more, count, ..Self::default() };
+        let mut result = Self {
+            more,
+            count,
+            ..Self::default()
+        };
         for entry in entries {
             result.push(entry.live);
         }
@@ -69,7 +79,8 @@ pub(crate) fn visits_all_keys(request: &RangeRequest) -> bool {
     !request.count_only && (request.limit <= 0 || is_sorted || has_revision_filters(request))
 }
 
-/// Executes the request at `revision`, which the caller has checked against the current and compact revisions.
+/// Executes the request at `revision`, which the caller has checked against the current and compact
+/// revisions.
 pub(crate) fn execute(
     view: &impl View,
     request: &RangeRequest,
@@ -81,20 +92,38 @@ pub(crate) fn execute(
         return Ok(RangeResult::default());
     }
     if request.count_only {
-        return Ok(RangeResult { count: counter(&range)?, ..RangeResult::default() });
+        return Ok(RangeResult {
+            count: counter(&range)?,
+            ..RangeResult::default()
+        });
     }
-    let needed = match (request.keys_only, request.sort_target == SortTarget::Value as i32) {
+    let needed = match (
+        request.keys_only,
+        request.sort_target == SortTarget::Value as i32,
+    ) {
         (true, false) => NeededData::KeyOnlyPair,
         (false, false) => NeededData::InlinePair,
         (_, true) => NeededData::Pair,
     };
     let limit = usize::try_from(request.limit).unwrap_or(0);
-    let query = Query { view, request, range: &range, revision, needed, limit };
+    let query = Query {
+        view,
+        request,
+        range: &range,
+        revision,
+        needed,
+        limit,
+    };
     let descending = request.sort_order == SortOrder::Descend as i32;
-    let direction = if descending { Direction::Backward } else { Direction::Forward };
+    let direction = if descending {
+        Direction::Backward
+    } else {
+        Direction::Forward
+    };
     let stop_at_limit = limit > 0 && !has_revision_filters(request);
     let mut result = if request.sort_target == SortTarget::Key as i32 {
-        // For descending keys, etcd fetches everything, reverses it and truncates. A reverse scan is equivalent.
+        // For descending keys, etcd fetches everything, reverses it and truncates. A reverse scan
+        // is equivalent.
         query.collect(direction, stop_at_limit)?
     } else if request.sort_order == SortOrder::None as i32 && stop_at_limit {
         // For a sort target without a sort order, etcd applies the limit in key order first.
@@ -106,11 +135,17 @@ pub(crate) fn execute(
         result.count = counter(&range)?;
     }
     let unloaded = std::mem::take(&mut result.unloaded);
-    load_pairs(view, &unloaded, |index, pair| result.key_values[index] = pair)?;
+    load_pairs(view, &unloaded, |index, pair| {
+        result.key_values[index] = pair
+    })?;
     if request.keys_only && needed == NeededData::Pair {
         for key_value in &mut result.key_values {
             let fields = encoding::fields(key_value)?;
-            *key_value = KeyValueRef { value: &[], ..fields }.encode();
+            *key_value = KeyValueRef {
+                value: &[],
+                ..fields
+            }
+            .encode();
         }
     }
     Ok(result)
@@ -120,8 +155,15 @@ fn passes_filters(live: &LiveKey, request: &RangeRequest) -> bool {
     let within = |number: i64, min: i64, max: i64| {
         (max == 0 || number <= max) && (min == 0 || number >= min)
     };
-    within(live.revision.main, request.min_mod_revision, request.max_mod_revision)
-        && within(live.create_revision, request.min_create_revision, request.max_create_revision)
+    within(
+        live.revision.main,
+        request.min_mod_revision,
+        request.max_mod_revision,
+    ) && within(
+        live.create_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    )
 }
 
 /// A range request and the parameters of its scan.
@@ -140,43 +182,82 @@ impl<V: View> Query<'_, V> {
         self.view.retain(1, live.key_value.0.len());
     }
 
-    /// Collects keys in key order. With `stop_at_limit`, the scan ends at the first key past the limit and leaves the
-    /// count unknown (-1). Otherwise it visits and counts every key.
+    /// Collects keys in key order. With `stop_at_limit`, the scan ends at the first key past the
+    /// limit and leaves the count unknown (-1). Otherwise it visits and counts every key.
     fn collect(&self, direction: Direction, stop_at_limit: bool) -> Result<RangeResult, ScanError> {
-        let Self { view, request, range, revision, needed, limit } = *self;
+        let Self {
+            view,
+            request,
+            range,
+            revision,
+            needed,
+            limit,
+        } = *self;
         let mut result = RangeResult::default();
-        let expected_keys = if stop_at_limit { limit.saturating_add(1) } else { 0 };
-        scan_live(view, range, direction, revision, needed, expected_keys, &mut |live| {
-            result.count += 1;
-            if !passes_filters(&live, request) {
-                return ControlFlow::Continue(());
-            }
-            if limit == 0 || result.key_values.len() < limit {
-                self.retain(&live);
-                result.push(live);
-                return ControlFlow::Continue(());
-            }
-            result.more = true;
-            if stop_at_limit {
-                result.count = -1;
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        })?;
+        let expected_keys = if stop_at_limit {
+            limit.saturating_add(1)
+        } else {
+            0
+        };
+        scan_live(
+            view,
+            range,
+            direction,
+            revision,
+            needed,
+            expected_keys,
+            &mut |live| {
+                result.count += 1;
+                if !passes_filters(&live, request) {
+                    return ControlFlow::Continue(());
+                }
+                if limit == 0 || result.key_values.len() < limit {
+                    self.retain(&live);
+                    result.push(live);
+                    return ControlFlow::Continue(());
+                }
+                result.more = true;
+                if stop_at_limit {
+                    result.count = -1;
+                    return ControlFlow::Break(());
+                }
+                ControlFlow::Continue(())
+            },
+        )?;
         Ok(result)
     }
 
-    /// Sorts the first `limit` + 1 keys by `sort_target` and truncates to `limit`. As in etcd, this drops the last key in
-    /// sort order, not in key order.
+    /// Sorts the first `limit` + 1 keys by `sort_target` and truncates to `limit`. As in etcd, this
+    /// drops the last key in sort order, not in key order.
     fn limit_then_sort(&self) -> Result<RangeResult, ScanError> {
-        let Self { view, request, range, revision, needed, limit } = *self;
+        let Self {
+            view,
+            request,
+            range,
+            revision,
+            needed,
+            limit,
+        } = *self;
         let mut entries = Vec::new();
         let scan_max = limit.saturating_add(1);
-        scan_live(view, range, Direction::Forward, revision, needed, scan_max, &mut |live| {
-            self.retain(&live);
-            entries.push(SortEntry::new(live, entries.len(), Direction::Forward, request));
-            break_if(entries.len() == scan_max)
-        })?;
+        scan_live(
+            view,
+            range,
+            Direction::Forward,
+            revision,
+            needed,
+            scan_max,
+            &mut |live| {
+                self.retain(&live);
+                entries.push(SortEntry::new(
+                    live,
+                    entries.len(),
+                    Direction::Forward,
+                    request,
+                ));
+                break_if(entries.len() == scan_max)
+            },
+        )?;
         entries.sort();
         let more = entries.len() > limit;
         let count = if more { -1 } else { entries.len() as i64 };
@@ -184,27 +265,47 @@ impl<V: View> Query<'_, V> {
         Ok(RangeResult::sorted(entries, more, count))
     }
 
-    /// Sorts all keys by `sort_target`. With a limit, a top-k heap keeps only `limit` keys in memory.
+    /// Sorts all keys by `sort_target`. With a limit, a top-k heap keeps only `limit` keys in
+    /// memory.
     fn sort_then_limit(&self, sort_direction: Direction) -> Result<RangeResult, ScanError> {
-        let Self { view, request, range, revision, needed, limit } = *self;
+        let Self {
+            view,
+            request,
+            range,
+            revision,
+            needed,
+            limit,
+        } = *self;
         let mut count = 0;
         let mut match_count = 0;
         let mut top_k = BinaryHeap::new();
-        scan_live(view, range, Direction::Forward, revision, needed, 0, &mut |live| {
-            count += 1;
-            if passes_filters(&live, request) {
-                if limit == 0 || top_k.len() < limit {
-                    self.retain(&live);
+        scan_live(
+            view,
+            range,
+            Direction::Forward,
+            revision,
+            needed,
+            0,
+            &mut |live| {
+                count += 1;
+                if passes_filters(&live, request) {
+                    if limit == 0 || top_k.len() < limit {
+                        self.retain(&live);
+                    }
+                    top_k.push(SortEntry::new(live, match_count, sort_direction, request));
+                    match_count += 1;
+                    if limit > 0 && top_k.len() > limit {
+                        top_k.pop();
+                    }
                 }
-                top_k.push(SortEntry::new(live, match_count, sort_direction, request));
-                match_count += 1;
-                if limit > 0 && top_k.len() > limit {
-                    top_k.pop();
-                }
-            }
-            ControlFlow::Continue(())
-        })?;
-        Ok(RangeResult::sorted(top_k.into_sorted_vec(), limit > 0 && match_count > limit, count))
+                ControlFlow::Continue(())
+            },
+        )?;
+        Ok(RangeResult::sorted(
+            top_k.into_sorted_vec(),
+            limit > 0 && match_count > limit,
+            count,
+        ))
     }
 }
 
@@ -236,13 +337,22 @@ impl SortEntry {
         } else {
             Bytes::new()
         };
-        Self { number, value, position, sort_direction, live }
+        Self {
+            number,
+            value,
+            position,
+            sort_direction,
+            live,
+        }
     }
 }
 
 impl Ord for SortEntry {
     fn cmp(&self, other: &Self) -> Ordering {
-        let ordering = self.number.cmp(&other.number).then_with(|| self.value.cmp(&other.value));
+        let ordering = self
+            .number
+            .cmp(&other.number)
+            .then_with(|| self.value.cmp(&other.value));
         match self.sort_direction {
             Direction::Forward => ordering,
             Direction::Backward => ordering.reverse(),

@@ -37,7 +37,8 @@ const CHANGES_PER_KEY: usize = 16;
 const TRY_LEASE_KEYS_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of attempts for a read that races with compactions, which is rare.
 const ATTEMPTS_MAX: usize = 100;
-/// One multi-get loads the previous values of up to this many events, or more to complete a revision.
+/// One multi-get loads the previous values of up to this many events, or more to complete a
+/// revision.
 const PREVIOUS_GROUP_EVENTS_MAX: usize = 16;
 
 /// Why a read failed.
@@ -60,8 +61,8 @@ impl From<ReadError> for RequestError {
     }
 }
 
-/// The size reported for an empty store. It must not be 0, because clients divide by it. etcd never reports 0, since
-/// even an empty bbolt file has a few pages.
+/// The size reported for an empty store. It must not be 0, because clients divide by it. etcd never
+/// reports 0, since even an empty bbolt file has a few pages.
 const EMPTY_STORE_BYTES: u64 = 4096;
 
 /// Serves reads from the committed state. Cheap to clone; any thread may use it.
@@ -122,13 +123,16 @@ pub struct HashKv {
 /// The size of the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreSize {
-    /// The size that the quota applies to: the retained records, each with a fixed overhead, and the leases. Equal on
-    /// members that have collected the same garbage. Shrinks on compaction, without a defragmentation.
+    /// The size that the quota applies to: the retained records, each with a fixed overhead, and
+    /// the leases. Equal on members that have collected the same garbage. Shrinks on
+    /// compaction, without a defragmentation.
     pub logical_bytes: u64,
-    /// The bytes that a defragmentation cannot free. At least `logical_bytes`; larger if the history and its index
-    /// take more disk space than that, as with small incompressible values.
+    /// The bytes that a defragmentation cannot free. At least `logical_bytes`; larger if the
+    /// history and its index take more disk space than that, as with small incompressible
+    /// values.
     pub used_bytes: u64,
-    /// All bytes that the engine occupies. Never reported as less than `used_bytes`, despite compression.
+    /// All bytes that the engine occupies. Never reported as less than `used_bytes`, despite
+    /// compression.
     pub physical_bytes: u64,
 }
 
@@ -149,7 +153,9 @@ impl Reader {
 
     /// The revision of the last compaction that has physically finished on this member, or -1.
     pub fn finished_compact_revision(&self) -> i64 {
-        self.shared.finished_compact_revision.load(Ordering::Acquire)
+        self.shared
+            .finished_compact_revision
+            .load(Ordering::Acquire)
     }
 
     /// The number of live keys at [`Reader::revision`].
@@ -179,7 +185,8 @@ impl Reader {
     /// Executes a Range that has passed [`validate::range`].
     ///
     /// # Errors
-    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or [`ReadError::Engine`].
+    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or
+    /// [`ReadError::Engine`].
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
         self.shared.counters.count_ranges(1);
         self.read_at(request.revision, |current, revision| {
@@ -190,13 +197,17 @@ impl Reader {
     /// Like [`Reader::range`], but returns `None` if the read exceeds the budget.
     ///
     /// # Errors
-    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or [`ReadError::Engine`].
+    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or
+    /// [`ReadError::Engine`].
     pub fn try_range(
         &self,
         request: &RangeRequest,
         budget: &ReadBudget<'_>,
     ) -> Result<Option<RangeResponse>, ReadError> {
-        let view = BudgetedView { shared: &self.shared, budget };
+        let view = BudgetedView {
+            shared: &self.shared,
+            budget,
+        };
         let result = self.read_at(request.revision, |current, revision| {
             none_if_over_budget(self.range_at(&view, request, current, revision))
         });
@@ -207,7 +218,8 @@ impl Reader {
     }
 
     /// Executes ranges only to learn what they cost, so the metrics do not count them. Returns how
-    /// many keys they cover, or `None` if they exceed the budget. Skips ranges at unreadable revisions.
+    /// many keys they cover, or `None` if they exceed the budget. Skips ranges at unreadable
+    /// revisions.
     ///
     /// # Errors
     /// [`ReadError::Engine`] if a read fails.
@@ -216,7 +228,10 @@ impl Reader {
         requests: &[RangeRequest],
         budget: &ReadBudget<'_>,
     ) -> Result<Option<u64>, ReadError> {
-        let view = BudgetedView { shared: &self.shared, budget };
+        let view = BudgetedView {
+            shared: &self.shared,
+            budget,
+        };
         let mut keys = 0;
         for request in requests {
             let response = self.read_at(request.revision, |current, revision| {
@@ -230,7 +245,11 @@ impl Reader {
             };
 
             let is_page = !request.count_only && !range::visits_all_keys(request);
-            keys += if is_page { response.kvs.len() as u64 } else { response.count.unsigned_abs() };
+            keys += if is_page {
+                response.kvs.len() as u64
+            } else {
+                response.count.unsigned_abs()
+            };
         }
         Ok(Some(keys))
     }
@@ -244,7 +263,10 @@ impl Reader {
         let revision = resolve_revision(request.revision, current, self.compact_revision())?;
         Ok(RangeCursor {
             reader: self.clone(),
-            request: RangeRequest { revision, ..request.clone() },
+            request: RangeRequest {
+                revision,
+                ..request.clone()
+            },
             current,
             streamed_keys: 0,
             limit: request.limit.max(0),
@@ -254,7 +276,8 @@ impl Reader {
     /// Executes a transaction for which [`validate::is_read_only`] is true.
     ///
     /// # Errors
-    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] for an unreadable revision, or [`ReadError::Engine`].
+    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] for an unreadable revision, or
+    /// [`ReadError::Engine`].
     ///
     /// # Panics
     /// If the transaction writes.
@@ -265,7 +288,8 @@ impl Reader {
     /// Like [`Reader::read_only_txn`], but returns `None` if the read exceeds the budget.
     ///
     /// # Errors
-    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] for an unreadable revision, or [`ReadError::Engine`].
+    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] for an unreadable revision, or
+    /// [`ReadError::Engine`].
     ///
     /// # Panics
     /// If the transaction writes.
@@ -274,8 +298,13 @@ impl Reader {
         request: &TxnRequest,
         budget: &ReadBudget<'_>,
     ) -> Result<Option<TxnResponse>, ReadError> {
-        let view = BudgetedView { shared: &self.shared, budget };
-        self.read_at(0, |current, _| none_if_over_budget(self.txn_at(&view, request, current)))
+        let view = BudgetedView {
+            shared: &self.shared,
+            budget,
+        };
+        self.read_at(0, |current, _| {
+            none_if_over_budget(self.txn_at(&view, request, current))
+        })
     }
 
     fn txn_at(
@@ -288,7 +317,11 @@ impl Reader {
             validate::is_read_only(request),
             "a transaction that writes is executed by the apply thread"
         );
-        let mut state = StateAt { view, revision: current, reads: 0 };
+        let mut state = StateAt {
+            view,
+            revision: current,
+            reads: 0,
+        };
         let mut path = txn::TxnPath::new();
         txn::choose_path(&mut state, request, &mut path)?;
         let succeeded = txn::next_branch(&mut path.iter());
@@ -305,18 +338,27 @@ impl Reader {
         let mut responses = Vec::with_capacity(ops.len());
         for range in ranges() {
             let response = self.range_in_txn(view, range, current)?;
-            responses.push(ResponseOp { response: Some(Response::ResponseRange(response)) });
+            responses.push(ResponseOp {
+                response: Some(Response::ResponseRange(response)),
+            });
         }
-        self.shared.counters.count_ranges(state.reads + responses.len() as u64);
-        Ok(TxnResponse { header: header(current), succeeded, responses })
+        self.shared
+            .counters
+            .count_ranges(state.reads + responses.len() as u64);
+        Ok(TxnResponse {
+            header: header(current),
+            succeeded,
+            responses,
+        })
     }
 
-    /// Reads the events in revisions `from..=to` whose keys match `key_filter`. Stops after the revision that reaches
-    /// `max_bytes`, so it always covers at least one revision. Previous values have a separate limit of about
-    /// `max_bytes`.
+    /// Reads the events in revisions `from..=to` whose keys match `key_filter`. Stops after the
+    /// revision that reaches `max_bytes`, so it always covers at least one revision. Previous
+    /// values have a separate limit of about `max_bytes`.
     ///
     /// # Errors
-    /// [`EtcdError::Compacted`] if `from` is below the compact revision (cancel the watcher), or [`ReadError::Engine`].
+    /// [`EtcdError::Compacted`] if `from` is below the compact revision (cancel the watcher), or
+    /// [`ReadError::Engine`].
     pub fn events(
         &self,
         from: i64,
@@ -336,15 +378,20 @@ impl Reader {
         };
         check_not_compacted()?;
         if from > to {
-            return Ok(EventScan { batches: Vec::new(), next: from });
+            return Ok(EventScan {
+                batches: Vec::new(),
+                next: from,
+            });
         }
         let mut collector = EventCollector::new(max_bytes, from);
         let mut result = Ok(ControlFlow::Continue(()));
         let (first, last) = (Revision::new(from, 0), Revision::new(to, i64::MAX));
-        self.shared.engine.scan_revisions(first, last, &mut |revision, tombstone, record| {
-            result = collector.add(revision, tombstone, record, key_filter);
-            *result.as_ref().unwrap_or(&ControlFlow::Break(()))
-        })?;
+        self.shared
+            .engine
+            .scan_revisions(first, last, &mut |revision, tombstone, record| {
+                result = collector.add(revision, tombstone, record, key_filter);
+                *result.as_ref().unwrap_or(&ControlFlow::Break(()))
+            })?;
         result.map(drop)?;
         let mut scan = collector.finish(to);
         hide_superseded(&mut scan, self.compact_revision());
@@ -377,7 +424,11 @@ impl Reader {
         &self,
         previous: &[Revision],
     ) -> Result<Vec<Option<EncodedKeyValue>>, EngineError> {
-        let records = self.shared.engine.multi_get_revisions(previous)?.into_iter();
+        let records = self
+            .shared
+            .engine
+            .multi_get_revisions(previous)?
+            .into_iter();
         Ok(records
             .map(|stored| {
                 stored.and_then(|(tombstone, record)| (!tombstone).then_some(record.key_value))
@@ -385,16 +436,19 @@ impl Reader {
             .collect())
     }
 
-    /// Sets whether the apply thread preloads previous key-value pairs for watchers. Takes effect with the next
-    /// command.
+    /// Sets whether the apply thread preloads previous key-value pairs for watchers. Takes effect
+    /// with the next command.
     pub fn set_preload_prev_kv(&self, enabled: bool) {
-        self.shared.preload_prev_kv.store(enabled, Ordering::Relaxed);
+        self.shared
+            .preload_prev_kv
+            .store(enabled, Ordering::Relaxed);
     }
 
     /// Computes HashKV at `revision`, or at the current revision for 0.
     ///
     /// # Errors
-    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or [`ReadError::Engine`].
+    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or
+    /// [`ReadError::Engine`].
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         self.hash_kv_until(revision, &|| false)
     }
@@ -415,7 +469,10 @@ impl Reader {
             resolve_revision(revision, current, compact_revision)?;
             // As in etcd, only 0 means the current revision. A negative one hashes nothing.
             let hash_revision = if revision == 0 { current } else { revision };
-            let history = hash::History { engine: &*self.shared.engine, is_cancelled };
+            let history = hash::History {
+                engine: &*self.shared.engine,
+                is_cancelled,
+            };
             let purpose = hash::HashPurpose::HashKv;
             let hash = hash::hash_at(
                 history,
@@ -425,21 +482,29 @@ impl Reader {
                 purpose,
             )?;
             if self.compact_revision() == compact_revision {
-                return Ok(HashKv { hash, revision: current, compact_revision, hash_revision });
+                return Ok(HashKv {
+                    hash,
+                    revision: current,
+                    compact_revision,
+                    hash_revision,
+                });
             }
         }
         Err(retries_exhausted().into())
     }
 
-    /// The hash that etcd computes while compacting from `previous` (-1 for the first compaction) to `revision`. Call
-    /// this before that compaction deletes anything.
+    /// The hash that etcd computes while compacting from `previous` (-1 for the first compaction)
+    /// to `revision`. Call this before that compaction deletes anything.
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn compaction_hash(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
         let finished_revision = self.finished_compact_revision();
         let purpose = hash::HashPurpose::Compaction;
-        let history = hash::History { engine: &*self.shared.engine, is_cancelled: &|| false };
+        let history = hash::History {
+            engine: &*self.shared.engine,
+            is_cancelled: &|| false,
+        };
         hash::hash_at(history, revision, previous, finished_revision, purpose)
     }
 
@@ -456,7 +521,10 @@ impl Reader {
     /// # Errors
     /// As for [`Reader::hash`]. Ignore the error that follows a cancellation.
     pub fn hash_until(&self, is_cancelled: &dyn Fn() -> bool) -> Result<u32, EngineError> {
-        let history = hash::History { engine: &*self.shared.engine, is_cancelled };
+        let history = hash::History {
+            engine: &*self.shared.engine,
+            is_cancelled,
+        };
         hash::hash_all(history, self.revision())
     }
 
@@ -476,7 +544,9 @@ impl Reader {
     /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn leases(&self) -> Result<Vec<LeaseRecord>, EngineError> {
         let rows = self.scan_rows(Table::Lease, b"")?;
-        rows.iter().map(|(key, value)| Ok(LeaseRecord::decode(key, value)?)).collect()
+        rows.iter()
+            .map(|(key, value)| Ok(LeaseRecord::decode(key, value)?))
+            .collect()
     }
 
     /// The keys that are attached to a lease, in order.
@@ -484,10 +554,13 @@ impl Reader {
     /// # Errors
     /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
-        Ok(self.scan_lease_keys(id, usize::MAX)?.expect("the scan has no limit"))
+        Ok(self
+            .scan_lease_keys(id, usize::MAX)?
+            .expect("the scan has no limit"))
     }
 
-    /// Like [`Reader::lease_keys`], for a thread that must not block. Returns `None` if the lease has many keys.
+    /// Like [`Reader::lease_keys`], for a thread that must not block. Returns `None` if the lease
+    /// has many keys.
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. Its variants say how to recover.
@@ -505,17 +578,19 @@ impl Reader {
         let (mut keys, mut bytes) = (Vec::new(), 0);
         // The keys share buffers, to save an allocation per key.
         let mut buffer = BytesMut::with_capacity(TRY_LEASE_KEYS_BYTES_MAX);
-        self.shared.engine.scan_rows(Table::LeaseKeys, &prefix, &mut |row_key, _| {
-            bytes += row_key.len();
-            if bytes > bytes_max {
-                return ControlFlow::Break(());
-            }
-            keys.push(lease_rows::attached_key(row_key).map(|key| {
-                buffer.extend_from_slice(key);
-                buffer.split().freeze()
-            }));
-            ControlFlow::Continue(())
-        })?;
+        self.shared
+            .engine
+            .scan_rows(Table::LeaseKeys, &prefix, &mut |row_key, _| {
+                bytes += row_key.len();
+                if bytes > bytes_max {
+                    return ControlFlow::Break(());
+                }
+                keys.push(lease_rows::attached_key(row_key).map(|key| {
+                    buffer.extend_from_slice(key);
+                    buffer.split().freeze()
+                }));
+                ControlFlow::Continue(())
+            })?;
         let keys = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok((bytes <= bytes_max).then_some(keys))
     }
@@ -557,7 +632,11 @@ impl Reader {
             sizes.history_bytes.min(logical_bytes) + sizes.index_bytes.min(logical_bytes);
         let used_bytes = live_bytes.max(logical_bytes);
         let physical_bytes = sizes.physical_bytes.max(used_bytes);
-        Ok(StoreSize { logical_bytes, used_bytes, physical_bytes })
+        Ok(StoreSize {
+            logical_bytes,
+            used_bytes,
+            physical_bytes,
+        })
     }
 
     /// The logical size. Much cheaper than [`Reader::size`]: two atomic loads.
@@ -565,8 +644,8 @@ impl Reader {
         self.shared.logical_bytes()
     }
 
-    /// Deletes about `batch_revisions` compacted records. Returns false when none are left. Meant for a background
-    /// thread that throttles the steps.
+    /// Deletes about `batch_revisions` compacted records. Returns false when none are left. Meant
+    /// for a background thread that throttles the steps.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -574,7 +653,8 @@ impl Reader {
         compaction::collect_step(&self.shared, batch_revisions, i64::MAX)
     }
 
-    /// Like [`collect_garbage_step`](Self::collect_garbage_step), but only for compactions up to `revision`.
+    /// Like [`collect_garbage_step`](Self::collect_garbage_step), but only for compactions up to
+    /// `revision`.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -586,8 +666,8 @@ impl Reader {
         compaction::collect_step(&self.shared, batch_revisions, revision)
     }
 
-    /// Calls `read` with the current revision and the revision to read at. If the revision being read is compacted
-    /// meanwhile, the
+    /// Calls `read` with the current revision and the revision to read at. If the revision being
+    /// read is compacted meanwhile, the
     /// read is retried, or fails with `Compacted` if the client requested a specific revision.
     fn read_at<T>(
         &self,
@@ -629,7 +709,9 @@ impl Reader {
         let mut counter = |range: &KeyRange| self.count_at(view, range, revision);
         let result = range::execute(view, request, revision, &mut counter).inspect_err(|_| {
             if let Some(budget) = view.budget().filter(|_| !is_short) {
-                let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+                let limit = usize::try_from(request.limit)
+                    .ok()
+                    .filter(|limit| *limit > 0);
                 budget.expect_pairs(self.estimate_keys(request).min(limit.unwrap_or(usize::MAX)));
             }
         })?;
@@ -645,7 +727,8 @@ impl Reader {
         usize::try_from(self.shared.counts.read().sum(&range).full_block_keys).unwrap_or(0)
     }
 
-    /// Executes a range in a read-only transaction, at `current` or the older revision that it requests.
+    /// Executes a range in a read-only transaction, at `current` or the older revision that it
+    /// requests.
     fn range_in_txn(
         &self,
         view: &impl View,
@@ -664,8 +747,8 @@ impl Reader {
         }
     }
 
-    /// Counts the live keys in a range at `revision`. Uses the stored count for each block of keys, adjusted for later
-    /// creations and
+    /// Counts the live keys in a range at `revision`. Uses the stored count for each block of keys,
+    /// adjusted for later creations and
     /// deletions, or scans the keys if that is cheaper.
     fn count_at(
         &self,
@@ -682,7 +765,9 @@ impl Reader {
             let sum = counts.sum(range);
             let changes_max = (sum.full_block_keys as usize).saturating_mul(CHANGES_PER_KEY);
             let key_delta =
-                counts.recent_changes.net_change(range, revision, counts.revision, changes_max);
+                counts
+                    .recent_changes
+                    .net_change(range, revision, counts.revision, changes_max);
             (sum, counts.revision, key_delta)
         };
         let Some(key_delta) = key_delta.filter(|_| sum.full_block_keys > 0) else {
@@ -695,8 +780,9 @@ impl Reader {
         Ok(count)
     }
 
-    /// Resolves previous values in groups of whole revisions, and truncates the scan after the group that reaches
-    /// `max_bytes`. The sizes of the values are unknown in advance, so the groups start small and double.
+    /// Resolves previous values in groups of whole revisions, and truncates the scan after the
+    /// group that reaches `max_bytes`. The sizes of the values are unknown in advance, so the
+    /// groups start small and double.
     fn resolve_previous_up_to(
         &self,
         scan: &mut EventScan,
@@ -721,8 +807,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Resolves [`StoredEvent::previous`] to what a watcher should see: the key's state one main revision earlier, if
-    /// that is still readable. Returns the bytes loaded.
+    /// Resolves [`StoredEvent::previous`] to what a watcher should see: the key's state one main
+    /// revision earlier, if that is still readable. Returns the bytes loaded.
     fn resolve_previous(
         &self,
         batches: &mut [RevisionEvents],
@@ -732,11 +818,13 @@ impl Reader {
         let mut to_load: Vec<&mut StoredEvent> = Vec::new();
         for event in batches.iter_mut().flat_map(|batch| &mut batch.events) {
             let main = event.revision.main;
-            // etcd reads at `main` - 1. If that revision is compacted, it omits `prev_kv`, even if the record exists.
+            // etcd reads at `main` - 1. If that revision is compacted, it omits `prev_kv`, even if
+            // the record exists.
             if event.created || main - 1 < compact_revision {
                 event.previous = Revision::NONE;
             }
-            // A transaction can change a key twice. The record from before the transaction may be a tombstone.
+            // A transaction can change a key twice. The record from before the transaction may be a
+            // tombstone.
             let changed_twice = event.previous.main == main;
             while event.previous.main == main {
                 event.previous = match self.shared.engine.get_revision(event.previous)? {
@@ -753,7 +841,11 @@ impl Reader {
         }
         let revisions: Vec<Revision> = to_load.iter().map(|event| event.previous).collect();
         let records = self.shared.engine.multi_get_revisions(&revisions)?;
-        let bytes = records.iter().flatten().map(|(_, record)| record.key_value.0.len()).sum();
+        let bytes = records
+            .iter()
+            .flatten()
+            .map(|(_, record)| record.key_value.0.len())
+            .sum();
         for (event, record) in to_load.into_iter().zip(records) {
             match record {
                 Some((false, record)) => event.previous_key_value = Some(record.key_value),
@@ -765,11 +857,13 @@ impl Reader {
 }
 
 impl RangeCursor {
-    /// Reads the next chunk of up to `limit_keys` pairs, and at least one if any remain. The caller tunes the limit to
-    /// its message size. Returns `None`, and does not advance, if the read exceeds the budget.
+    /// Reads the next chunk of up to `limit_keys` pairs, and at least one if any remain. The caller
+    /// tunes the limit to its message size. Returns `None`, and does not advance, if the read
+    /// exceeds the budget.
     ///
     /// # Errors
-    /// [`EtcdError::Compacted`] if the stream's revision was compacted, or [`ReadError::Engine`]. End the stream.
+    /// [`EtcdError::Compacted`] if the stream's revision was compacted, or [`ReadError::Engine`].
+    /// End the stream.
     pub fn next_chunk(
         &mut self,
         limit_keys: usize,
@@ -791,11 +885,16 @@ impl RangeCursor {
         };
         let chunk_limit = i64::try_from(limit_keys.max(1)).unwrap_or(i64::MAX);
         self.request.limit = chunk_limit.min(limit_left);
-        let view = BudgetedView { shared: &self.reader.shared, budget };
+        let view = BudgetedView {
+            shared: &self.reader.shared,
+            budget,
+        };
         let chunk = self.reader.read_at(self.request.revision, |_, revision| {
             none_if_over_budget(self.read_chunk(&view, revision, chunk_limit >= limit_left))
         })?;
-        let Some((result, remaining)) = chunk else { return Ok(None) };
+        let Some((result, remaining)) = chunk else {
+            return Ok(None);
+        };
 
         self.reader.shared.counters.count_ranges(1);
         self.streamed_keys += result.key_values.len() as i64;
@@ -806,20 +905,26 @@ impl RangeCursor {
         Ok(Some(RangeChunk {
             done,
             more: done && result.more,
-            count: if done { self.streamed_keys + remaining } else { 0 },
+            count: if done {
+                self.streamed_keys + remaining
+            } else {
+                0
+            },
             revision: if done { current } else { 0 },
             kvs: result.key_values,
         }))
     }
 
-    /// Reads the pairs and, if this chunk reaches the limit (`is_last`), counts the keys after them.
+    /// Reads the pairs and, if this chunk reaches the limit (`is_last`), counts the keys after
+    /// them.
     fn read_chunk(
         &self,
         view: &impl View,
         revision: i64,
         is_last: bool,
     ) -> Result<(range::RangeResult, i64), AttemptError> {
-        // Skip counting the whole range: `next_chunk` computes the total as the streamed plus the remaining keys.
+        // Skip counting the whole range: `next_chunk` computes the total as the streamed plus the
+        // remaining keys.
         let result = range::execute(view, &self.request, revision, &mut |_| Ok(0))?;
         let mut remaining = 0;
         if is_last
@@ -836,16 +941,19 @@ impl RangeCursor {
     }
 }
 
-/// If the transaction at the compact revision changed a key more than once, hides all but that key's last change.
-/// Whether the
-/// earlier changes are still stored depends on the garbage collector's progress, which must not be observable.
+/// If the transaction at the compact revision changed a key more than once, hides all but that
+/// key's last change. Whether the
+/// earlier changes are still stored depends on the garbage collector's progress, which must not be
+/// observable.
 fn hide_superseded(scan: &mut EventScan, compact_revision: i64) {
     let Some(batch) = scan.batches.first_mut() else {
         return;
     };
     if batch.revision == compact_revision {
         let superseded: HashSet<Revision> = batch.events.iter().map(|e| e.previous).collect();
-        batch.events.retain(|event| !superseded.contains(&event.revision));
+        batch
+            .events
+            .retain(|event| !superseded.contains(&event.revision));
     }
 }
 
@@ -890,7 +998,9 @@ fn resolve_revision(requested: i64, current: i64, compact_revision: i64) -> Resu
 }
 
 fn retries_exhausted() -> EngineError {
-    EngineError::Storage(format!("a read raced with a compaction {ATTEMPTS_MAX} times in a row"))
+    EngineError::Storage(format!(
+        "a read raced with a compaction {ATTEMPTS_MAX} times in a row"
+    ))
 }
 
 /// Groups records into whole revisions.
@@ -906,7 +1016,13 @@ struct EventCollector {
 
 impl EventCollector {
     fn new(max_bytes: usize, from: i64) -> Self {
-        Self { batches: Vec::new(), bytes: 0, max_bytes, current: from, stopped_at: None }
+        Self {
+            batches: Vec::new(),
+            bytes: 0,
+            max_bytes,
+            current: from,
+            stopped_at: None,
+        }
     }
 
     fn add(
@@ -931,8 +1047,12 @@ impl EventCollector {
         let key = record.key_value.0.slice_ref(fields.key);
         let created = !tombstone && fields.version == 1;
         let key_value = if tombstone {
-            KeyValueRef { key: &key, mod_revision: revision.main, ..KeyValueRef::default() }
-                .encode()
+            KeyValueRef {
+                key: &key,
+                mod_revision: revision.main,
+                ..KeyValueRef::default()
+            }
+            .encode()
         } else {
             record.key_value
         };
@@ -957,6 +1077,9 @@ impl EventCollector {
     }
 
     fn finish(self, to: i64) -> EventScan {
-        EventScan { batches: self.batches, next: self.stopped_at.unwrap_or(to + 1) }
+        EventScan {
+            batches: self.batches,
+            next: self.stopped_at.unwrap_or(to + 1),
+        }
     }
 }

@@ -1,7 +1,9 @@
-//! A naive reference model of the store, derived from etcd's behaviour rather than from our implementation.
+//! A naive reference model of the store, derived from etcd's behaviour rather than from our
+//! implementation.
 //!
-//! It keeps all records in one list and scans it for every read. It shares only the message types with the real store,
-//! so the two agree only if both are right. [`check_engine`] compares them on random commands.
+//! It keeps all records in one list and scans it for every read. It shares only the message types
+//! with the real store, so the two agree only if both are right. [`check_engine`] compares them on
+//! random commands.
 
 mod check_engine;
 mod random_commands;
@@ -63,12 +65,19 @@ struct Changes {
 
 impl Changes {
     fn revision(&self) -> i64 {
-        if self.count > 0 { self.base_revision + 1 } else { self.base_revision }
+        if self.count > 0 {
+            self.base_revision + 1
+        } else {
+            self.base_revision
+        }
     }
 }
 
 fn header(revision: i64) -> Option<ResponseHeader> {
-    Some(ResponseHeader { revision, ..Default::default() })
+    Some(ResponseHeader {
+        revision,
+        ..Default::default()
+    })
 }
 
 impl ReferenceModel {
@@ -95,7 +104,8 @@ impl ReferenceModel {
         self.records.iter().filter(is_in_range)
     }
 
-    /// The previous pair that a watcher with `prev_kv` receives when `key` changes at the revision `main`.
+    /// The previous pair that a watcher with `prev_kv` receives when `key` changes at the revision
+    /// `main`.
     fn previous_pair(&self, key: &Bytes, main: i64) -> Option<KeyValue> {
         if main <= self.compact_revision {
             return None;
@@ -108,7 +118,10 @@ impl ReferenceModel {
 
     /// Executes a command that has passed validation.
     fn execute(&mut self, command: &Command, Term(term): Term) -> CommandResult {
-        let mut changes = Changes { base_revision: self.revision, count: 0 };
+        let mut changes = Changes {
+            base_revision: self.revision,
+            count: 0,
+        };
         let response = match command.request.as_ref().expect("a command is set") {
             Request::Put(put) => {
                 self.check_put(put)?;
@@ -126,7 +139,9 @@ impl ReferenceModel {
             }
             Request::Compaction(request) => {
                 self.compact(request.revision)?;
-                CommandResponse::Compaction(CompactionResponse { header: header(self.revision) })
+                CommandResponse::Compaction(CompactionResponse {
+                    header: header(self.revision),
+                })
             }
             Request::LeaseGrant(grant) => {
                 if self.leases.contains_key(&grant.id) {
@@ -184,15 +199,18 @@ impl ReferenceModel {
     /// Executes a read-only transaction.
     fn read_only_txn(&self, request: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         let mut scratch = self.clone();
-        let command =
-            Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
+        let command = Command {
+            request: Some(Request::Txn(request.clone())),
+            ..Command::default()
+        };
         match scratch.execute(&command, Term(0))? {
             CommandResponse::Txn(response) => Ok(response),
             other => panic!("unexpected response to a transaction: {other:?}"),
         }
     }
 
-    /// Computes HashKV as etcd does: over its database, filtered by the set of revisions that `treeIndex.Keep` returns.
+    /// Computes HashKV as etcd does: over its database, filtered by the set of revisions that
+    /// `treeIndex.Keep` returns.
     fn hash_kv(&self, revision: i64) -> Result<u32, EtcdError> {
         if revision > 0 && revision < self.compact_revision {
             return Err(EtcdError::Compacted);
@@ -200,10 +218,15 @@ impl ReferenceModel {
         if revision > self.revision {
             return Err(EtcdError::FutureRev);
         }
-        let at = if revision == 0 { self.revision } else { revision };
+        let at = if revision == 0 {
+            self.revision
+        } else {
+            revision
+        };
         let mut newest = BTreeMap::new();
         for record in self.records.iter().filter(|r| r.revision.0 <= at) {
-            // etcd treats a key deleted at the hashed revision as deleted, even if the same revision recreates it.
+            // etcd treats a key deleted at the hashed revision as deleted, even if the same
+            // revision recreates it.
             let is_deleted_at_revision = newest
                 .get(&record.pair.key)
                 .is_some_and(|last: &&ModelRecord| last.tombstone && last.revision.0 == at);
@@ -284,12 +307,22 @@ impl ReferenceModel {
     fn put(&mut self, changes: &mut Changes, put: &PutRequest) -> PutResponse {
         let previous = self.live.get(&put.key).cloned();
         let old = previous.clone().unwrap_or_default();
-        let value = if put.ignore_value { old.value } else { put.value.clone() };
-        let lease = if put.ignore_lease { old.lease } else { put.lease };
+        let value = if put.ignore_value {
+            old.value
+        } else {
+            put.value.clone()
+        };
+        let lease = if put.ignore_lease {
+            old.lease
+        } else {
+            put.lease
+        };
         self.write(changes, put.key.clone(), Some((value, lease)));
         PutResponse {
             header: header(changes.revision()),
-            prev_kv: previous.filter(|_| put.prev_kv).map(|pair| EncodedKeyValue::from(&pair)),
+            prev_kv: previous
+                .filter(|_| put.prev_kv)
+                .map(|pair| EncodedKeyValue::from(&pair)),
         }
     }
 
@@ -334,10 +367,17 @@ impl ReferenceModel {
             }
             None => {
                 self.live.remove(&key);
-                KeyValue { key, ..KeyValue::default() }
+                KeyValue {
+                    key,
+                    ..KeyValue::default()
+                }
             }
         };
-        self.records.push(ModelRecord { revision: (main, sub), tombstone, pair });
+        self.records.push(ModelRecord {
+            revision: (main, sub),
+            tombstone,
+            pair,
+        });
     }
 
     fn range_unchecked(&self, current: i64, request: &RangeRequest) -> RangeResponse {
@@ -348,8 +388,12 @@ impl ReferenceModel {
         };
         let mut pairs = in_range(&live, &request.key, &request.range_end);
         let count = pairs.len() as i64;
-        let mut response =
-            RangeResponse { header: header(current), kvs: Vec::new(), more: false, count };
+        let mut response = RangeResponse {
+            header: header(current),
+            kvs: Vec::new(),
+            more: false,
+            count,
+        };
         if request.count_only {
             return response;
         }
@@ -438,9 +482,15 @@ impl ReferenceModel {
                 }
                 ResolvedOp::Txn(nested) => OpResponse::ResponseTxn(self.run(changes, nested)),
             };
-            responses.push(ResponseOp { response: Some(response) });
+            responses.push(ResponseOp {
+                response: Some(response),
+            });
         }
-        TxnResponse { header: Some(ResponseHeader::default()), succeeded: txn.succeeded, responses }
+        TxnResponse {
+            header: Some(ResponseHeader::default()),
+            succeeded: txn.succeeded,
+            responses,
+        }
     }
 }
 
@@ -458,15 +508,25 @@ enum ResolvedOp {
 }
 
 fn resolve(before: &BTreeMap<Bytes, KeyValue>, txn: &TxnRequest) -> ResolvedTxn {
-    let succeeded = txn.compare.iter().all(|compare| compare_holds(before, compare));
-    let ops = if succeeded { &txn.success } else { &txn.failure };
+    let succeeded = txn
+        .compare
+        .iter()
+        .all(|compare| compare_holds(before, compare));
+    let ops = if succeeded {
+        &txn.success
+    } else {
+        &txn.failure
+    };
     let resolve_op = |op: &RequestOp| match op.request.clone().expect("an operation is set") {
         OpRequest::RequestRange(range) => ResolvedOp::Range(range),
         OpRequest::RequestPut(put) => ResolvedOp::Put(put),
         OpRequest::RequestDeleteRange(delete) => ResolvedOp::Delete(delete),
         OpRequest::RequestTxn(nested) => ResolvedOp::Txn(resolve(before, &nested)),
     };
-    ResolvedTxn { succeeded, ops: ops.iter().map(resolve_op).collect() }
+    ResolvedTxn {
+        succeeded,
+        ops: ops.iter().map(resolve_op).collect(),
+    }
 }
 
 fn compare_holds(before: &BTreeMap<Bytes, KeyValue>, compare: &Compare) -> bool {
@@ -475,7 +535,9 @@ fn compare_holds(before: &BTreeMap<Bytes, KeyValue>, compare: &Compare) -> bool 
         return compare.target != CompareTarget::Value as i32
             && compare_holds_for_pair(&KeyValue::default(), compare);
     }
-    pairs.iter().all(|pair| compare_holds_for_pair(pair, compare))
+    pairs
+        .iter()
+        .all(|pair| compare_holds_for_pair(pair, compare))
 }
 
 fn compare_holds_for_pair(pair: &KeyValue, compare: &Compare) -> bool {

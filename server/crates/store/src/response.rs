@@ -11,7 +11,8 @@ use metastore_revision_model::{KeyRange, RecordError, Revision};
 
 use crate::encoding::{self, KeyValueRef};
 
-/// The result of a command. A failed command changes nothing, and fails with the same error on every member.
+/// The result of a command. A failed command changes nothing, and fails with the same error on
+/// every member.
 pub type CommandResult = Result<CommandResponse, EtcdError>;
 
 /// The response to a command. Its header holds the revision only; the RPC layer fills in the
@@ -37,8 +38,8 @@ pub struct Committed {
     pub events: Vec<RevisionEvents>,
     /// The lease changes, in command order.
     pub lease_changes: Vec<LeaseChange>,
-    /// The stored key counts disagreed with the keys and were rebuilt. No data was lost, but the caller should log the rebuild:
-    /// it indicates a failing disk or a bug.
+    /// The stored key counts disagreed with the keys and were rebuilt. No data was lost, but the
+    /// caller should log the rebuild: it indicates a failing disk or a bug.
     pub counts_rebuilt: bool,
 }
 
@@ -49,8 +50,8 @@ pub struct RevisionEvents {
     pub revision: i64,
     /// Its changes, in the order of their sub-revisions. Can be empty only if `omitted` is set.
     pub events: Vec<StoredEvent>,
-    /// Set if `events` is incomplete, because a deletion had too many events to hold in memory. The missing events have
-    /// keys in this range. Read them with [`crate::Reader::events`].
+    /// Set if `events` is incomplete, because a deletion had too many events to hold in memory.
+    /// The missing events have keys in this range. Read them with [`crate::Reader::events`].
     pub omitted: Option<Box<KeyRange>>,
 }
 
@@ -68,10 +69,11 @@ pub struct StoredEvent {
     /// The key-value pair after the change. A deletion has only the key and the mod revision.
     pub key_value: EncodedKeyValue,
     /// The record that a watcher with `prev_kv` gets: the key's state one main revision before.
-    /// [`Revision::NONE`] when the key did not exist then. The record may have been compacted since.
+    /// [`Revision::NONE`] when the key did not exist then. The record may have been compacted
+    /// since.
     pub previous: Revision,
-    /// The key-value pair at `previous`, if it was already loaded, or requested through [`crate::Reader::set_preload_prev_kv`] or
-    /// [`crate::Reader::events`].
+    /// The key-value pair at `previous`, if it was already loaded, or requested through
+    /// [`crate::Reader::set_preload_prev_kv`] or [`crate::Reader::events`].
     pub previous_key_value: Option<EncodedKeyValue>,
 }
 
@@ -81,8 +83,12 @@ impl StoredEvent {
         revision: Revision,
         previous: Revision,
     ) -> Result<Self, RecordError> {
-        let key_value =
-            KeyValueRef { key, mod_revision: revision.main, ..KeyValueRef::default() }.encode();
+        let key_value = KeyValueRef {
+            key,
+            mod_revision: revision.main,
+            ..KeyValueRef::default()
+        }
+        .encode();
         let key = encoding::key(&key_value)?;
         Ok(Self {
             key,

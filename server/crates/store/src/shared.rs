@@ -13,7 +13,8 @@ use crate::engine::SharedEngine;
 use crate::garbage::GcState;
 use crate::key_counts::KeyCounts;
 
-/// The `meta` row for [`StoreState`]. The apply thread writes the row in every batch that changes the state.
+/// The `meta` row for [`StoreState`]. The apply thread writes the row in every batch that changes
+/// the state.
 pub(crate) const STATE_ROW: Bytes = Bytes::from_static(b"store/state");
 /// The `meta` row for [`GcProgress`]. Only the garbage collector updates it.
 pub(crate) const GC_PROGRESS_ROW: Bytes = Bytes::from_static(b"store/collected");
@@ -22,7 +23,8 @@ pub(crate) const SERVER_META_PREFIX: &[u8] = b"server/";
 
 /// The revision of an empty store, as in etcd.
 const FIRST_REVISION: i64 = 1;
-/// The compact revision of a store that was never compacted. As in etcd, a first `Compact(0)` succeeds.
+/// The compact revision of a store that was never compacted. As in etcd, a first `Compact(0)`
+/// succeeds.
 const NEVER_COMPACTED: i64 = -1;
 /// The format version, stored as the first byte of [`STATE_ROW`] and [`GC_PROGRESS_ROW`].
 const FORMAT: u8 = 1;
@@ -30,13 +32,15 @@ const FORMAT: u8 = 1;
 /// Options for opening a store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The size of the apply thread's key metadata cache in bytes. The default of 16 MiB holds at least 114,000 keys. 0
-    /// disables the cache. In addition to the cache, the log of recent creations and deletions uses a quarter of this
-    /// size (at most 8 MiB), and a running compaction uses up to half of this size.
+    /// The size of the apply thread's key metadata cache in bytes. The default of 16 MiB holds at
+    /// least 114,000 keys. 0 disables the cache. In addition to the cache, the log of recent
+    /// creations and deletions uses a quarter of this size (at most 8 MiB), and a running
+    /// compaction uses up to half of this size.
     pub metadata_cache_bytes: usize,
-    /// The memory limit for one batch's deletions, in bytes. Above this limit, deletions are written to the engine
-    /// before the commit (only if the engine is persistent), and their events are
-    /// [omitted](crate::RevisionEvents::omitted). The default of 16 MiB holds about 12,000 deletions.
+    /// The memory limit for one batch's deletions, in bytes. Above this limit, deletions are
+    /// written to the engine before the commit (only if the engine is persistent), and their
+    /// events are [omitted](crate::RevisionEvents::omitted). The default of 16 MiB holds about
+    /// 12,000 deletions.
     pub deletion_bytes_max: usize,
     /// The operation counters to update. Defaults to a fresh set.
     pub counters: Arc<StoreCounters>,
@@ -57,7 +61,8 @@ impl Default for StoreOptions {
 pub(crate) struct StoreState {
     /// Main revision of the last write.
     pub revision: i64,
-    /// The revision below which nothing can be read. Older records may still await garbage collection.
+    /// The revision below which nothing can be read. Older records may still await garbage
+    /// collection.
     pub compact_revision: i64,
     /// The cumulative size of all records ever written, plus the size of the current leases.
     pub bytes_added: i64,
@@ -79,8 +84,8 @@ pub(crate) struct Shared {
     pub revision: AtomicI64,
     pub compact_revision: AtomicI64,
     pub finished_compact_revision: AtomicI64,
-    /// No key was deleted after this revision. Advanced before the deletion reaches the engine, so that a reader that
-    /// finds no row in the `latest` table knows to check the history index.
+    /// No key was deleted after this revision. Advanced before the deletion reaches the engine, so
+    /// that a reader that finds no row in the `latest` table knows to check the history index.
     pub last_deletion: AtomicI64,
     pub preload_prev_kv: AtomicBool,
     pub bytes_added: AtomicI64,
@@ -113,34 +118,55 @@ impl Shared {
 impl StoreState {
     /// The state of an empty store.
     pub fn new() -> Self {
-        Self { revision: FIRST_REVISION, compact_revision: NEVER_COMPACTED, bytes_added: 0 }
+        Self {
+            revision: FIRST_REVISION,
+            compact_revision: NEVER_COMPACTED,
+            bytes_added: 0,
+        }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { revision, compact_revision, bytes_added } = *self;
+        let Self {
+            revision,
+            compact_revision,
+            bytes_added,
+        } = *self;
         encode_varints(&[revision, compact_revision, bytes_added])
     }
 
     pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
         let [revision, compact_revision, bytes_added] = decode_varints("state row", stored)?;
-        Ok(Self { revision, compact_revision, bytes_added })
+        Ok(Self {
+            revision,
+            compact_revision,
+            bytes_added,
+        })
     }
 }
 
 impl GcProgress {
     /// The state of a store that was never compacted.
     pub fn new() -> Self {
-        Self { finished_revision: NEVER_COMPACTED, bytes_removed: 0 }
+        Self {
+            finished_revision: NEVER_COMPACTED,
+            bytes_removed: 0,
+        }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { finished_revision, bytes_removed } = *self;
+        let Self {
+            finished_revision,
+            bytes_removed,
+        } = *self;
         encode_varints(&[finished_revision, bytes_removed])
     }
 
     pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
         let [finished_revision, bytes_removed] = decode_varints("GC progress row", stored)?;
-        Ok(Self { finished_revision, bytes_removed })
+        Ok(Self {
+            finished_revision,
+            bytes_removed,
+        })
     }
 }
 
@@ -157,7 +183,10 @@ fn decode_varints<const N: usize>(
     what: &'static str,
     stored: &[u8],
 ) -> Result<[i64; N], RecordError> {
-    let error = RecordError { what, bytes: stored.len() };
+    let error = RecordError {
+        what,
+        bytes: stored.len(),
+    };
     let Some((&FORMAT, mut rest)) = stored.split_first() else {
         return Err(error);
     };

@@ -33,8 +33,8 @@ const KIND_ROWS: u8 = 1;
 const KIND_END: u8 = 2;
 /// A frame is closed at this payload size, which bounds memory and gives one checksum per MiB.
 const FRAME_BYTES: usize = 1 << 20;
-/// Sync after this many frames, so that a concurrent fsync of the Raft log waits for a few megabytes rather than for
-/// the whole file.
+/// Sync after this many frames, so that a concurrent fsync of the Raft log waits for a few
+/// megabytes rather than for the whole file.
 const FRAMES_PER_SYNC: u32 = 4;
 /// An upper bound on valid frames, so that a corrupt length cannot cause a larger allocation.
 const FRAME_BYTES_MAX: usize = 1 << 30;
@@ -42,9 +42,9 @@ const FRAME_BYTES_MAX: usize = 1 << 30;
 /// A record with its revision and tombstone flag.
 pub(crate) type Entry = (Revision, bool, RevisionRecord);
 
-/// Writes the snapshot file into a new directory, and syncs the file and the directory. `next_entries(bound, entries)`
-/// appends the next records after `bound` to `entries`. It returns the last revision that it read, or `None` when no
-/// records remain.
+/// Writes the snapshot file into a new directory, and syncs the file and the directory.
+/// `next_entries(bound, entries)` appends the next records after `bound` to `entries`. It returns
+/// the last revision that it read, or `None` when no records remain.
 pub(crate) fn write(
     directory: &Path,
     tables: &[std::collections::BTreeMap<Bytes, Bytes>],
@@ -98,8 +98,10 @@ pub(crate) fn write(
     encode_varint(written_entries, payload);
     encode_varint(written_rows, payload);
     frames.close()?;
-    let file =
-        frames.out.into_inner().map_err(|error| io_error("write", &path)(error.into_error()))?;
+    let file = frames
+        .out
+        .into_inner()
+        .map_err(|error| io_error("write", &path)(error.into_error()))?;
     file.sync_all().map_err(io_error("sync", &path))?;
     // Sync the directory too, so that the file's name survives a crash (etcd #22340).
     File::open(directory)
@@ -107,15 +109,19 @@ pub(crate) fn write(
         .map_err(io_error("sync", directory))
 }
 
-/// Reads the file in `directory`. Before parsing each frame, calls `before_frame` with the rows read so far and the
-/// frame's size.
+/// Reads the file in `directory`. Before parsing each frame, calls `before_frame` with the rows
+/// read so far and the frame's size.
 pub(crate) fn read(
     directory: &Path,
     mut before_frame: impl FnMut(&mut Rows, usize),
 ) -> Result<Rows, EngineError> {
     let path = directory.join(FILE_NAME);
     let file = File::open(&path).map_err(read_error(&path))?;
-    let mut reader = Reader { file: BufReader::new(file), path: &path, offset: 0 };
+    let mut reader = Reader {
+        file: BufReader::new(file),
+        path: &path,
+        offset: 0,
+    };
     let mut rows = Rows::default();
     let mut magic = [0; MAGIC.len()];
     reader.read_exact(&mut magic)?;
@@ -217,7 +223,10 @@ fn take_bytes(payload: &mut Bytes) -> Option<Bytes> {
 }
 
 fn io_error<'a>(verb: &'a str, path: &'a Path) -> impl FnOnce(std::io::Error) -> EngineError + 'a {
-    move |source| EngineError::Io { context: format!("cannot {verb} {}", path.display()), source }
+    move |source| EngineError::Io {
+        context: format!("cannot {verb} {}", path.display()),
+        source,
+    }
 }
 
 fn read_error(path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
@@ -247,7 +256,11 @@ impl FrameWriter<'_> {
     }
 
     fn close_if_full(&mut self) -> Result<(), EngineError> {
-        if self.payload.len() >= FRAME_BYTES { self.close() } else { Ok(()) }
+        if self.payload.len() >= FRAME_BYTES {
+            self.close()
+        } else {
+            Ok(())
+        }
     }
 
     fn close(&mut self) -> Result<(), EngineError> {
@@ -255,7 +268,10 @@ impl FrameWriter<'_> {
             return Ok(());
         }
         let payload = std::mem::take(&mut self.payload);
-        assert!(payload.len() <= FRAME_BYTES_MAX, "frame exceeds the maximum length");
+        assert!(
+            payload.len() <= FRAME_BYTES_MAX,
+            "frame exceeds the maximum length"
+        );
         self.write_all(&(payload.len() as u32).to_le_bytes())?;
         self.write_all(&crc32c::crc32c(&payload).to_le_bytes())?;
         self.write_all(&payload)?;
@@ -270,7 +286,9 @@ impl FrameWriter<'_> {
     }
 
     fn write_all(&mut self, bytes: &[u8]) -> Result<(), EngineError> {
-        self.out.write_all(bytes).map_err(io_error("write", self.path))
+        self.out
+            .write_all(bytes)
+            .map_err(io_error("write", self.path))
     }
 }
 

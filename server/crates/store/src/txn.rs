@@ -1,8 +1,9 @@
-//! Transactions: evaluate the compares, validate the *path* (the branches that the compares select), then execute it.
+//! Transactions: evaluate the compares, validate the *path* (the branches that the compares
+//! select), then execute it.
 //!
-//! All compares, including nested ones, see the state before the transaction. The operations on the chosen path are
-//! then checked against that state, so that execution cannot fail halfway. Only then is anything written, at a single
-//! revision.
+//! All compares, including nested ones, see the state before the transaction. The operations on the
+//! chosen path are then checked against that state, so that execution cannot fail halfway. Only
+//! then is anything written, at a single revision.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -61,8 +62,8 @@ pub(crate) fn choose_path(
     Ok(())
 }
 
-/// Checks that a range's revision is readable. As in etcd, a transaction also compares a negative revision with the
-/// compact revision, although a plain Range treats it as the current revision.
+/// Checks that a range's revision is readable. As in etcd, a transaction also compares a negative
+/// revision with the compact revision, although a plain Range treats it as the current revision.
 pub(crate) fn check_range(
     request: &RangeRequest,
     current: i64,
@@ -126,7 +127,8 @@ impl Applier {
             let response = match &op.request {
                 Some(Request::RequestRange(range)) => {
                     self.op_counts.ranges += 1;
-                    // Skipping the read cannot change the outcome: `check_txn` has checked its revision.
+                    // Skipping the read cannot change the outcome: `check_txn` has checked its
+                    // revision.
                     if self.needs_response {
                         Some(Response::ResponseRange(self.range(write, range)?))
                     } else {
@@ -138,9 +140,9 @@ impl Applier {
                     self.op_counts.ranges += u64::from(reads_previous);
                     Some(Response::ResponsePut(self.put(write, put)?))
                 }
-                Some(Request::RequestDeleteRange(delete)) => {
-                    Some(Response::ResponseDeleteRange(self.delete_range(write, delete)?))
-                }
+                Some(Request::RequestDeleteRange(delete)) => Some(Response::ResponseDeleteRange(
+                    self.delete_range(write, delete)?,
+                )),
                 Some(Request::RequestTxn(nested)) => {
                     Some(Response::ResponseTxn(self.run_txn(write, nested, path)?))
                 }
@@ -149,7 +151,8 @@ impl Applier {
             responses.push(ResponseOp { response });
         }
         Ok(TxnResponse {
-            // As in etcd, a nested response has an empty header. The outer header is set at the end.
+            // As in etcd, a nested response has an empty header. The outer header is set at the
+            // end.
             header: Some(ResponseHeader::default()),
             succeeded,
             responses,
@@ -220,13 +223,19 @@ impl<V: View> CompareState for StateAt<'_, V> {
 
 /// The branch of the next transaction on the path.
 pub(crate) fn next_branch(path: &mut std::slice::Iter<'_, bool>) -> bool {
-    *path.next().expect("the path was computed from the same transaction")
+    *path
+        .next()
+        .expect("the path was computed from the same transaction")
 }
 
 fn evaluate_compare(state: &mut impl CompareState, compare: &Compare) -> Result<bool, ScanError> {
     state.count_read();
     let compares_value = compare.target == CompareTarget::Value as i32;
-    let needed = if compares_value { NeededData::Pair } else { NeededData::Metadata };
+    let needed = if compares_value {
+        NeededData::Pair
+    } else {
+        NeededData::Metadata
+    };
     let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
     let mut any_key_exists = false;
     let mut all_hold = true;
@@ -239,7 +248,11 @@ fn evaluate_compare(state: &mut impl CompareState, compare: &Compare) -> Result<
         state.scan(&range, needed, &mut |live| {
             any_key_exists = true;
             all_hold = compare_key(compare, &live);
-            if all_hold { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if all_hold {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         })?;
     }
     Ok(if any_key_exists {

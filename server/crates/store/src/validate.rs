@@ -1,6 +1,7 @@
 //! Stateless request validation: etcd's checks, in etcd's order.
 //!
-//! The RPC layer calls these before proposing a command and returns any error. The store assumes valid requests.
+//! The RPC layer calls these before proposing a command and returns any error. The store assumes
+//! valid requests.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -17,8 +18,8 @@ use crate::range::{has_revision_filters, is_default_order};
 /// The maximum lease TTL in seconds, as in etcd.
 pub const LEASE_TTL_MAX_SECONDS: i64 = 9_000_000_000;
 
-/// The maximum nesting depth of transactions. Deeper commands could not be decoded from the Raft log: prost's recursion
-/// limit is 100 messages, and each transaction takes two.
+/// The maximum nesting depth of transactions. Deeper commands could not be decoded from the Raft
+/// log: prost's recursion limit is 100 messages, and each transaction takes two.
 const TXN_DEPTH_MAX: usize = 40;
 
 /// Why a range cannot be streamed. etcd returns `Unimplemented` with these texts, so that clients
@@ -50,8 +51,8 @@ pub fn range(request: &RangeRequest) -> Result<(), EtcdError> {
 /// Checks a RangeStream.
 ///
 /// # Errors
-/// `Invalid` if [`range`] rejects the request, `Unimplemented` for a custom sort order or a revision filter. Reject the
-/// request.
+/// `Invalid` if [`range`] rejects the request, `Unimplemented` for a custom sort order or a
+/// revision filter. Reject the request.
 pub fn range_stream(request: &RangeRequest) -> Result<(), RangeStreamError> {
     range(request).map_err(RangeStreamError::Invalid)?;
     if !is_default_order(request) {
@@ -70,7 +71,8 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), RangeStreamError> {
 /// Checks a Put.
 ///
 /// # Errors
-/// [`EtcdError::EmptyKey`], or `ValueProvided` or `LeaseProvided` if that field conflicts with an `ignore_*` flag.
+/// [`EtcdError::EmptyKey`], or `ValueProvided` or `LeaseProvided` if that field conflicts with an
+/// `ignore_*` flag.
 pub fn put(request: &PutRequest) -> Result<(), EtcdError> {
     if request.key.is_empty() {
         return Err(EtcdError::EmptyKey);
@@ -89,17 +91,22 @@ pub fn put(request: &PutRequest) -> Result<(), EtcdError> {
 /// # Errors
 /// [`EtcdError::EmptyKey`].
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
-    if request.key.is_empty() { Err(EtcdError::EmptyKey) } else { Ok(()) }
+    if request.key.is_empty() {
+        Err(EtcdError::EmptyKey)
+    } else {
+        Ok(())
+    }
 }
 
-/// Checks a Txn. `max_ops` limits the compares and the operations per branch. A nested transaction's limit is
-/// reduced by the size of its parent.
+/// Checks a Txn. `max_ops` limits the compares and the operations per branch. A nested
+/// transaction's limit is reduced by the size of its parent.
 ///
 /// # Errors
 /// [`EtcdError::TooManyOps`], [`EtcdError::DuplicateKey`], or the error of an invalid operation.
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError> {
     check_operations(request, max_ops, TXN_DEPTH_MAX)?;
-    // Check for overlapping keys only after enforcing `max_ops`, which bounds the cost of the overlap check.
+    // Check for overlapping keys only after enforcing `max_ops`, which bounds the cost of the
+    // overlap check.
     check_overlaps(&request.success)?;
     check_overlaps(&request.failure)?;
     Ok(())
@@ -130,7 +137,11 @@ fn check_operations(
     max_ops: usize,
     depth_max: usize,
 ) -> Result<(), EtcdError> {
-    let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let ops = request
+        .compare
+        .len()
+        .max(request.success.len())
+        .max(request.failure.len());
     let (Some(ops_left), Some(depth_left)) = (max_ops.checked_sub(ops), depth_max.checked_sub(1))
     else {
         return Err(EtcdError::TooManyOps);
@@ -157,7 +168,8 @@ struct TouchedKeys {
     deletes: Intervals,
 }
 
-/// Rejects two puts of the same key, and a put of a key that an earlier or sibling operation deletes.
+/// Rejects two puts of the same key, and a put of a key that an earlier or sibling operation
+/// deletes.
 fn check_overlaps(ops: &[RequestOp]) -> Result<TouchedKeys, EtcdError> {
     let mut touched = TouchedKeys::default();
     for op in ops {
@@ -206,8 +218,9 @@ impl TouchedKeys {
     }
 }
 
-/// The interval as etcd's check sees it. A `range_end` of `"\0"` is taken literally rather than as unbounded, so such a
-/// delete never overlaps a put. The store executes the delete and the put in order.
+/// The interval as etcd's check sees it. A `range_end` of `"\0"` is taken literally rather than as
+/// unbounded, so such a delete never overlaps a put. The store executes the delete and the put in
+/// order.
 fn delete_interval(delete: &DeleteRangeRequest) -> (Bytes, Bytes) {
     let end = if !delete.range_end.is_empty() {
         delete.range_end.clone()
@@ -232,7 +245,10 @@ impl Intervals {
                 break;
             }
             let other_start = other_start.clone();
-            let other_end = self.0.remove(&other_start).expect("the interval was just found");
+            let other_end = self
+                .0
+                .remove(&other_start)
+                .expect("the interval was just found");
             start = start.min(other_start);
             end = end.max(other_end);
         }
@@ -251,7 +267,10 @@ mod tests {
     use metastore_proto::etcdserverpb::Compare;
 
     fn put_op(key: &'static str) -> RequestOp {
-        op(Request::RequestPut(PutRequest { key: key.into(), ..PutRequest::default() }))
+        op(Request::RequestPut(PutRequest {
+            key: key.into(),
+            ..PutRequest::default()
+        }))
     }
 
     fn delete_op(key: &'static str, end: &'static str) -> RequestOp {
@@ -263,15 +282,24 @@ mod tests {
     }
 
     fn nested(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
-        op(Request::RequestTxn(TxnRequest { compare: Vec::new(), success, failure }))
+        op(Request::RequestTxn(TxnRequest {
+            compare: Vec::new(),
+            success,
+            failure,
+        }))
     }
 
     fn op(request: Request) -> RequestOp {
-        RequestOp { request: Some(request) }
+        RequestOp {
+            request: Some(request),
+        }
     }
 
     fn check(success: Vec<RequestOp>, expected: Result<(), EtcdError>) {
-        let request = TxnRequest { success, ..TxnRequest::default() };
+        let request = TxnRequest {
+            success,
+            ..TxnRequest::default()
+        };
         assert_eq!(txn(&request, 128), expected, "{request:?}");
     }
 
@@ -288,7 +316,12 @@ mod tests {
         // etcd's check takes a `range_end` of "\0" literally, and we accept what it accepts.
         check(vec![delete_op("a", "\0"), put_op("b")], Ok(()));
         check(
-            vec![delete_op("a", "c"), delete_op("e", "g"), delete_op("b", "f"), put_op("d")],
+            vec![
+                delete_op("a", "c"),
+                delete_op("e", "g"),
+                delete_op("b", "f"),
+                put_op("d"),
+            ],
             duplicate,
         );
     }
@@ -297,21 +330,42 @@ mod tests {
     fn only_alternative_branches_may_put_the_same_key() {
         let duplicate = Err(EtcdError::DuplicateKey);
         check(vec![nested(vec![put_op("a")], vec![put_op("a")])], Ok(()));
-        check(vec![put_op("a"), nested(vec![put_op("a")], vec![])], duplicate);
-        check(vec![put_op("a"), nested(vec![], vec![put_op("a")])], duplicate);
-        check(vec![delete_op("a", ""), nested(vec![put_op("a")], vec![])], duplicate);
-        check(vec![nested(vec![delete_op("a", "")], vec![]), put_op("a")], duplicate);
         check(
-            vec![nested(vec![put_op("a")], vec![]), nested(vec![], vec![put_op("a")])],
+            vec![put_op("a"), nested(vec![put_op("a")], vec![])],
+            duplicate,
+        );
+        check(
+            vec![put_op("a"), nested(vec![], vec![put_op("a")])],
+            duplicate,
+        );
+        check(
+            vec![delete_op("a", ""), nested(vec![put_op("a")], vec![])],
+            duplicate,
+        );
+        check(
+            vec![nested(vec![delete_op("a", "")], vec![]), put_op("a")],
+            duplicate,
+        );
+        check(
+            vec![
+                nested(vec![put_op("a")], vec![]),
+                nested(vec![], vec![put_op("a")]),
+            ],
             duplicate,
         );
         // etcd misses the overlap if one nested transaction puts a key and a later one deletes it.
         check(
-            vec![nested(vec![put_op("a")], vec![]), nested(vec![delete_op("a", "")], vec![])],
+            vec![
+                nested(vec![put_op("a")], vec![]),
+                nested(vec![delete_op("a", "")], vec![]),
+            ],
             Ok(()),
         );
         check(
-            vec![nested(vec![delete_op("a", "")], vec![]), nested(vec![put_op("a")], vec![])],
+            vec![
+                nested(vec![delete_op("a", "")], vec![]),
+                nested(vec![put_op("a")], vec![]),
+            ],
             duplicate,
         );
     }
@@ -319,8 +373,10 @@ mod tests {
     #[test]
     fn error_precedence_matches_etcd() {
         let empty_compare = Compare::default();
-        let three_compares =
-            TxnRequest { compare: vec![empty_compare.clone(); 3], ..TxnRequest::default() };
+        let three_compares = TxnRequest {
+            compare: vec![empty_compare.clone(); 3],
+            ..TxnRequest::default()
+        };
         assert_eq!(txn(&three_compares, 2), Err(EtcdError::TooManyOps));
         assert_eq!(txn(&three_compares, 3), Err(EtcdError::EmptyKey));
         let no_request = TxnRequest {
@@ -340,12 +396,18 @@ mod tests {
 
     #[test]
     fn single_requests_are_checked_as_in_etcd() {
-        let request =
-            |key: &'static str| RangeRequest { key: key.into(), ..RangeRequest::default() };
+        let request = |key: &'static str| RangeRequest {
+            key: key.into(),
+            ..RangeRequest::default()
+        };
         assert_eq!(range(&request("")), Err(EtcdError::EmptyKey));
         assert_eq!(range(&request("a")), Ok(()));
         for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5)] {
-            let request = RangeRequest { sort_order, sort_target, ..request("a") };
+            let request = RangeRequest {
+                sort_order,
+                sort_target,
+                ..request("a")
+            };
             assert_eq!(range(&request), Err(EtcdError::InvalidSortOption));
         }
         let request = |value: &'static str, lease, ignore_value, ignore_lease| PutRequest {
@@ -357,8 +419,14 @@ mod tests {
             prev_kv: false,
         };
         assert_eq!(put(&request("v", 1, false, false)), Ok(()));
-        assert_eq!(put(&request("v", 1, true, true)), Err(EtcdError::ValueProvided));
-        assert_eq!(put(&request("", 1, true, true)), Err(EtcdError::LeaseProvided));
+        assert_eq!(
+            put(&request("v", 1, true, true)),
+            Err(EtcdError::ValueProvided)
+        );
+        assert_eq!(
+            put(&request("", 1, true, true)),
+            Err(EtcdError::LeaseProvided)
+        );
         assert_eq!(put(&request("", 0, true, true)), Ok(()));
     }
 
@@ -366,7 +434,10 @@ mod tests {
     fn an_empty_transaction_is_read_only_and_serializable() {
         assert!(is_read_only(&TxnRequest::default()));
         assert!(is_serializable(&TxnRequest::default()));
-        let outer = TxnRequest { success: vec![nested(vec![], vec![])], ..TxnRequest::default() };
+        let outer = TxnRequest {
+            success: vec![nested(vec![], vec![])],
+            ..TxnRequest::default()
+        };
         assert!(!is_read_only(&outer));
     }
 }

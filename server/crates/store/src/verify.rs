@@ -79,13 +79,23 @@ pub fn verify(
     verifier.scan_latest()?;
     verifier.scan_history_index()?;
 
-    let Verifier { links, versions, .. } = &verifier;
-    ensure(links.is_zero(), || "the history index does not match the records".into())?;
-    ensure(versions.is_zero(), || "the keys and their versions do not match the records".into())?;
-    // Opening the store rebuilds the counts if there are none.
-    ensure(verifier.blocks.iter().all(|block| block.stored == block.actual), || {
-        "the key counts do not match the keys".into()
+    let Verifier {
+        links, versions, ..
+    } = &verifier;
+    ensure(links.is_zero(), || {
+        "the history index does not match the records".into()
     })?;
+    ensure(versions.is_zero(), || {
+        "the keys and their versions do not match the records".into()
+    })?;
+    // Opening the store rebuilds the counts if there are none.
+    ensure(
+        verifier
+            .blocks
+            .iter()
+            .all(|block| block.stored == block.actual),
+        || "the key counts do not match the keys".into(),
+    )?;
     verifier.verify_attachments()?;
     Ok(verifier.verified)
 }
@@ -94,7 +104,10 @@ fn ensure(condition: bool, problem: impl FnOnce() -> String) -> Result<(), Engin
     if condition {
         return Ok(());
     }
-    Err(EngineError::Corrupt(format!("{INCONSISTENT}: {}", problem())))
+    Err(EngineError::Corrupt(format!(
+        "{INCONSISTENT}: {}",
+        problem()
+    )))
 }
 
 fn checksum(item: impl Hash) -> u64 {
@@ -120,13 +133,30 @@ impl Balance {
 }
 
 fn version_checksum(key: &[u8], version: Metadata) -> u64 {
-    let Metadata { revision, create_revision, version, lease, tombstone } = version;
+    let Metadata {
+        revision,
+        create_revision,
+        version,
+        lease,
+        tombstone,
+    } = version;
     checksum((key, revision, create_revision, version, lease, tombstone))
 }
 
 fn put_metadata(revision: Revision, fields: KeyValueRef<'_>) -> Metadata {
-    let KeyValueRef { create_revision, version, lease, .. } = fields;
-    Metadata { revision, create_revision, version, lease, tombstone: false }
+    let KeyValueRef {
+        create_revision,
+        version,
+        lease,
+        ..
+    } = fields;
+    Metadata {
+        revision,
+        create_revision,
+        version,
+        lease,
+        tombstone: false,
+    }
 }
 
 /// A block of the count index.
@@ -192,7 +222,9 @@ impl Verifier<'_> {
     /// Reads a record, unless it is a tombstone or does not exist.
     fn get_put(&mut self, revision: Revision) -> Result<Option<RevisionRecord>, EngineError> {
         let stored = self.engine.get_revision(revision)?;
-        let put = stored.filter(|(tombstone, _)| !tombstone).map(|(_, record)| record);
+        let put = stored
+            .filter(|(tombstone, _)| !tombstone)
+            .map(|(_, record)| record);
         (self.throttle)(LOOKUP_BYTES + put.as_ref().map_or(0, |put| put.key_value.0.len()));
         Ok(put)
     }
@@ -200,10 +232,18 @@ impl Verifier<'_> {
     fn load_counts(&mut self) -> Result<(), EngineError> {
         self.for_each_row(Table::KeyCounts, |this, fence, count| {
             if this.blocks.is_empty() && !fence.is_empty() {
-                this.blocks.push(Block { fence: Bytes::new(), stored: 0, actual: 0 });
+                this.blocks.push(Block {
+                    fence: Bytes::new(),
+                    stored: 0,
+                    actual: 0,
+                });
             }
             let (fence, stored) = (Bytes::copy_from_slice(fence), KeyCounts::decode(count)?);
-            this.blocks.push(Block { fence, stored, actual: 0 });
+            this.blocks.push(Block {
+                fence,
+                stored,
+                actual: 0,
+            });
             Ok(())
         })
     }
@@ -216,14 +256,16 @@ impl Verifier<'_> {
         let (from, to) = (Revision::NONE, Revision::new(i64::MAX, i64::MAX));
         try_for_each_revision(self.engine, from, to, |revision, tombstone, record| {
             (self.throttle)(record.key_value.0.len());
-            ensure(revision.main <= self.state.revision || (has_spilled && tombstone), || {
-                format!("the record of revision {revision} is above the current revision")
-            })?;
+            ensure(
+                revision.main <= self.state.revision || (has_spilled && tombstone),
+                || format!("the record of revision {revision} is above the current revision"),
+            )?;
 
             // A record without a key is a placeholder that only bumps the revision.
             let fields = encoding::fields(&record.key_value)?;
             if !tombstone && !fields.key.is_empty() {
-                self.versions.expect(version_checksum(fields.key, put_metadata(revision, fields)));
+                self.versions
+                    .expect(version_checksum(fields.key, put_metadata(revision, fields)));
             }
 
             let previous = record.previous;
@@ -237,9 +279,11 @@ impl Verifier<'_> {
                     self.versions.found(version_checksum(fields.key, replaced));
                 }
             } else if previous.main != revision.main || self.get_put(previous)?.is_some() {
-                // Only within a transaction can a record link to a tombstone, which has no index row.
+                // Only within a transaction can a record link to a tombstone, which has no index
+                // row.
                 let row_key = history_index::row_key(fields.key, revision);
-                self.links.expect(checksum((tombstone, &row_key[..], previous)));
+                self.links
+                    .expect(checksum((tombstone, &row_key[..], previous)));
             }
             Ok(())
         })
@@ -247,7 +291,8 @@ impl Verifier<'_> {
 
     fn scan_latest(&mut self) -> Result<(), EngineError> {
         self.for_each_latest(|this, key, row| {
-            this.versions.found(version_checksum(key, Metadata::from(&row)));
+            this.versions
+                .found(version_checksum(key, Metadata::from(&row)));
             this.count_live_key(key, row.lease);
 
             // Only reads from before the row's revision follow its `previous` link.
@@ -256,9 +301,17 @@ impl Verifier<'_> {
             let pair = row.key_value.as_ref().map(|pair| &pair.0[..]);
             if pair.is_some() || is_link_used {
                 let (revision, checksum) = (row.revision, checksum((row.previous, pair)));
-                this.lookups.push(Lookup { revision, is_inline: pair.is_some(), checksum });
+                this.lookups.push(Lookup {
+                    revision,
+                    is_inline: pair.is_some(),
+                    checksum,
+                });
             }
-            if this.lookups.len() == LOOKUP_BATCH { this.run_lookups() } else { Ok(()) }
+            if this.lookups.len() == LOOKUP_BATCH {
+                this.run_lookups()
+            } else {
+                Ok(())
+            }
         })?;
         self.run_lookups()
     }
@@ -268,10 +321,16 @@ impl Verifier<'_> {
         lookups.sort_unstable_by_key(|lookup| lookup.revision);
         for lookup in lookups {
             let expected = self.get_put(lookup.revision)?.map(|record| {
-                checksum((record.previous, lookup.is_inline.then_some(&record.key_value.0[..])))
+                checksum((
+                    record.previous,
+                    lookup.is_inline.then_some(&record.key_value.0[..]),
+                ))
             });
             ensure(expected == Some(lookup.checksum), || {
-                format!("the key of revision {} does not match its record", lookup.revision)
+                format!(
+                    "the key of revision {} does not match its record",
+                    lookup.revision
+                )
             })?;
         }
         Ok(())
@@ -298,10 +357,13 @@ impl Verifier<'_> {
                 }
                 let key = history_index::key_of(row_key)?;
                 let replaced = LatestRow::decode_metadata(value)?;
-                this.links.found(checksum((tombstone, row_key, replaced.revision)));
-                this.versions.found(version_checksum(&key, Metadata::from(&replaced)));
+                this.links
+                    .found(checksum((tombstone, row_key, replaced.revision)));
+                this.versions
+                    .found(version_checksum(&key, Metadata::from(&replaced)));
 
-                // A spilled deletion is not committed, so the counts and leases still include its key.
+                // A spilled deletion is not committed, so the counts and leases still include its
+                // key.
                 if change.main > this.state.revision {
                     this.count_live_key(&key, replaced.lease);
                 }
@@ -312,14 +374,20 @@ impl Verifier<'_> {
     }
 
     fn verify_attachments(&mut self) -> Result<(), EngineError> {
-        self.for_each_row(Table::Lease, |_, id, row| Ok(LeaseRecord::decode(id, row).map(drop)?))?;
+        self.for_each_row(Table::Lease, |_, id, row| {
+            Ok(LeaseRecord::decode(id, row).map(drop)?)
+        })?;
 
         let mut last_lease = None;
         self.for_each_row(Table::LeaseKeys, |this, row_key, _| {
             let (lease, key) = lease_rows::decode_attachment(row_key)?;
             if last_lease.replace(lease) != Some(lease) {
-                let row = this.engine.get_row(Table::Lease, &LeaseRecord::row_key(lease))?;
-                ensure(row.is_some(), || "keys are attached to a missing lease".into())?;
+                let row = this
+                    .engine
+                    .get_row(Table::Lease, &LeaseRecord::row_key(lease))?;
+                ensure(row.is_some(), || {
+                    "keys are attached to a missing lease".into()
+                })?;
             }
             this.attachments.found(checksum((lease, key)));
             this.verified.attached_keys += 1;
@@ -329,7 +397,9 @@ impl Verifier<'_> {
         if !self.attachments.is_zero() {
             self.exempt_unattached_keys()?;
         }
-        ensure(self.attachments.is_zero(), || "the leases do not match their keys".into())
+        ensure(self.attachments.is_zero(), || {
+            "the leases do not match their keys".into()
+        })
     }
 
     /// Accounts for the keys that were imported or mirrored when their lease no longer existed.
@@ -340,7 +410,11 @@ impl Verifier<'_> {
         let exempt = |this: &mut Self, key: &[u8], row: LatestRow| {
             if row.lease != 0 && row.create_revision <= up_to {
                 let attachment = lease_rows::attachment_row_key(row.lease, key);
-                if this.engine.get_row(Table::LeaseKeys, &attachment)?.is_none() {
+                if this
+                    .engine
+                    .get_row(Table::LeaseKeys, &attachment)?
+                    .is_none()
+                {
                     this.attachments.found(checksum((row.lease, key)));
                 }
             }
@@ -352,7 +426,11 @@ impl Verifier<'_> {
             if history_index::revision_of(row_key)?.main <= this.state.revision {
                 return Ok(());
             }
-            exempt(this, &history_index::key_of(row_key)?, LatestRow::decode_metadata(value)?)
+            exempt(
+                this,
+                &history_index::key_of(row_key)?,
+                LatestRow::decode_metadata(value)?,
+            )
         })
     }
 }

@@ -1,8 +1,9 @@
 //! Reads the store at a revision, from rows that may be newer.
 //!
-//! The `latest` table has the newest version of each live key. A row at or below the read revision is used as is.
-//! Versions overwritten or deleted since then are in the history index. Readers take no engine snapshot: they read
-//! `latest` first and the index second, so whatever a concurrent batch removes from `latest` is found in the index.
+//! The `latest` table has the newest version of each live key. A row at or below the read revision
+//! is used as is. Versions overwritten or deleted since then are in the history index. Readers take
+//! no engine snapshot: they read `latest` first and the index second, so whatever a concurrent
+//! batch removes from `latest` is found in the index.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
@@ -35,18 +36,24 @@ const BYTES_PER_ROW: usize = 256;
 pub(crate) trait View {
     fn shared(&self) -> &Shared;
 
-    /// An upper bound on the revision of any deletion that earlier reads of this view may have observed.
+    /// An upper bound on the revision of any deletion that earlier reads of this view may have
+    /// observed.
     fn last_deletion(&self) -> i64 {
         self.shared().last_deletion.load(Ordering::Acquire)
     }
 
-    /// The part of a range in which earlier reads of this view may have missed a key deleted after `revision`.
+    /// The part of a range in which earlier reads of this view may have missed a key deleted after
+    /// `revision`.
     fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
         let last_deletion = self.last_deletion();
         if last_deletion <= revision {
             return None;
         }
-        self.shared().counts.read().recent_changes.deletion_span(range, revision, last_deletion)
+        self.shared()
+            .counts
+            .read()
+            .recent_changes
+            .deletion_span(range, revision, last_deletion)
     }
 
     fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError> {
@@ -60,7 +67,10 @@ pub(crate) trait View {
         parts: RowParts,
         visit: &mut LatestVisitor<'_>,
     ) -> Result<(), ScanError> {
-        Ok(self.shared().engine.scan_latest(range, direction, parts, visit)?)
+        Ok(self
+            .shared()
+            .engine
+            .scan_latest(range, direction, parts, visit)?)
     }
 
     /// Visits rows of [`Table::DeletedKeys`].
@@ -71,7 +81,9 @@ pub(crate) trait View {
         direction: Direction,
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), EngineError> {
-        self.shared().engine.scan_range(Table::DeletedKeys, lower, upper, direction, visit)
+        self.shared()
+            .engine
+            .scan_range(Table::DeletedKeys, lower, upper, direction, visit)
     }
 
     /// The first row of [`Table::Versions`] at or after each key.
@@ -137,7 +149,11 @@ impl View for BudgetedView<'_> {
         let mut charge_result = Ok(());
         let mut visit = |key: &[u8], row| {
             charge_result = self.charge(1 + key.len() / BYTES_PER_ROW);
-            if charge_result.is_ok() { visit(key, row) } else { ControlFlow::Break(()) }
+            if charge_result.is_ok() {
+                visit(key, row)
+            } else {
+                ControlFlow::Break(())
+            }
         };
         let engine = &self.shared.engine;
         if !self.budget.is_short() {
@@ -156,7 +172,8 @@ impl View for BudgetedView<'_> {
 /// Why a scan failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScanError {
-    /// A record or its index row is missing. Either the scan raced with a compaction, or the history is corrupt.
+    /// A record or its index row is missing. Either the scan raced with a compaction, or the
+    /// history is corrupt.
     #[error("the record of revision {0} is missing from the history")]
     MissingRecord(Revision),
     /// The read needs more work than a [`BudgetedView`] allows.
@@ -190,9 +207,11 @@ pub(crate) enum NeededData {
     Existence,
     /// The version, revisions and lease, without the key-value pair.
     Metadata,
-    /// Metadata, and a key-value pair without value and lease. This matches etcd, which serves `keys_only` from its index.
+    /// Metadata, and a key-value pair without value and lease. This matches etcd, which serves
+    /// `keys_only` from its index.
     KeyOnlyPair,
-    /// Metadata, and the key-value pair if it is inlined in `latest`. Fetch a pair that is not inlined with [`load_pairs`].
+    /// Metadata, and the key-value pair if it is inlined in `latest`. Fetch a pair that is not
+    /// inlined with [`load_pairs`].
     InlinePair,
     /// Metadata and the stored pair.
     Pair,
@@ -228,7 +247,9 @@ pub(crate) fn get_live(
     revision: i64,
     needed: NeededData,
 ) -> Result<Option<LiveKey>, ScanError> {
-    let mut row = view.latest(key, parts(needed))?.filter(|row| existed_at(row, revision));
+    let mut row = view
+        .latest(key, parts(needed))?
+        .filter(|row| existed_at(row, revision));
     if row.is_none() && view.last_deletion() > revision {
         // Only the first deletion after `revision` can have removed the key that existed then.
         view.charge(ROWS_PER_LOOKUP)?;
@@ -245,8 +266,8 @@ pub(crate) fn get_live(
     Ok(resolve(view, vec![(key, row)], revision, needed)?.pop())
 }
 
-/// Visits every key in the range that is live at `revision`, in order. `expected_keys` is how many keys the visitor is
-/// likely to take, or 0 for all.
+/// Visits every key in the range that is live at `revision`, in order. `expected_keys` is how many
+/// keys the visitor is likely to take, or 0 for all.
 pub(crate) fn scan_live(
     view: &impl View,
     range: &KeyRange,
@@ -284,7 +305,10 @@ pub(crate) fn scan_live(
             (chunk_range, rest) = (up_to, Some(after));
             ControlFlow::Break(())
         })?;
-        let mut latest = rows.into_iter().map(|(key, row)| (&keys[key], row)).peekable();
+        let mut latest = rows
+            .into_iter()
+            .map(|(key, row)| (&keys[key], row))
+            .peekable();
         let mut deletion_range = view.deletion_span(chunk_range, revision);
         loop {
             let mut deleted = Vec::new();
@@ -319,7 +343,8 @@ pub(crate) fn scan_live(
     Ok(())
 }
 
-/// Up to `keys_max` keys in a range that were live at `revision` and have been deleted since, with their last versions.
+/// Up to `keys_max` keys in a range that were live at `revision` and have been deleted since, with
+/// their last versions.
 fn deleted_since(
     view: &impl View,
     range: &KeyRange,
@@ -339,10 +364,15 @@ fn deleted_since(
     let (lower, upper) = history_index::bounds(range);
     let mut deleted_keys = Vec::new();
     let mut result = Ok(());
-    view.scan_deleted(&lower, upper.as_deref(), direction, &mut |row_key, value| {
-        result = decode(row_key, value).map(|deleted| deleted_keys.extend(deleted));
-        break_if(result.is_err() || deleted_keys.len() >= keys_max)
-    })?;
+    view.scan_deleted(
+        &lower,
+        upper.as_deref(),
+        direction,
+        &mut |row_key, value| {
+            result = decode(row_key, value).map(|deleted| deleted_keys.extend(deleted));
+            break_if(result.is_err() || deleted_keys.len() >= keys_max)
+        },
+    )?;
     result?;
     Ok(deleted_keys)
 }
@@ -354,10 +384,18 @@ pub(crate) fn count_live(
     revision: i64,
 ) -> Result<i64, ScanError> {
     let mut count = 0;
-    scan_live(view, range, Direction::Forward, revision, NeededData::Existence, 0, &mut |_| {
-        count += 1;
-        ControlFlow::Continue(())
-    })?;
+    scan_live(
+        view,
+        range,
+        Direction::Forward,
+        revision,
+        NeededData::Existence,
+        0,
+        &mut |_| {
+            count += 1;
+            ControlFlow::Continue(())
+        },
+    )?;
     Ok(count)
 }
 
@@ -367,8 +405,14 @@ fn split_after(range: &KeyRange, direction: Direction, key: &[u8]) -> (KeyRange,
         Direction::Forward => Bytes::from([key, b"\0"].concat()),
         Direction::Backward => Bytes::copy_from_slice(key),
     };
-    let below = KeyRange { start: range.start.clone(), end: RangeEnd::Before(boundary.clone()) };
-    let above = KeyRange { start: boundary, end: range.end.clone() };
+    let below = KeyRange {
+        start: range.start.clone(),
+        end: RangeEnd::Before(boundary.clone()),
+    };
+    let above = KeyRange {
+        start: boundary,
+        end: range.end.clone(),
+    };
     match direction {
         Direction::Forward => (below, above),
         Direction::Backward => (above, below),
@@ -389,7 +433,8 @@ fn existed_at(row: &LatestRow, revision: i64) -> bool {
     !row.tombstone && row.create_revision.min(row.revision.main) <= revision
 }
 
-/// Returns each key's state at `revision`, given a row that may be newer. The keys must have existed at `revision`.
+/// Returns each key's state at `revision`, given a row that may be newer. The keys must have
+/// existed at `revision`.
 fn resolve(
     view: &impl View,
     mut rows: Vec<(&[u8], LatestRow)>,
@@ -397,35 +442,61 @@ fn resolve(
     needed: NeededData,
 ) -> Result<Vec<LiveKey>, ScanError> {
     if matches!(needed, NeededData::KeyOnlyPair | NeededData::InlinePair) {
-        rows.iter_mut().for_each(|(_, row)| undo_single_overwrite(row, revision));
+        rows.iter_mut()
+            .for_each(|(_, row)| undo_single_overwrite(row, revision));
     }
     if needed != NeededData::Existence {
         undo_overwrites(view, &mut rows, revision)?;
     }
     let live_key = |(key, row): (&[u8], LatestRow)| {
-        let LatestRow { revision, create_revision, version, lease, key_value, .. } = row;
+        let LatestRow {
+            revision,
+            create_revision,
+            version,
+            lease,
+            key_value,
+            ..
+        } = row;
         let key_value = match needed {
             NeededData::Existence | NeededData::Metadata => EncodedKeyValue::default(),
             NeededData::KeyOnlyPair => {
                 let mod_revision = revision.main;
-                KeyValueRef { key, create_revision, mod_revision, version, value: &[], lease: 0 }
-                    .encode()
+                KeyValueRef {
+                    key,
+                    create_revision,
+                    mod_revision,
+                    version,
+                    value: &[],
+                    lease: 0,
+                }
+                .encode()
             }
             NeededData::InlinePair | NeededData::Pair => key_value.unwrap_or_default(),
         };
-        LiveKey { create_revision, revision, version, lease, key_value }
+        LiveKey {
+            create_revision,
+            revision,
+            version,
+            lease,
+            key_value,
+        }
     };
     let mut live: Vec<LiveKey> = rows.into_iter().map(live_key).collect();
     if needed == NeededData::Pair {
-        let missing = live.iter().enumerate().filter(|(_, live)| live.key_value.0.is_empty());
-        let missing: Vec<_> = missing.map(|(index, live)| (index, live.revision)).collect();
+        let missing = live
+            .iter()
+            .enumerate()
+            .filter(|(_, live)| live.key_value.0.is_empty());
+        let missing: Vec<_> = missing
+            .map(|(index, live)| (index, live.revision))
+            .collect();
         load_pairs(view, &missing, |index, pair| live[index].key_value = pair)?;
     }
     Ok(live)
 }
 
-/// Rolls back a row that was overwritten exactly once since `revision`, the common case in a paginated list. This needs
-/// no seek, but cannot recover the lease.
+/// Rolls back a row that was overwritten exactly once since `revision`, the common case in a
+/// paginated list. This needs no seek, but cannot recover the lease.
 fn undo_single_overwrite(row: &mut LatestRow, revision: i64) {
     if row.revision.main > revision && !row.previous.is_none() && row.previous.main <= revision {
         row.revision = std::mem::replace(&mut row.previous, Revision::NONE);
@@ -433,7 +504,8 @@ fn undo_single_overwrite(row: &mut LatestRow, revision: i64) {
     }
 }
 
-/// Replaces each row that is newer than `revision` with its version at `revision`. Costs one seek per row.
+/// Replaces each row that is newer than `revision` with its version at `revision`. Costs one seek
+/// per row.
 fn undo_overwrites(
     view: &impl View,
     rows: &mut Vec<(&[u8], LatestRow)>,
@@ -441,14 +513,18 @@ fn undo_overwrites(
 ) -> Result<(), ScanError> {
     let is_newer = |row: &LatestRow| row.revision.main > revision;
     let newer = rows.iter().filter(|(_, row)| is_newer(row));
-    let seek_keys: Vec<_> =
-        newer.map(|(key, _)| history_index::first_after(key, revision)).collect();
+    let seek_keys: Vec<_> = newer
+        .map(|(key, _)| history_index::first_after(key, revision))
+        .collect();
     if seek_keys.is_empty() {
         return Ok(());
     }
     view.charge(seek_keys.len() * ROWS_PER_LOOKUP)?;
     let versions = seek_keys.iter().zip(view.seek_versions(&seek_keys)?);
-    let newer = rows.iter_mut().map(|(_, row)| row).filter(|row| is_newer(row));
+    let newer = rows
+        .iter_mut()
+        .map(|(_, row)| row)
+        .filter(|row| is_newer(row));
     for (row, (seek_key, version)) in newer.zip(versions) {
         match version.filter(|(row_key, _)| history_index::is_same_key(row_key, seek_key)) {
             Some((_, value)) => *row = LatestRow::decode_metadata(&value)?,
@@ -456,8 +532,8 @@ fn undo_overwrites(
             None => return Err(ScanError::MissingRecord(row.previous)),
         }
     }
-    // Drop keys with no stored version at `revision`. This happens if an imported history begins after a key's
-    // creation.
+    // Drop keys with no stored version at `revision`. This happens if an imported history begins
+    // after a key's creation.
     rows.retain(|(_, row)| !is_newer(row));
     Ok(())
 }
@@ -489,7 +565,8 @@ pub(crate) fn load_pairs(
         loaded += chunk.len();
     }
 
-    // This read is complete, so ignore a budget overrun. The next read in the same transaction will fail instead.
+    // This read is complete, so ignore a budget overrun. The next read in the same transaction will
+    // fail instead.
     let _ = view.charge(bytes / BYTES_PER_ROW);
     Ok(())
 }

@@ -19,7 +19,8 @@ const KEYS: i64 = 2 * LIVE_KEYS;
 const TRANSACTIONS: i64 = 20_000;
 
 fn key(number: i64) -> String {
-    // The range of live keys keeps moving, so that blocks of the count index are split and merged during reads.
+    // The range of live keys keeps moving, so that blocks of the count index are split and merged
+    // during reads.
     format!("key-{:05}", number.rem_euclid(KEYS))
 }
 
@@ -47,8 +48,10 @@ fn write(applier: &mut Applier) {
         };
         execute(applier, Request::Txn(txn));
         if number % 100 == 99 {
-            let compaction =
-                CompactionRequest { revision: applier.revision() - 20, physical: false };
+            let compaction = CompactionRequest {
+                revision: applier.revision() - 20,
+                physical: false,
+            };
             execute(applier, Request::Compaction(compaction));
         }
         if number % 3 == 0 {
@@ -61,7 +64,11 @@ fn write(applier: &mut Applier) {
 fn check_read(reader: &Reader, round: i64) {
     let limit = [0, 1, 100][(round % 3) as usize];
     let is_historical = round % 2 == 1;
-    let revision = if is_historical { (reader.revision() - round % 30).max(2) } else { 0 };
+    let revision = if is_historical {
+        (reader.revision() - round % 30).max(2)
+    } else {
+        0
+    };
     let request = RangeRequest {
         key: "key-".into(),
         range_end: "key.".into(),
@@ -91,8 +98,10 @@ fn reads_are_consistent_during_writes_and_compaction() {
     let engine = Arc::new(MemoryEngine::new());
     let (mut applier, reader) =
         open(engine, StoreOptions::default()).expect("an empty store opens");
-    let initial_puts =
-        TxnRequest { success: (0..LIVE_KEYS).map(put_op).collect(), ..TxnRequest::default() };
+    let initial_puts = TxnRequest {
+        success: (0..LIVE_KEYS).map(put_op).collect(),
+        ..TxnRequest::default()
+    };
     execute(&mut applier, Request::Txn(initial_puts));
     applier.commit().expect("the engine works");
     let done = AtomicBool::new(false);
@@ -113,7 +122,9 @@ fn reads_are_consistent_during_writes_and_compaction() {
         let (collector, collector_done) = (reader.clone(), &done);
         scope.spawn(move || {
             while !collector_done.load(Ordering::Acquire) {
-                collector.collect_garbage_step(50).expect("the engine works");
+                collector
+                    .collect_garbage_step(50)
+                    .expect("the engine works");
                 std::thread::yield_now();
             }
         });

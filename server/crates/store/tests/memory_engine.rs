@@ -20,17 +20,28 @@ fn store(engine: MemoryEngine) -> (Arc<MemoryEngine>, Applier, Reader) {
 }
 
 fn put(applier: &mut Applier, key: String, value: &'static str) {
-    let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+    let request = PutRequest {
+        key: key.into(),
+        value: value.into(),
+        ..PutRequest::default()
+    };
     execute(applier, Request::Put(request));
 }
 
 fn compact(applier: &mut Applier, revision: i64) {
-    let request = CompactionRequest { revision, physical: false };
+    let request = CompactionRequest {
+        revision,
+        physical: false,
+    };
     execute(applier, Request::Compaction(request));
 }
 
 fn all_keys() -> RangeRequest {
-    RangeRequest { key: b"\0"[..].into(), range_end: b"\0"[..].into(), ..RangeRequest::default() }
+    RangeRequest {
+        key: b"\0"[..].into(),
+        range_end: b"\0"[..].into(),
+        ..RangeRequest::default()
+    }
 }
 
 /// Builds a store with a few thousand records and checkpoints it to `directory`.
@@ -57,8 +68,14 @@ fn a_checkpoint_restores_the_same_store() {
     let (_, mut applier, after) = store(engine);
     assert_eq!(after.revision(), 3001);
     assert_eq!(after.hash().expect("hash"), before.hash().expect("hash"));
-    assert_eq!(after.hash_kv(1500).expect("hash"), before.hash_kv(1500).expect("hash"));
-    assert_eq!(after.range(&all_keys()).expect("range"), before.range(&all_keys()).expect("range"));
+    assert_eq!(
+        after.hash_kv(1500).expect("hash"),
+        before.hash_kv(1500).expect("hash")
+    );
+    assert_eq!(
+        after.range(&all_keys()).expect("range"),
+        before.range(&all_keys()).expect("range")
+    );
     let (old, new) = (before.engine().size(), after.engine().size());
     assert_eq!(new.expect("size"), old.expect("size"));
     let member = after.get_row(Table::Members, b"m").expect("row");
@@ -79,8 +96,11 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
         let path = directory.path().join(format!("{round}"));
         let (revision, hash) = (reader.revision(), reader.hash_kv(0).expect("hash"));
         std::thread::scope(|scope| {
-            let writer =
-                scope.spawn(|| engine.checkpoint(&path, Table::Meta, b"").expect("the disk works"));
+            let writer = scope.spawn(|| {
+                engine
+                    .checkpoint(&path, Table::Meta, b"")
+                    .expect("the disk works")
+            });
             compact(&mut applier, revision - 50);
             put(&mut applier, "later".to_string(), "value");
             applier.commit().expect("the engine works");
@@ -160,12 +180,20 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
             put(&mut applier, "new".into(), "value");
             applier.commit().expect("the engine works");
             while reader.collect_garbage_step(3).expect("the engine works") {}
-            assert_eq!(records_of(first), before, "the older view must keep all its records");
+            assert_eq!(
+                records_of(first),
+                before,
+                "the older view must keep all its records"
+            );
             engine.with_view(&mut |second| {
                 second_view = records_of(second);
                 Ok(())
             })?;
-            assert_eq!(records_of(first), before, "dropping a newer view changes nothing");
+            assert_eq!(
+                records_of(first),
+                before,
+                "dropping a newer view changes nothing"
+            );
             Ok(())
         })
         .expect("the engine works");

@@ -18,9 +18,13 @@ fn empty_store() -> (Applier, Reader) {
     open(Arc::new(MemoryEngine::new()), StoreOptions::default()).expect("the engine is empty")
 }
 
-/// Converts a commit to the batch that a mirror would build by watching all keys and polling leases.
+/// Converts a commit to the batch that a mirror would build by watching all keys and polling
+/// leases.
 fn to_batch(committed: &Committed) -> MirrorBatch {
-    let events = committed.events.iter().flat_map(|revision| &revision.events);
+    let events = committed
+        .events
+        .iter()
+        .flat_map(|revision| &revision.events);
     let mut batch = MirrorBatch {
         events: events
             .map(|event| Event {
@@ -37,7 +41,10 @@ fn to_batch(committed: &Committed) -> MirrorBatch {
     };
     for change in &committed.lease_changes {
         match *change {
-            LeaseChange::Granted { id: LeaseId(id), ttl } => {
+            LeaseChange::Granted {
+                id: LeaseId(id),
+                ttl,
+            } => {
                 batch.granted_leases.push(LeaseGrantRequest { id, ttl });
             }
             LeaseChange::Revoked { id } => batch.revoked_leases.push(id.0),
@@ -80,22 +87,46 @@ fn gaps_and_divergence_are_rejected_without_side_effects() {
     let (mut source, _) = empty_store();
     let (mut mirror, mirror_reader) = empty_store();
     let mut changes = ["a", "a", "b"].map(|key| {
-        let put = PutRequest { key: key.into(), ..PutRequest::default() };
+        let put = PutRequest {
+            key: key.into(),
+            ..PutRequest::default()
+        };
         execute(&mut source, Request::Put(put));
         to_batch(&source.commit().expect("the engine works"))
     });
-    let gap = MirrorError::Gap { current: 1, received: 3 };
-    assert_eq!(mirror.apply_mirrored(&changes[1]).expect("the engine works"), Err(gap));
+    let gap = MirrorError::Gap {
+        current: 1,
+        received: 3,
+    };
+    assert_eq!(
+        mirror
+            .apply_mirrored(&changes[1])
+            .expect("the engine works"),
+        Err(gap)
+    );
     mirror
         .apply_mirrored(&changes[0])
         .expect("the engine works")
         .expect("the first change applies");
     // Version 2 cannot apply to a key that never existed.
-    let pair = changes[1].events[0].kv.take().expect("a put").decode().expect("a pair");
-    let pair = metastore_proto::KeyValue { key: "other".into(), ..pair };
+    let pair = changes[1].events[0]
+        .kv
+        .take()
+        .expect("a put")
+        .decode()
+        .expect("a pair");
+    let pair = metastore_proto::KeyValue {
+        key: "other".into(),
+        ..pair
+    };
     changes[1].events[0].kv = Some((&pair).into());
-    let rejected = mirror.apply_mirrored(&changes[1]).expect("the engine works");
-    assert!(matches!(rejected, Err(MirrorError::Diverged { revision: 3, .. })), "{rejected:?}");
+    let rejected = mirror
+        .apply_mirrored(&changes[1])
+        .expect("the engine works");
+    assert!(
+        matches!(rejected, Err(MirrorError::Diverged { revision: 3, .. })),
+        "{rejected:?}"
+    );
     mirror.commit().expect("the engine works");
     assert_eq!(mirror_reader.revision(), 2);
 }

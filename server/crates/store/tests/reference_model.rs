@@ -57,8 +57,15 @@ fn executing_without_a_response_gives_the_same_errors_writes_and_counters() {
         (applier, options.counters)
     };
     let commit = |applier: &mut metastore_store::Applier| -> Vec<_> {
-        let events = applier.commit().unwrap().events.into_iter().flat_map(|batch| batch.events);
-        events.map(|event| (event.revision, event.previous, event.key_value.0)).collect()
+        let events = applier
+            .commit()
+            .unwrap()
+            .events
+            .into_iter()
+            .flat_map(|batch| batch.events);
+        events
+            .map(|event| (event.revision, event.previous, event.key_value.0))
+            .collect()
     };
     let (mut proposer, proposer_counters) = store();
     let (mut peer, peer_counters) = store();

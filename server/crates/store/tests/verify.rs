@@ -22,7 +22,12 @@ use prost::Message;
 
 fn put(key: &'static str, lease: i64) -> Request {
     let (key, value) = (key.into(), "value".into());
-    Request::Put(PutRequest { key, value, lease, ..PutRequest::default() })
+    Request::Put(PutRequest {
+        key,
+        value,
+        lease,
+        ..PutRequest::default()
+    })
 }
 
 fn grant(id: i64) -> Request {
@@ -32,19 +37,34 @@ fn grant(id: i64) -> Request {
 fn pair(key: &'static str, created: i64, modified: i64, lease: i64) -> Bytes {
     let (create_revision, mod_revision, version) = (created, modified, modified - created + 1);
     let (key, value) = (key.into(), "value".into());
-    KeyValue { key, create_revision, mod_revision, version, value, lease }.encode_to_vec().into()
+    KeyValue {
+        key,
+        create_revision,
+        mod_revision,
+        version,
+        value,
+        lease,
+    }
+    .encode_to_vec()
+    .into()
 }
 
 /// A store with rows in every table, and with a compaction that has not been collected.
 fn filled_engine() -> Arc<MemoryEngine> {
     let engine = Arc::new(MemoryEngine::new());
     let (mut applier, _) = open(engine.clone(), StoreOptions::default()).unwrap();
-    let delete = DeleteRangeRequest { key: "deleted".into(), ..DeleteRangeRequest::default() };
+    let delete = DeleteRangeRequest {
+        key: "deleted".into(),
+        ..DeleteRangeRequest::default()
+    };
     for request in [
         grant(7),
         put("key", 0),
         put("key", 0),
-        Request::Compaction(CompactionRequest { revision: 3, physical: false }),
+        Request::Compaction(CompactionRequest {
+            revision: 3,
+            physical: false,
+        }),
         put("key", 7),
         put("deleted", 0),
         Request::DeleteRange(delete),
@@ -63,12 +83,18 @@ fn assert_detected(case: &str, batch: WriteBatch) {
     let engine = filled_engine();
     engine.write(batch).unwrap();
     let result = verify(&*engine, &mut |_| {});
-    assert!(result.as_ref().is_err_and(|error| error.is_corruption()), "{case}: {result:?}");
+    assert!(
+        result.as_ref().is_err_and(|error| error.is_corruption()),
+        "{case}: {result:?}"
+    );
 }
 
 #[test]
 fn every_wrong_row_of_the_live_keys_is_detected() {
-    let intact = filled_engine().get_latest(b"key", RowParts::All).unwrap().unwrap();
+    let intact = filled_engine()
+        .get_latest(b"key", RowParts::All)
+        .unwrap()
+        .unwrap();
     let mut changes: Vec<(&str, Option<LatestRow>)> = vec![("key", None)];
     changes.extend(["other", "deleted"].map(|key| (key, Some(intact.clone()))));
     let encoded = intact.encode();
@@ -81,15 +107,32 @@ fn every_wrong_row_of_the_live_keys_is_detected() {
         changes.extend(row.map(|row| ("key", Some(row))));
     }
     let previous = Revision::new(2, 0);
-    changes.push(("key", Some(LatestRow { key_value: None, previous, ..intact.clone() })));
-    changes.push(("key", Some(LatestRow { key_value: None, version: 9, ..intact })));
+    changes.push((
+        "key",
+        Some(LatestRow {
+            key_value: None,
+            previous,
+            ..intact.clone()
+        }),
+    ));
+    changes.push((
+        "key",
+        Some(LatestRow {
+            key_value: None,
+            version: 9,
+            ..intact
+        }),
+    ));
 
     assert!(changes.len() > 100);
     for (key, row) in changes {
         let case = format!("{key} {row:?}");
         assert_detected(
             &case,
-            WriteBatch { latest: vec![(key.into(), row)], ..Default::default() },
+            WriteBatch {
+                latest: vec![(key.into(), row)],
+                ..Default::default()
+            },
         );
     }
 }
@@ -98,7 +141,13 @@ fn every_wrong_row_of_the_live_keys_is_detected() {
 fn a_missing_record_is_detected() {
     for main in 3..=6 {
         let delete_revisions = vec![Revision::new(main, 0)];
-        assert_detected(&main.to_string(), WriteBatch { delete_revisions, ..Default::default() });
+        assert_detected(
+            &main.to_string(),
+            WriteBatch {
+                delete_revisions,
+                ..Default::default()
+            },
+        );
     }
 }
 
@@ -114,14 +163,34 @@ fn wrong_missing_and_extra_rows_of_the_other_tables_are_detected() {
         last.unwrap()
     };
     let check = |table, key: &[u8], value: Option<&[u8]>| {
-        let rows = vec![(table, key.to_vec().into(), value.map(Bytes::copy_from_slice))];
-        assert_detected(&format!("{rows:?}"), WriteBatch { rows, ..Default::default() });
+        let rows = vec![(
+            table,
+            key.to_vec().into(),
+            value.map(Bytes::copy_from_slice),
+        )];
+        assert_detected(
+            &format!("{rows:?}"),
+            WriteBatch {
+                rows,
+                ..Default::default()
+            },
+        );
     };
 
-    for table in [Table::Versions, Table::DeletedKeys, Table::LeaseKeys, Table::Lease] {
+    for table in [
+        Table::Versions,
+        Table::DeletedKeys,
+        Table::LeaseKeys,
+        Table::Lease,
+    ] {
         check(table, &last_row(table).0, None);
     }
-    for table in [Table::Versions, Table::DeletedKeys, Table::LeaseKeys, Table::KeyCounts] {
+    for table in [
+        Table::Versions,
+        Table::DeletedKeys,
+        Table::LeaseKeys,
+        Table::KeyCounts,
+    ] {
         let (key, value) = last_row(table);
         check(table, &[b"x", &key[..]].concat(), Some(&value));
     }
@@ -141,8 +210,13 @@ fn a_mirrored_key_may_lack_its_lease() {
     let engine = Arc::new(MemoryEngine::new());
     let (mut applier, _) = open(engine.clone(), StoreOptions::default()).unwrap();
     let kv = Some(EncodedKeyValue(pair("key", 2, 2, 7)));
-    let batch =
-        MirrorBatch { events: vec![Event { kv, ..Event::default() }], ..Default::default() };
+    let batch = MirrorBatch {
+        events: vec![Event {
+            kv,
+            ..Event::default()
+        }],
+        ..Default::default()
+    };
     applier.apply_mirrored(&batch).unwrap().unwrap();
 
     // The lease's ID may even be used again.
@@ -154,19 +228,34 @@ fn a_mirrored_key_may_lack_its_lease() {
 
     let attachment = [&7_i64.to_be_bytes()[..], b"new"].concat().into();
     let rows = vec![(Table::LeaseKeys, attachment, None)];
-    engine.write(WriteBatch { rows, ..WriteBatch::default() }).unwrap();
-    assert!(verify(&*engine, &mut |_| {}).is_err(), "later keys must be attached");
+    engine
+        .write(WriteBatch {
+            rows,
+            ..WriteBatch::default()
+        })
+        .unwrap();
+    assert!(
+        verify(&*engine, &mut |_| {}).is_err(),
+        "later keys must be attached"
+    );
 }
 
 #[test]
 fn an_import_may_have_missing_leases_and_leftovers_of_a_compaction() {
     let mut importer = Importer::new(Arc::new(MemoryEngine::new()), 5);
     for main in 3..=6 {
-        importer.record(Revision::new(main, 0), false, pair("key", 2, main, 7)).unwrap();
+        importer
+            .record(Revision::new(main, 0), false, pair("key", 2, main, 7))
+            .unwrap();
     }
-    importer.record(Revision::new(9, 0), false, Bytes::new()).unwrap();
-    let revisions =
-        StoreRevisions { revision: 9, compact_revision: 5, finished_compact_revision: 5 };
+    importer
+        .record(Revision::new(9, 0), false, Bytes::new())
+        .unwrap();
+    let revisions = StoreRevisions {
+        revision: 9,
+        compact_revision: 5,
+        finished_compact_revision: 5,
+    };
     let engine = importer.finish(revisions).unwrap();
 
     let (_, reader) = open(engine.clone(), StoreOptions::default()).unwrap();

@@ -41,7 +41,9 @@ pub enum AuditLevel {
 impl AuditLevel {
     /// Parses the option. Returns `None` for `none`.
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::Admin, Self::Writes, Self::Reads].into_iter().find(|level| level.as_str() == text)
+        [Self::Admin, Self::Writes, Self::Reads]
+            .into_iter()
+            .find(|level| level.as_str() == text)
     }
 
     /// The option's value for this level.
@@ -58,12 +60,17 @@ impl AuditLevel {
 pub fn write(fields: &[(&str, Value)], limit: Option<RateLimit>) {
     let line = log::format_audit_line(log::here!(), fields);
     let admitted = match limit {
-        Some(limit) => BUCKETS[limit as usize].lock().admit(line.len(), Instant::now()),
+        Some(limit) => BUCKETS[limit as usize]
+            .lock()
+            .admit(line.len(), Instant::now()),
         None => Some(0),
     };
 
     if let Some(count @ 1..) = admitted {
-        let fields = [("dropped", count.into()), ("error", "too many calls have failed".into())];
+        let fields = [
+            ("dropped", count.into()),
+            ("error", "too many calls have failed".into()),
+        ];
         log::push_bulk(&log::format_audit_line(log::here!(), &fields));
     }
     if admitted.is_none() || !log::push_bulk(&line) {
@@ -79,7 +86,10 @@ struct Bucket {
 }
 
 impl Bucket {
-    const FULL: Self = Self { full_at: None, dropped: 0 };
+    const FULL: Self = Self {
+        full_at: None,
+        dropped: 0,
+    };
 
     /// Returns how many lines were dropped since the last one, or `None` to drop this one too.
     fn admit(&mut self, bytes: usize, now: Instant) -> Option<u64> {
@@ -102,7 +112,10 @@ mod tests {
     #[test]
     fn lines_beyond_the_burst_are_counted_and_reported_later() {
         let (mut bucket, now) = (Bucket::FULL, Instant::now());
-        assert_eq!((0..512 + 7).filter_map(|_| bucket.admit(1024, now)).count(), 512);
+        assert_eq!(
+            (0..512 + 7).filter_map(|_| bucket.admit(1024, now)).count(),
+            512
+        );
 
         let later = now + BYTE_INTERVAL * 1024;
         assert_eq!(bucket.admit(1024, later), Some(7));

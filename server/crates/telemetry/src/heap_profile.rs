@@ -1,12 +1,13 @@
 //! A sampling heap profiler with pprof output.
 //!
-//! As in Go, about one allocation is sampled per 512 KiB that a thread allocates, and the results are scaled up. Until
-//! [`start`] is called, the overhead is one atomic load per allocation.
+//! As in Go, about one allocation is sampled per 512 KiB that a thread allocates, and the results
+//! are scaled up. Until [`start`] is called, the overhead is one atomic load per allocation.
 //!
-//! Only Rust allocations are seen. RocksDB bypasses the Rust allocator, and its usage is in `/metrics`.
+//! Only Rust allocations are seen. RocksDB bypasses the Rust allocator, and its usage is in
+//! `/metrics`.
 //!
-//! An allocator requires `unsafe`. This one forwards every call unchanged to the inner allocator, and never
-//! dereferences the addresses it sees.
+//! An allocator requires `unsafe`. This one forwards every call unchanged to the inner allocator,
+//! and never dereferences the addresses it sees.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -22,14 +23,15 @@ use super::profile::{InternTables, messages};
 const SAMPLE_BYTES: u64 = 512 << 10;
 /// Maximum frames per stack, as in Go.
 const FRAMES_MAX: usize = 64;
-/// The maximum number of distinct stacks. Further stacks share one entry, to keep the profile small.
+/// The maximum number of distinct stacks. Further stacks share one entry, to keep the profile
+/// small.
 const STACKS_MAX: usize = 16 << 10;
 /// The size of [`FILTER`]. A 4 GiB heap has about 8000 live samples, so false positives are rare.
 const FILTER_SLOTS: usize = 1 << 18;
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
-/// A counting filter of live sample addresses. Thanks to the filter, freeing an unsampled address rarely locks
-/// [`SAMPLES`]. A count that reaches `u8::MAX` is never decremented.
+/// A counting filter of live sample addresses. Thanks to the filter, freeing an unsampled address
+/// rarely locks [`SAMPLES`]. A count that reaches `u8::MAX` is never decremented.
 static FILTER: [AtomicU8; FILTER_SLOTS] = [const { AtomicU8::new(0) }; FILTER_SLOTS];
 /// Uses the standard library's mutex, which does not allocate.
 static SAMPLES: Mutex<Option<Samples>> = Mutex::new(None);
@@ -93,7 +95,10 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
 
 /// Starts sampling for the rest of the process's lifetime.
 pub fn start() {
-    SAMPLES.lock().expect("the lock is not poisoned").get_or_insert_default();
+    SAMPLES
+        .lock()
+        .expect("the lock is not poisoned")
+        .get_or_insert_default();
     ENABLED.store(true, Ordering::Relaxed);
 }
 
@@ -120,11 +125,15 @@ struct Weight {
     bytes: f64,
 }
 
-/// The allocations that one sample of this size represents. Large ones are nearly always sampled, small ones rarely.
+/// The allocations that one sample of this size represents. Large ones are nearly always sampled,
+/// small ones rarely.
 fn weight(bytes: u64) -> Weight {
     let size = bytes.max(1) as f64;
     let probability = 1.0 - (-size / SAMPLE_BYTES as f64).exp();
-    Weight { count: 1.0 / probability, bytes: size / probability }
+    Weight {
+        count: 1.0 / probability,
+        bytes: size / probability,
+    }
 }
 
 impl Weight {
@@ -159,12 +168,14 @@ fn on_alloc(address: *mut u8, size: usize) {
     }
 }
 
-/// Bytes until the next sample. Exponentially distributed, to avoid aliasing with periodic allocations.
+/// Bytes until the next sample. Exponentially distributed, to avoid aliasing with periodic
+/// allocations.
 fn next_interval() -> u64 {
     let random = RNG_STATE.try_with(|random| {
         let mut state = random.get();
         if state == 0 {
-            // Seed from the thread-local's address, which differs per thread. The seed must not be zero.
+            // Seed from the thread-local's address, which differs per thread. The seed must not be
+            // zero.
             state = std::ptr::from_ref(random) as u64 | 1;
         }
         // xorshift64.
@@ -181,8 +192,9 @@ fn next_interval() -> u64 {
 
 /// Runs `work` without sampling its allocations. A nested call returns `None` without running it.
 fn without_sampling<R>(work: impl FnOnce() -> R) -> Option<R> {
-    let is_reentrant =
-        IN_PROFILER.try_with(|in_profiler| in_profiler.replace(true)).unwrap_or(true);
+    let is_reentrant = IN_PROFILER
+        .try_with(|in_profiler| in_profiler.replace(true))
+        .unwrap_or(true);
     if is_reentrant {
         return None;
     }
@@ -204,7 +216,8 @@ fn with_samples<R>(work: impl FnOnce(&mut Samples) -> R) -> Option<R> {
 fn sample(address: usize, size: u64) {
     let mut frames = [0; FRAMES_MAX];
     let mut count = 0;
-    // Unwind before locking the samples: `backtrace` has its own lock, and symbolization allocates while holding it.
+    // Unwind before locking the samples: `backtrace` has its own lock, and symbolization allocates
+    // while holding it.
     without_sampling(|| {
         backtrace::trace(|frame| {
             frames[count] = frame.ip() as usize;
@@ -245,8 +258,9 @@ impl Samples {
         self.live.insert(address, (size, stack_id));
         // A saturated count stays saturated.
         let _ =
-            filter_counter(address)
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
+            filter_counter(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+                count.checked_add(1)
+            });
     }
 
     fn record_free(&mut self, address: usize) {
@@ -270,7 +284,8 @@ pub enum View {
     Allocated,
 }
 
-/// The encoded `perftools.profiles.Profile`, or `None` before [`start`]. Symbolization takes seconds.
+/// The encoded `perftools.profiles.Profile`, or `None` before [`start`]. Symbolization takes
+/// seconds.
 #[must_use]
 pub fn heap_profile(view: View) -> Option<Vec<u8>> {
     if !ENABLED.load(Ordering::Relaxed) {
@@ -281,8 +296,10 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
         with_samples(|samples| (samples.stack_ids.clone(), samples.totals.clone()))?;
     let mut tables = InternTables::default();
     tables.intern("");
-    let mut kind =
-        |kind, unit| messages::ValueType { kind: tables.intern(kind), unit: tables.intern(unit) };
+    let mut kind = |kind, unit| messages::ValueType {
+        kind: tables.intern(kind),
+        unit: tables.intern(unit),
+    };
     let sample_types = vec![
         kind("alloc_objects", "count"),
         kind("alloc_space", "bytes"),
@@ -333,14 +350,26 @@ fn locations(tables: &mut InternTables, frames: &[usize]) -> Vec<u64> {
         // This is the return address. The call is just before it.
         let call = address.saturating_sub(1) as *mut c_void;
         backtrace::resolve(call, |symbol| {
-            let name = symbol.name().map_or_else(String::new, |name| name.to_string());
-            let system_name =
-                symbol.name().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default();
-            is_allocator_frame &=
-                ["heap_profile", "backtrace::", "GlobalAlloc", "__rust_", "__rustc"]
-                    .iter()
-                    .any(|marker| name.contains(marker));
-            let file = symbol.filename().map(|path| path.display().to_string()).unwrap_or_default();
+            let name = symbol
+                .name()
+                .map_or_else(String::new, |name| name.to_string());
+            let system_name = symbol
+                .name()
+                .and_then(|name| name.as_str().map(str::to_owned))
+                .unwrap_or_default();
+            is_allocator_frame &= [
+                "heap_profile",
+                "backtrace::",
+                "GlobalAlloc",
+                "__rust_",
+                "__rustc",
+            ]
+            .iter()
+            .any(|marker| name.contains(marker));
+            let file = symbol
+                .filename()
+                .map(|path| path.display().to_string())
+                .unwrap_or_default();
             let function = tables.function(&name, &system_name, &file);
             lines.push((function, symbol.lineno().map_or(0, i64::from)));
         });
@@ -378,20 +407,26 @@ mod tests {
             })
             .expect("the samples are not in use")
         };
-        // SAFETY: the layout is not empty, and the memory is freed with the layout it was allocated with.
+        // SAFETY: the layout is not empty, and the memory is freed with the layout it was allocated
+        // with.
         unsafe {
             let address = allocator.alloc(layout);
             assert_eq!(live(), 1);
             let profile = heap_profile(View::Live).expect("sampling is enabled");
             let text = String::from_utf8_lossy(&profile).into_owned();
-            for expected in
-                ["inuse_space", "alloc_objects", "an_allocation_is_live_until_it_is_freed"]
-            {
+            for expected in [
+                "inuse_space",
+                "alloc_objects",
+                "an_allocation_is_live_until_it_is_freed",
+            ] {
                 assert!(text.contains(expected), "no {expected} in {text}");
             }
             let new_address = allocator.realloc(address, layout, 1 << 20);
             assert_eq!(live(), 0);
-            allocator.dealloc(new_address, Layout::from_size_align(1 << 20, 8).expect("a layout"));
+            allocator.dealloc(
+                new_address,
+                Layout::from_size_align(1 << 20, 8).expect("a layout"),
+            );
         }
         let totals =
             with_samples(|samples| samples.totals.clone()).expect("the samples are not in use");

@@ -1,5 +1,5 @@
-//! Notifies the init daemon of readiness. etcd's systemd units use `Type=notify`, and systemd kills a service that
-//! never reports ready.
+//! Notifies the init daemon of readiness. etcd's systemd units use `Type=notify`, and systemd kills
+//! a service that never reports ready.
 
 use std::ffi::{OsStr, OsString};
 use std::io;

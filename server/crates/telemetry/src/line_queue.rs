@@ -48,12 +48,20 @@ struct State {
 
 impl State {
     fn bytes_mut(&mut self, is_bulk: bool) -> &mut usize {
-        if is_bulk { &mut self.bulk_bytes } else { &mut self.bytes }
+        if is_bulk {
+            &mut self.bulk_bytes
+        } else {
+            &mut self.bytes
+        }
     }
 
     /// Queues a line, or counts it as dropped and returns false.
     fn push(&mut self, line: String, is_bulk: bool) -> bool {
-        let bytes_max = if is_bulk { BULK_BYTES_MAX } else { QUEUED_BYTES_MAX };
+        let bytes_max = if is_bulk {
+            BULK_BYTES_MAX
+        } else {
+            QUEUED_BYTES_MAX
+        };
         let fits = *self.bytes_mut(is_bulk) < bytes_max;
         if let (false, Some((Item::Dropped(count), _))) = (fits, self.items.back_mut()) {
             *count += 1;
@@ -61,7 +69,14 @@ impl State {
         }
 
         *self.bytes_mut(is_bulk) += if fits { line.len() } else { 0 };
-        self.items.push_back((if fits { Item::Line(line) } else { Item::Dropped(1) }, is_bulk));
+        self.items.push_back((
+            if fits {
+                Item::Line(line)
+            } else {
+                Item::Dropped(1)
+            },
+            is_bulk,
+        ));
         self.queued_count += 1;
         fits
     }
@@ -75,13 +90,15 @@ impl LineQueue {
     pub fn start(mut write: impl FnMut(Item) + Send + 'static) -> io::Result<Self> {
         let queue = Self(Arc::default());
         let shared = Arc::clone(&queue.0);
-        thread::Builder::new().name("log-output".into()).spawn(move || {
-            loop {
-                write(shared.next_item());
-                shared.state.lock().written_count += 1;
-                shared.written.notify_all();
-            }
-        })?;
+        thread::Builder::new()
+            .name("log-output".into())
+            .spawn(move || {
+                loop {
+                    write(shared.next_item());
+                    shared.state.lock().written_count += 1;
+                    shared.written.notify_all();
+                }
+            })?;
         Ok(queue)
     }
 
@@ -116,7 +133,9 @@ impl LineQueue {
     pub fn flush(&self, deadline: Instant) -> bool {
         let mut state = self.0.state.lock();
         let count = state.queued_count;
-        self.0.written.wait_while_until(&mut state, |state| state.written_count < count, deadline);
+        self.0
+            .written
+            .wait_while_until(&mut state, |state| state.written_count < count, deadline);
         state.written_count >= count
     }
 }
@@ -124,7 +143,8 @@ impl LineQueue {
 impl Shared {
     fn next_item(&self) -> Item {
         let mut state = self.state.lock();
-        self.queued.wait_while(&mut state, |state| state.items.is_empty());
+        self.queued
+            .wait_while(&mut state, |state| state.items.is_empty());
         let (item, is_bulk) = state.items.pop_front().expect("the queue is not empty");
         if let Item::Line(line) = &item {
             *state.bytes_mut(is_bulk) -= line.len();
@@ -145,7 +165,9 @@ mod tests {
         let (sender, output) = mpsc::sync_channel(0);
         let queue = LineQueue::start(move |item| sender.send(item).unwrap()).unwrap();
         let line = |number: u64| format!("{number:01000}\n");
-        let accepted: Vec<_> = (0..2000).filter(|number| queue.push(line(*number))).collect();
+        let accepted: Vec<_> = (0..2000)
+            .filter(|number| queue.push(line(*number)))
+            .collect();
         assert!((1000..1100).contains(&accepted.len()), "{}", accepted.len());
         assert!(!queue.flush(Instant::now()));
 

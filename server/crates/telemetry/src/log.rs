@@ -5,13 +5,14 @@
 //! record(), Notice ────────────┴─► Sink ──► one LineQueue and thread per output
 //! ```
 //!
-//! A line is `{"level":"info","ts":"2026-01-02T15:04:05.999999Z","caller":"src/main.rs:7","msg":"…",…}`;
-//! `--log-format=console` has the same content as text. Times are UTC. Failed writes are dropped: a closed pipe must
-//! not stop a member. An output that blocks loses lines too, once its queue is full.
+//! A line is `{"level":"info","ts":"2026-01-02T15:04:05.999999Z","caller":"src/main.rs:7","msg":"…"
+//! ,…}`; `--log-format=console` has the same content as text. Times are UTC. Failed writes are
+//! dropped: a closed pipe must not stop a member. An output that blocks loses lines too, once its
+//! queue is full.
 //!
-//! Events from third-party crates are capped at `warn`, and their `info` events only appear at level `debug`. `error`
-//! is reserved for what an administrator must fix. A third-party event that repeats is written about once a minute,
-//! except at level `debug`.
+//! Events from third-party crates are capped at `warn`, and their `info` events only appear at
+//! level `debug`. `error` is reserved for what an administrator must fix. A third-party event that
+//! repeats is written about once a minute, except at level `debug`.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::HashSet;
@@ -61,7 +62,8 @@ impl Format {
 /// One element of `--log-outputs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogOutput {
-    /// Standard error. Also used for `default` and `systemd/journal`, since systemd forwards stderr to the journal.
+    /// Standard error. Also used for `default` and `systemd/journal`, since systemd forwards stderr
+    /// to the journal.
     Stderr,
     /// The standard output.
     Stdout,
@@ -110,8 +112,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 static SINK: OnceLock<Arc<Sink>> = OnceLock::new();
 
-/// Opens the outputs and routes all of the process's events to them. Only the first call has an effect. Until then,
-/// [`record`] writes JSON to standard error. Call [`flush`] before the process exits.
+/// Opens the outputs and routes all of the process's events to them. Only the first call has an
+/// effect. Until then, [`record`] writes JSON to standard error. Call [`flush`] before the process
+/// exits.
 ///
 /// # Errors
 /// An I/O error, including the path, if a log file cannot be opened. Treat it as fatal.
@@ -119,7 +122,9 @@ pub fn init(options: &LogOptions) -> Result<(), std::io::Error> {
     let sink = Arc::new(Sink::open(options)?);
     if SINK.set(Arc::clone(&sink)).is_ok() {
         // Only fails if a test has already installed a subscriber, which then gets the events.
-        let _ = tracing_subscriber::registry().with(ZapLayer::new(sink)).try_init();
+        let _ = tracing_subscriber::registry()
+            .with(ZapLayer::new(sink))
+            .try_init();
         // The default hook would block if standard error is stalled.
         std::panic::set_hook(Box::new(report_panic));
     }
@@ -135,7 +140,10 @@ pub fn flush() {
 
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
-    let mut text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
+    let mut text = format!(
+        "thread '{}' {panic}\n",
+        thread.name().unwrap_or("<unnamed>")
+    );
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
         text.push_str(&format!("stack backtrace:\n{backtrace}"));
@@ -157,7 +165,8 @@ macro_rules! __log_here {
 }
 pub use __log_here as here;
 
-/// Writes a line whose field names are only known at run time. For fixed field names, use the `tracing` macros.
+/// Writes a line whose field names are only known at run time. For fixed field names, use the
+/// `tracing` macros.
 pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
     match SINK.get() {
         Some(sink) => sink.write(level, caller, message, fields),
@@ -177,13 +186,23 @@ pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)
 
 /// An audit line is always JSON.
 pub(crate) fn format_audit_line(caller: &str, fields: &[(&str, Value)]) -> String {
-    format_line(Format::Json, SystemTime::now(), Level::Info, caller, "audit", fields)
+    format_line(
+        Format::Json,
+        SystemTime::now(),
+        Level::Info,
+        caller,
+        "audit",
+        fields,
+    )
 }
 
 /// Queues a line without waiting. Returns false if an output dropped it.
 pub(crate) fn push_bulk(line: &str) -> bool {
     let outputs = SINK.get().into_iter().flat_map(|sink| &sink.outputs);
-    outputs.filter(|output| !output.push_bulk(line.to_owned())).count() == 0
+    outputs
+        .filter(|output| !output.push_bulk(line.to_owned()))
+        .count()
+        == 0
 }
 
 /// Writes to standard error, ignoring errors such as a closed pipe.
@@ -204,7 +223,14 @@ impl Output {
                 Item::Dropped(count) => {
                     let message = "dropped log lines because this output was blocked";
                     let fields = [("count", count.into())];
-                    format_line(format, SystemTime::now(), Level::Warn, here!(), message, &fields)
+                    format_line(
+                        format,
+                        SystemTime::now(),
+                        Level::Warn,
+                        here!(),
+                        message,
+                        &fields,
+                    )
                 }
             };
             // A single write keeps lines from interleaving, even in a file shared by two processes.
@@ -244,15 +270,31 @@ impl Sink {
                 file?.start(options.format)
             }
         };
-        let outputs = options.outputs.iter().map(start_output).collect::<Result<_, _>>()?;
-        Ok(Self { threshold: options.threshold, format: options.format, outputs, stderr })
+        let outputs = options
+            .outputs
+            .iter()
+            .map(start_output)
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            threshold: options.threshold,
+            format: options.format,
+            outputs,
+            stderr,
+        })
     }
 
     fn write(&self, level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
         if level < self.threshold {
             return;
         }
-        let line = format_line(self.format, SystemTime::now(), level, caller, message, fields);
+        let line = format_line(
+            self.format,
+            SystemTime::now(),
+            level,
+            caller,
+            message,
+            fields,
+        );
         for output in &self.outputs {
             if !output.push(line.clone()) {
                 METRICS.log_lines_dropped.inc();
@@ -271,7 +313,11 @@ impl Sink {
 fn open_file(path: &Path, rotation: Option<&RotationOptions>) -> Result<Output, std::io::Error> {
     match rotation {
         Some(options) => RotatingFile::open(path, options.clone()).map(Output::Rotating),
-        None => OpenOptions::new().create(true).append(true).open(path).map(Output::File),
+        None => OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(path)
+            .map(Output::File),
     }
 }
 
@@ -284,7 +330,9 @@ fn format_line(
     fields: &[(&str, Value)],
 ) -> String {
     let (time, level, caller) = (timestamp(now), level.as_str(), short_caller(caller));
-    let fields = fields.iter().map(|(name, value)| (Value::from(*name), value));
+    let fields = fields
+        .iter()
+        .map(|(name, value)| (Value::from(*name), value));
     match format {
         Format::Json => {
             let (caller, message) = (Value::from(caller), Value::from(message));
@@ -295,7 +343,9 @@ fn format_line(
         }
         Format::Console => {
             let mut line = format!("{time}\t{level}\t{caller}\t{message}");
-            let fields: Vec<_> = fields.map(|(name, value)| format!("{name}: {value}")).collect();
+            let fields: Vec<_> = fields
+                .map(|(name, value)| format!("{name}: {value}"))
+                .collect();
             if !fields.is_empty() {
                 line.push_str(&format!("\t{{{}}}", fields.join(", ")));
             }
@@ -308,14 +358,16 @@ fn format_line(
 fn short_caller(caller: &str) -> &str {
     let mut slashes = caller.rmatch_indices('/');
     slashes.next();
-    slashes.next().map_or(caller, |(slash, _)| &caller[slash + 1..])
+    slashes
+        .next()
+        .map_or(caller, |(slash, _)| &caller[slash + 1..])
 }
 
 /// The target prefix of our own crates.
 const OWN_TARGET_PREFIX: &str = "metastore";
 
-/// The third-party events written in the current interval. openraft repeats a warning for each unreachable peer in
-/// every election.
+/// The third-party events written in the current interval. openraft repeats a warning for each
+/// unreachable peer in every election.
 struct RecentEvents {
     since: Instant,
     events: HashSet<String>,
@@ -342,8 +394,14 @@ struct ZapLayer {
 
 impl ZapLayer {
     fn new(sink: Arc<Sink>) -> Self {
-        let recent = RecentEvents { since: Instant::now(), events: HashSet::new() };
-        Self { sink, recent: Mutex::new(recent) }
+        let recent = RecentEvents {
+            since: Instant::now(),
+            events: HashSet::new(),
+        };
+        Self {
+            sink,
+            recent: Mutex::new(recent),
+        }
     }
 
     /// The level at which an event is written.
@@ -381,7 +439,11 @@ impl ZapLayer {
 impl<S: Subscriber> Layer<S> for ZapLayer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         // The threshold never changes, so the decision can be cached per call site.
-        if self.is_enabled(metadata) { Interest::always() } else { Interest::never() }
+        if self.is_enabled(metadata) {
+            Interest::always()
+        } else {
+            Interest::never()
+        }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
@@ -404,7 +466,12 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
             metadata.file().unwrap_or(metadata.target()),
             metadata.line().unwrap_or(0)
         );
-        self.sink.write(Self::level(metadata), &caller, &fields.message, &fields.fields);
+        self.sink.write(
+            Self::level(metadata),
+            &caller,
+            &fields.message,
+            &fields.fields,
+        );
     }
 }
 
@@ -510,7 +577,10 @@ mod tests {
     #[test]
     fn a_repeated_event_is_written_once_per_interval() {
         let since = Instant::now();
-        let mut recent = RecentEvents { since, events: HashSet::new() };
+        let mut recent = RecentEvents {
+            since,
+            events: HashSet::new(),
+        };
         let written =
             [("a", 0), ("b", 1), ("a", 59), ("a", 60), ("a", 61)].map(|(event, seconds)| {
                 recent.insert(event.into(), since + Duration::from_secs(seconds))
@@ -531,14 +601,24 @@ mod tests {
         let sink = Arc::new(Sink::open(&options).expect("the file can be opened"));
         let layer = ZapLayer::new(Arc::clone(&sink));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
-            tracing::info!("member-id" = "8e9e05c52164694d", count = 3_u64, ok = true, "a line");
+            tracing::info!(
+                "member-id" = "8e9e05c52164694d",
+                count = 3_u64,
+                ok = true,
+                "a line"
+            );
             tracing::debug!("not written");
             for _ in 0..3 {
                 tracing::error!(target: "other_crate", "capped");
             }
             tracing::info!(target: "other_crate", "not written");
         });
-        sink.write(Level::Error, here!(), "by hand", &[("any-name", Value::from(1.5))]);
+        sink.write(
+            Level::Error,
+            here!(),
+            "by hand",
+            &[("any-name", Value::from(1.5))],
+        );
         assert!(sink.outputs[0].flush(Instant::now() + Duration::from_secs(60)));
         let text = std::fs::read_to_string(&path).expect("the log exists");
         let lines: Vec<Value> = text
@@ -550,7 +630,10 @@ mod tests {
         assert_eq!(lines[0]["member-id"], "8e9e05c52164694d");
         assert_eq!(lines[0]["count"], 3);
         assert_eq!(lines[0]["ok"], true);
-        assert_eq!(lines[1]["level"], "warn", "events of other crates are capped");
+        assert_eq!(
+            lines[1]["level"], "warn",
+            "events of other crates are capped"
+        );
         assert_eq!(lines[2]["level"], "error");
         assert_eq!(lines[2]["any-name"], 1.5);
     }

@@ -1,7 +1,8 @@
 //! Log file rotation: `--enable-log-rotation`.
 //!
-//! File names, limits and the meaning of a zero limit match lumberjack, which etcd uses: backups are `name-<time>.log`
-//! next to `name.log`, and the oldest are removed first. Times in names are UTC.
+//! File names, limits and the meaning of a zero limit match lumberjack, which etcd uses: backups
+//! are `name-<time>.log` next to `name.log`, and the oldest are removed first. Times in names are
+//! UTC.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -58,7 +59,8 @@ impl RotationOptions {
     /// Parses the option.
     ///
     /// # Errors
-    /// [`RotationError::Malformed`] for bad JSON, or [`RotationError::Invalid`] for a wrong type. Fix the option.
+    /// [`RotationError::Malformed`] for bad JSON, or [`RotationError::Invalid`] for a wrong type.
+    /// Fix the option.
     pub fn parse(text: &str) -> Result<Self, RotationError> {
         serde_json::from_str(text).map_err(|error| match error.classify() {
             serde_json::error::Category::Data => RotationError::Invalid(error),
@@ -114,7 +116,8 @@ impl RotatingFile {
                 _ => {}
             }
             let previous = std::mem::replace(&mut *current, ActiveFile::open(path)?);
-            // Preserve the file mode (best effort), since the umask is tightened after the log is first opened.
+            // Preserve the file mode (best effort), since the umask is tightened after the log is
+            // first opened.
             let _ = previous
                 .file
                 .metadata()
@@ -146,7 +149,8 @@ impl LogFiles {
     fn backup_path(&self, now: SystemTime) -> PathBuf {
         let (stem, extension) = self.name_parts();
         let time = timestamp(now)[..TIMESTAMP_PATTERN.len()].replace(':', "-");
-        self.path.with_file_name(format!("{stem}-{time}{extension}"))
+        self.path
+            .with_file_name(format!("{stem}-{time}{extension}"))
     }
 
     /// Lists the backups, newest first.
@@ -182,12 +186,13 @@ impl LogFiles {
         }
         let files = Arc::clone(self);
         // If the thread cannot start, the files stay until the next rotation.
-        let _ =
-            thread::Builder::new().name("log-clean-up".to_owned()).spawn(move || files.clean_up());
+        let _ = thread::Builder::new()
+            .name("log-clean-up".to_owned())
+            .spawn(move || files.clean_up());
     }
 
-    /// Removes and compresses backups. Failures are retried at the next rotation: a full log directory must not stop a
-    /// member.
+    /// Removes and compresses backups. Failures are retried at the next rotation: a full log
+    /// directory must not stop a member.
     fn clean_up(&self) {
         let _guard = self.cleanup_lock.lock();
         let days = u32::try_from(self.options.max_age_days).unwrap_or(u32::MAX);
@@ -256,7 +261,9 @@ mod tests {
         let backups = file.files.backups();
         assert_eq!(backups.len(), 2, "{backups:?}");
         assert!(
-            backups.iter().all(|path| path.to_string_lossy().ends_with(".log.gz")),
+            backups
+                .iter()
+                .all(|path| path.to_string_lossy().ends_with(".log.gz")),
             "{backups:?}"
         );
         let current = fs::metadata(&path).expect("the log exists").len();
@@ -265,7 +272,11 @@ mod tests {
         file.write(&line).expect("a deleted file is recreated");
         drop(file);
         let reopened = RotatingFile::open(&path, RotationOptions::default()).expect("reopen");
-        assert_eq!(reopened.current.lock().bytes, current, "reopening does not truncate");
+        assert_eq!(
+            reopened.current.lock().bytes,
+            current,
+            "reopening does not truncate"
+        );
     }
 
     #[test]
@@ -280,8 +291,16 @@ mod tests {
             })
         );
         let wrong_type = RotationOptions::parse(r#"{"maxsize": true}"#).expect_err("wrong type");
-        assert!(wrong_type.to_string().starts_with("invalid log rotation config"), "{wrong_type}");
+        assert!(
+            wrong_type
+                .to_string()
+                .starts_with("invalid log rotation config"),
+            "{wrong_type}"
+        );
         let malformed = RotationOptions::parse("{\"maxsize\"").expect_err("invalid JSON");
-        assert!(malformed.to_string().starts_with("improperly formatted"), "{malformed}");
+        assert!(
+            malformed.to_string().starts_with("improperly formatted"),
+            "{malformed}"
+        );
     }
 }

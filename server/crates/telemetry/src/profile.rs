@@ -25,7 +25,8 @@ pub enum ProfileError {
 /// Samples for `duration` and returns an encoded `perftools.profiles.Profile`.
 ///
 /// # Errors
-/// [`ProfileError::Start`] if another profile is in progress (retry later), or [`ProfileError::Report`].
+/// [`ProfileError::Start`] if another profile is in progress (retry later), or
+/// [`ProfileError::Report`].
 pub async fn cpu_profile(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     let guard = ProfilerGuardBuilder::default()
         .frequency(FREQUENCY_HZ)
@@ -34,14 +35,20 @@ pub async fn cpu_profile(duration: Duration) -> Result<Vec<u8>, ProfileError> {
         .map_err(ProfileError::Start)?;
     tokio::time::sleep(duration).await;
     // Symbolization is slow.
-    let symbolize = move || guard.report().build().map(|report| encode(&report, duration));
+    let symbolize = move || {
+        guard
+            .report()
+            .build()
+            .map(|report| encode(&report, duration))
+    };
     let encoded = tokio::task::spawn_blocking(symbolize).await;
     let encoded = encoded.map_err(|error| ProfileError::Report(error.into()))?;
     encoded.map_err(|error| ProfileError::Report(error.into()))
 }
 
-/// The subset of `perftools.profiles` that is needed here. The codecs of the `pprof` crate would add a second protobuf
-/// library and code generator to the build, and its encoder keeps only one line number per function.
+/// The subset of `perftools.profiles` that is needed here. The codecs of the `pprof` crate would
+/// add a second protobuf library and code generator to the build, and its encoder keeps only one
+/// line number per function.
 pub(super) mod messages {
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct Profile {
@@ -153,7 +160,12 @@ impl InternTables {
         let next_id = self.function_list.len() as u64 + 1;
         let id = *self.functions.entry((system_name, file)).or_insert(next_id);
         if id == next_id {
-            self.function_list.push(messages::Function { id, name, system_name, file });
+            self.function_list.push(messages::Function {
+                id,
+                name,
+                system_name,
+                file,
+            });
         }
         id
     }
@@ -173,8 +185,13 @@ impl InternTables {
         let next_id = self.location_list.len() as u64 + 1;
         let id = *self.locations.entry(lines.clone()).or_insert(next_id);
         if id == next_id {
-            let lines = lines.into_iter().map(|(function, line)| messages::Line { function, line });
-            self.location_list.push(messages::Location { id, lines: lines.collect() });
+            let lines = lines
+                .into_iter()
+                .map(|(function, line)| messages::Line { function, line });
+            self.location_list.push(messages::Location {
+                id,
+                lines: lines.collect(),
+            });
         }
         id
     }
@@ -196,10 +213,14 @@ impl InternTables {
 fn encode(report: &Report, duration: Duration) -> Vec<u8> {
     let mut tables = InternTables::default();
     tables.intern("");
-    let count_type =
-        messages::ValueType { kind: tables.intern("samples"), unit: tables.intern("count") };
-    let time_type =
-        messages::ValueType { kind: tables.intern("cpu"), unit: tables.intern("nanoseconds") };
+    let count_type = messages::ValueType {
+        kind: tables.intern("samples"),
+        unit: tables.intern("count"),
+    };
+    let time_type = messages::ValueType {
+        kind: tables.intern("cpu"),
+        unit: tables.intern("nanoseconds"),
+    };
     let thread = tables.intern("thread");
     let period = 1_000_000_000 / i64::from(FREQUENCY_HZ);
     let samples = report
@@ -207,8 +228,11 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
         .iter()
         .map(|(frames, count)| {
             let count = i64::try_from(*count).unwrap_or(i64::MAX);
-            let locations =
-                frames.frames.iter().map(|frame| tables.frame_location(frame)).collect();
+            let locations = frames
+                .frames
+                .iter()
+                .map(|frame| tables.frame_location(frame))
+                .collect();
             let text = tables.intern(&frames.thread_name_or_id());
             let labels = vec![messages::Label { key: thread, text }];
             messages::Sample {

@@ -11,11 +11,12 @@ use serde::Serialize;
 use crate::level::Level;
 
 const BUCKETS: usize = 40;
-/// Upper bound of the first bucket. Each bound is √2 times the previous one, so the last bucket starts at 26 s.
+/// Upper bound of the first bucket. Each bound is √2 times the previous one, so the last bucket
+/// starts at 26 s.
 const FIRST_BOUND_SECONDS: f64 = 50e-6;
 
-/// A histogram of the durations recorded since the last [`Latencies::take`], with buckets narrow enough to estimate a
-/// median.
+/// A histogram of the durations recorded since the last [`Latencies::take`], with buckets narrow
+/// enough to estimate a median.
 #[derive(Debug)]
 pub struct Latencies([AtomicU64; BUCKETS]);
 
@@ -36,7 +37,11 @@ impl Latencies {
 
     /// Returns the bucket counts and resets them.
     pub fn take(&self) -> LatencySnapshot {
-        LatencySnapshot(self.0.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
+        LatencySnapshot(
+            self.0
+                .each_ref()
+                .map(|count| count.swap(0, Ordering::Relaxed)),
+        )
     }
 }
 
@@ -87,7 +92,10 @@ static EVENTS: Mutex<VecDeque<Event>> = Mutex::new(VecDeque::new());
 
 /// The current time in seconds since the Unix epoch.
 pub fn now() -> f64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs_f64()
 }
 
 /// Records an event. This does not log it: the caller should do that too.
@@ -96,13 +104,21 @@ pub fn event(level: Level, text: String) {
     if events.len() == EVENTS_MAX {
         events.pop_front();
     }
-    events.push_back(Event { time: now(), level: level.as_str(), text });
+    events.push_back(Event {
+        time: now(),
+        level: level.as_str(),
+        text,
+    });
 }
 
 /// Returns the events after this time.
 pub fn events_since(time: f64) -> Vec<Event> {
     let events = EVENTS.lock();
-    events.iter().filter(|event| event.time > time).cloned().collect()
+    events
+        .iter()
+        .filter(|event| event.time > time)
+        .cloned()
+        .collect()
 }
 
 #[cfg(test)]
@@ -119,7 +135,9 @@ mod tests {
         let distribution = latencies.take();
         assert_eq!(distribution.count(), 1000);
         for (fraction, expected) in [(0.5, 5e-3), (0.99, 9.9e-3)] {
-            let actual = distribution.quantile(fraction).expect("there are durations");
+            let actual = distribution
+                .quantile(fraction)
+                .expect("there are durations");
             let ratio = actual / expected;
             assert!((0.75..1.42).contains(&ratio), "{fraction}: {actual}");
         }

@@ -1,7 +1,7 @@
 //! OpenTelemetry request tracing: `--enable-distributed-tracing`.
 //!
-//! Each RPC has a span that follows OpenTelemetry's gRPC conventions, and a child span that has etcd's name and
-//! attributes. While tracing is disabled, the cost is one atomic load.
+//! Each RPC has a span that follows OpenTelemetry's gRPC conventions, and a child span that has
+//! etcd's name and attributes. While tracing is disabled, the cost is one atomic load.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -45,8 +45,8 @@ struct State {
     propagator: TraceContextPropagator,
 }
 
-/// Starts exporting traces. Call it once, on the runtime that should own the collector connection. Traces are dropped
-/// while the collector is unreachable.
+/// Starts exporting traces. Call it once, on the runtime that should own the collector connection.
+/// Traces are dropped while the collector is unreachable.
 ///
 /// # Errors
 /// [`ExporterBuildError`] if the address is invalid. Fix the option.
@@ -108,13 +108,17 @@ impl Extractor for Headers<'_> {
 pub struct CallSpan(Context);
 
 impl CallSpan {
-    /// Starts a call's span, continuing any trace context in `headers`. Returns `None` while tracing is disabled.
+    /// Starts a call's span, continuing any trace context in `headers`. Returns `None` while
+    /// tracing is disabled.
     pub fn start(path: &'static str, headers: &HeaderMap) -> Option<Self> {
         let state = STATE.get()?;
         let parent = state.propagator.extract(&Headers(headers));
         let name = path.trim_start_matches('/');
-        let builder =
-            state.tracer.span_builder(name).with_kind(SpanKind::Server).with_attributes([
+        let builder = state
+            .tracer
+            .span_builder(name)
+            .with_kind(SpanKind::Server)
+            .with_attributes([
                 KeyValue::new("rpc.method", name),
                 KeyValue::new("rpc.system.name", "grpc"),
             ]);
@@ -130,7 +134,10 @@ impl CallSpan {
     /// Ends the span.
     pub fn end(&self, code: Code) {
         let span = self.0.span();
-        span.set_attribute(KeyValue::new("rpc.response.status_code", canonical_name(code)));
+        span.set_attribute(KeyValue::new(
+            "rpc.response.status_code",
+            canonical_name(code),
+        ));
         // All other codes are the client's fault.
         if matches!(
             code,
@@ -156,7 +163,10 @@ pub async fn in_span<F: Future>(
     let Some(state) = STATE.get() else {
         return future.await;
     };
-    let builder = state.tracer.span_builder(name).with_attributes(attributes());
+    let builder = state
+        .tracer
+        .span_builder(name)
+        .with_attributes(attributes());
     let span = state.tracer.build(builder);
     if !span.is_recording() {
         return future.await;

@@ -52,13 +52,18 @@ pub fn wrap_keys(
 ) -> (Option<EncodingKey>, DecodingKey) {
     let bits = &public.bits;
     match algorithm.family() {
-        AlgorithmFamily::Ec => {
-            (private_pem.map(EncodingKey::from_ec_der), DecodingKey::from_ec_der(bits))
-        }
-        AlgorithmFamily::Ed => {
-            (private_pem.map(EncodingKey::from_ed_der), DecodingKey::from_ed_der(bits))
-        }
-        _ => (private_pem.map(EncodingKey::from_rsa_der), DecodingKey::from_rsa_der(bits)),
+        AlgorithmFamily::Ec => (
+            private_pem.map(EncodingKey::from_ec_der),
+            DecodingKey::from_ec_der(bits),
+        ),
+        AlgorithmFamily::Ed => (
+            private_pem.map(EncodingKey::from_ed_der),
+            DecodingKey::from_ed_der(bits),
+        ),
+        _ => (
+            private_pem.map(EncodingKey::from_rsa_der),
+            DecodingKey::from_rsa_der(bits),
+        ),
     }
 }
 
@@ -82,7 +87,11 @@ impl Key {
         }
 
         let (scheme, _) = scheme(self.0)?;
-        let signature = signing_key(&self.1).ok()?.choose_scheme(&[scheme])?.sign(message).ok()?;
+        let signature = signing_key(&self.1)
+            .ok()?
+            .choose_scheme(&[scheme])?
+            .sign(message)
+            .ok()?;
         match self.0 {
             Algorithm::ES256 => concatenate_scalars(&signature, 32),
             Algorithm::ES384 => concatenate_scalars(&signature, 48),
@@ -100,7 +109,10 @@ impl Key {
             Algorithm::ES256 => ecdsa(&ECDSA_P256_SHA256_FIXED).is_ok(),
             Algorithm::ES384 => ecdsa(&ECDSA_P384_SHA384_FIXED).is_ok(),
             algorithm => scheme(algorithm).is_some_and(|(scheme, key_type)| {
-                let key = PublicKey { algorithm: key_type.to_vec(), bits: self.1.clone() };
+                let key = PublicKey {
+                    algorithm: key_type.to_vec(),
+                    bits: self.1.clone(),
+                };
                 key.verify_signature(scheme, message, signature)
             }),
         }
@@ -129,7 +141,9 @@ impl Signer<Vec<u8>> for Key {
 
 impl Verifier<Vec<u8>> for Key {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
-        self.is_valid(message, signature).then_some(()).ok_or_else(Error::new)
+        self.is_valid(message, signature)
+            .then_some(())
+            .ok_or_else(Error::new)
     }
 }
 

@@ -67,7 +67,10 @@ fn read_keys(
     let public_file = read_key(options, "pub-key")?;
     let Some((scheme, key_type)) = backend::scheme(algorithm) else {
         let secret = private_file.unwrap_or_default();
-        return match (EncodingKey::from_secret(&secret), DecodingKey::from_secret(&secret)) {
+        return match (
+            EncodingKey::from_secret(&secret),
+            DecodingKey::from_secret(&secret),
+        ) {
             (Ok(private), Ok(public)) => Ok((Some(private), public)),
             _ => Err(missing_key("set priv-key to the HMAC secret file")),
         };
@@ -77,29 +80,50 @@ fn read_keys(
         |name: &str, error: &str| TokenOptionsError::invalid(format!("{name}: {error}"));
     let private = private_file.as_deref().map(signing_key).transpose();
     let private = private.map_err(|error| invalid_key("priv-key", &error.to_string()))?;
-    let derived =
-        private.as_ref().and_then(|key| PublicKey::from_der(key.public_key()?.as_ref()).ok());
-    let configured = public_file.map(|file| PublicKey::from_pem(&file)).transpose();
+    let derived = private
+        .as_ref()
+        .and_then(|key| PublicKey::from_der(key.public_key()?.as_ref()).ok());
+    let configured = public_file
+        .map(|file| PublicKey::from_pem(&file))
+        .transpose();
     let configured = configured.map_err(|error| invalid_key("pub-key", &error.to_string()))?;
 
     for (name, key) in [("priv-key", &derived), ("pub-key", &configured)] {
-        if key.as_ref().is_some_and(|key| key.algorithm != key_type.as_ref()) {
-            return Err(invalid_key(name, "the sign-method needs a different key type"));
+        if key
+            .as_ref()
+            .is_some_and(|key| key.algorithm != key_type.as_ref())
+        {
+            return Err(invalid_key(
+                name,
+                "the sign-method needs a different key type",
+            ));
         }
     }
     let public = match (derived, configured) {
         (Some(derived), Some(configured)) if derived != configured => {
-            return Err(TokenOptionsError::new("auth: public and private keys don't match", ""));
+            return Err(TokenOptionsError::new(
+                "auth: public and private keys don't match",
+                "",
+            ));
         }
         (Some(key), _) | (None, Some(key)) => key,
         (None, None) => {
-            return Err(missing_key("set priv-key, or set pub-key to only verify tokens"));
+            return Err(missing_key(
+                "set priv-key, or set pub-key to only verify tokens",
+            ));
         }
     };
     if private.is_some_and(|key| key.choose_scheme(&[scheme]).is_none()) {
-        return Err(invalid_key("priv-key", "the key is too short for the sign-method"));
+        return Err(invalid_key(
+            "priv-key",
+            "the key is too short for the sign-method",
+        ));
     }
-    Ok(backend::wrap_keys(algorithm, private_file.as_deref(), &public))
+    Ok(backend::wrap_keys(
+        algorithm,
+        private_file.as_deref(),
+        &public,
+    ))
 }
 
 /// etcd's rules: `exp` and `nbf` are optional and exact, and other standard claims are ignored.
@@ -118,7 +142,8 @@ impl JwtProvider {
     /// Creates the provider for `--auth-token jwt,…` and reads its key files.
     ///
     /// # Errors
-    /// [`TokenOptionsError`] if an option is invalid, or a key is missing, unreadable or unsuitable. Fatal.
+    /// [`TokenOptionsError`] if an option is invalid, or a key is missing, unreadable or
+    /// unsuitable. Fatal.
     pub fn from_options(options: &BTreeMap<&str, &str>) -> Result<Self, TokenOptionsError> {
         let ttl = match options.get("ttl").filter(|ttl| !ttl.is_empty()) {
             // With a negative TTL, tokens expire immediately.
@@ -129,8 +154,11 @@ impl JwtProvider {
                 })?,
             None => DEFAULT_TTL,
         };
-        let unknown: Vec<&str> =
-            options.keys().copied().filter(|name| !KNOWN_OPTIONS.contains(name)).collect();
+        let unknown: Vec<&str> = options
+            .keys()
+            .copied()
+            .filter(|name| !KNOWN_OPTIONS.contains(name))
+            .collect();
         if !unknown.is_empty() {
             tracing::warn!(keys = ?unknown, "unknown JWT options");
         }
@@ -146,14 +174,26 @@ impl JwtProvider {
 
         backend::install();
         let (header, validation) = (Header::new(algorithm), validation(algorithm));
-        Ok(Self { header, validation, private, public, ttl })
+        Ok(Self {
+            header,
+            validation,
+            private,
+            public,
+            ttl,
+        })
     }
 
     /// Issues a token for a user at an auth revision. Returns `None` without a private key.
     pub fn sign(&self, username: &str, revision: u64) -> Option<String> {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_epoch = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let exp = since_epoch.saturating_add(self.ttl).as_secs();
-        self.sign_claims(&IssuedClaims { exp, revision, username })
+        self.sign_claims(&IssuedClaims {
+            exp,
+            revision,
+            username,
+        })
     }
 
     fn sign_claims(&self, claims: &impl Serialize) -> Option<String> {
@@ -174,13 +214,20 @@ impl JwtProvider {
         });
         let Claims { username, revision } = token.ok()?.claims;
         // etcd truncates the fraction, too.
-        Some(Identity { username: username.into(), revision: revision as u64 })
+        Some(Identity {
+            username: username.into(),
+            revision: revision as u64,
+        })
     }
 }
 
 /// A hash prefix that identifies a token in logs without revealing it.
 pub fn fingerprint(token: &[u8]) -> String {
-    Sha256::digest(token).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    Sha256::digest(token)
+        .iter()
+        .take(6)
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 #[cfg(test)]
@@ -218,14 +265,18 @@ mod tests {
         write_keys(
             "rsa-1024",
             &short.to_pkcs1_pem(line_ending).unwrap(),
-            &short.to_public_key().to_public_key_pem(line_ending).unwrap(),
+            &short
+                .to_public_key()
+                .to_public_key_pem(line_ending)
+                .unwrap(),
         );
         let p256 = p256::SecretKey::generate();
         let public = p256.public_key().to_public_key_pem(line_ending).unwrap();
         write_keys("p256", &p256.to_sec1_pem(line_ending).unwrap(), &public);
-        for (kind, algorithm) in
-            [("p384", &rcgen::PKCS_ECDSA_P384_SHA384), ("ed", &rcgen::PKCS_ED25519)]
-        {
+        for (kind, algorithm) in [
+            ("p384", &rcgen::PKCS_ECDSA_P384_SHA384),
+            ("ed", &rcgen::PKCS_ED25519),
+        ] {
             let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
             write_keys(kind, &key.serialize_pem(), &key.public_key_pem());
         }
@@ -267,7 +318,10 @@ mod tests {
             let public = file(&format!("own-{kind}.pub"));
             let issuer = provider(&[("sign-method", method), ("priv-key", &private)]).unwrap();
             let token = issuer.sign("alice", 7).unwrap();
-            let alice = Identity { username: "alice".into(), revision: 7 };
+            let alice = Identity {
+                username: "alice".into(),
+                revision: 7,
+            };
             assert_eq!(issuer.verify(&token), Some(alice.clone()), "{method}");
             let truncated = &token[..token.len() - 8];
             assert_eq!(issuer.verify(truncated), None, "{method}");
@@ -281,10 +335,17 @@ mod tests {
             let verifier = provider(&[("sign-method", method), ("pub-key", &public)]).unwrap();
             assert_eq!(verifier.verify(&token), Some(alice.clone()), "{method}");
             assert_eq!(verifier.sign("alice", 7), None, "{method}");
-            let both = [("sign-method", method), ("priv-key", &private), ("pub-key", &public)];
+            let both = [
+                ("sign-method", method),
+                ("priv-key", &private),
+                ("pub-key", &public),
+            ];
             assert!(provider(&both).is_ok(), "{method}");
-            let mismatched =
-                [("sign-method", method), ("priv-key", &foreign), ("pub-key", &public)];
+            let mismatched = [
+                ("sign-method", method),
+                ("priv-key", &foreign),
+                ("pub-key", &public),
+            ];
             assert_eq!(
                 provider(&mismatched).err().as_deref(),
                 Some("--auth-token: auth: public and private keys don't match"),
@@ -296,7 +357,10 @@ mod tests {
         assert!(provider(&[("sign-method", "ES256"), ("priv-key", &key)]).is_err());
         for method in ["RS256", "ES256", "EdDSA", "HS256"] {
             let error = provider(&[("sign-method", method)]).err().unwrap();
-            assert!(error.starts_with("--auth-token: auth: missing key data"), "{error}");
+            assert!(
+                error.starts_with("--auth-token: auth: missing key data"),
+                "{error}"
+            );
         }
     }
 
@@ -304,9 +368,10 @@ mod tests {
     fn the_public_key_may_be_a_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-        for (method, kind) in
-            [("ES256", &rcgen::PKCS_ECDSA_P256_SHA256), ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384)]
-        {
+        for (method, kind) in [
+            ("ES256", &rcgen::PKCS_ECDSA_P256_SHA256),
+            ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384),
+        ] {
             let key = rcgen::KeyPair::generate_for(kind).unwrap();
             let certificate = rcgen::CertificateParams::new(vec!["tokens".to_owned()])
                 .unwrap()
@@ -334,7 +399,10 @@ mod tests {
         std::fs::write(&key, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
         let key = key.to_str().unwrap();
         let provider = provider(&[("sign-method", "ES256"), ("priv-key", key)]).unwrap();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         for (times, is_valid) in [
             (json!({}), true),
             (json!({"exp": now + 60, "nbf": now - 60}), true),
@@ -353,7 +421,11 @@ mod tests {
             let mut tampered = token.into_bytes();
             let index = tampered.len() / 3;
             tampered[index] = if tampered[index] == b'a' { b'b' } else { b'a' };
-            assert!(provider.verify(std::str::from_utf8(&tampered).unwrap()).is_none());
+            assert!(
+                provider
+                    .verify(std::str::from_utf8(&tampered).unwrap())
+                    .is_none()
+            );
         }
         // The header is {"alg":"none"}, and the claims are {"username":"a","revision":1}.
         let unsigned = "eyJhbGciOiJub25lIn0.eyJ1c2VybmFtZSI6ImEiLCJyZXZpc2lvbiI6MX0.";
@@ -363,7 +435,10 @@ mod tests {
     #[test]
     fn es512_is_rejected_with_the_alternatives() {
         let error = provider(&[("sign-method", "ES512")]).err().unwrap();
-        assert!(error.contains("ES512 is not supported") && error.contains("ES384"), "{error}");
+        assert!(
+            error.contains("ES512 is not supported") && error.contains("ES384"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -376,11 +451,24 @@ mod tests {
             provider(&[("sign-method", method), ("priv-key", secret), ("ttl", ttl)]).unwrap()
         };
         let provider = provider_with("HS256", "1h");
-        assert!(provider.verify(&provider_with("HS384", "1h").sign("a", 1).unwrap()).is_none());
-        assert!(provider.verify(&provider_with("HS256", "-2s").sign("a", 1).unwrap()).is_none());
+        assert!(
+            provider
+                .verify(&provider_with("HS384", "1h").sign("a", 1).unwrap())
+                .is_none()
+        );
+        assert!(
+            provider
+                .verify(&provider_with("HS256", "-2s").sign("a", 1).unwrap())
+                .is_none()
+        );
         let sign = |claims| provider.sign_claims(&claims).unwrap();
         let good = serde_json::json!({"username": "a", "revision": 3});
-        assert_eq!(provider.verify(&sign(good)).map(|identity| identity.revision), Some(3));
+        assert_eq!(
+            provider
+                .verify(&sign(good))
+                .map(|identity| identity.revision),
+            Some(3)
+        );
         for bad in [
             serde_json::json!({"username": "a"}),
             serde_json::json!({"revision": 3}),

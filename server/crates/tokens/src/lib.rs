@@ -36,7 +36,11 @@ pub struct TokenOptionsError {
 impl std::fmt::Display for TokenOptionsError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "--auth-token: {}", self.text)?;
-        if self.detail.is_empty() { Ok(()) } else { write!(formatter, ": {}", self.detail) }
+        if self.detail.is_empty() {
+            Ok(())
+        } else {
+            write!(formatter, ": {}", self.detail)
+        }
     }
 }
 
@@ -44,7 +48,10 @@ impl std::error::Error for TokenOptionsError {}
 
 impl TokenOptionsError {
     fn new(text: &'static str, detail: impl Into<String>) -> Self {
-        Self { text, detail: detail.into() }
+        Self {
+            text,
+            detail: detail.into(),
+        }
     }
 
     fn invalid(detail: impl Into<String>) -> Self {
@@ -70,11 +77,12 @@ fn parse_option(option: &str) -> Result<(&str, BTreeMap<&str, &str>), TokenOptio
 }
 
 impl TokenProvider {
-    /// Creates the provider for `--auth-token` and reads its key files. `ttl` is `--auth-token-ttl`, which applies to
-    /// simple tokens; zero means 300 s.
+    /// Creates the provider for `--auth-token` and reads its key files. `ttl` is
+    /// `--auth-token-ttl`, which applies to simple tokens; zero means 300 s.
     ///
     /// # Errors
-    /// [`TokenOptionsError`] if an option is invalid, or a key is missing, unreadable or unsuitable. Fatal.
+    /// [`TokenOptionsError`] if an option is invalid, or a key is missing, unreadable or
+    /// unsuitable. Fatal.
     pub fn from_options(option: &str, ttl: Duration) -> Result<Self, TokenOptionsError> {
         let (kind, options) = parse_option(option)?;
         match kind {
@@ -113,7 +121,10 @@ mod tests {
             "jwt,sign-method=HS256,priv-key=/does/not/exist",
         ] {
             let error = TokenProvider::from_options(bad, ttl).err().expect(bad);
-            assert!(error.to_string().starts_with("--auth-token: auth: "), "{error}");
+            assert!(
+                error.to_string().starts_with("--auth-token: auth: "),
+                "{error}"
+            );
         }
     }
 }

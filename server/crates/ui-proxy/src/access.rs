@@ -93,7 +93,10 @@ pub fn check(secret: &Secret, request: &Parts) -> Result<(Route, Uri), Failure> 
 
     match Route::find(&request.method, uri.path()) {
         Some(route) => Ok((route, uri)),
-        None => Err(Failure::new(StatusCode::NOT_FOUND, "This proxy serves only the web UI.")),
+        None => Err(Failure::new(
+            StatusCode::NOT_FOUND,
+            "This proxy serves only the web UI.",
+        )),
     }
 }
 

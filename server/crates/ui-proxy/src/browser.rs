@@ -23,8 +23,14 @@ pub fn open(url: &str) -> io::Result<NamedTempFile> {
         return Err(io::Error::other("there is no desktop"));
     };
 
-    let mut file = tempfile::Builder::new().prefix("metastore-ui-").suffix(".html").tempfile()?;
-    writeln!(file, r#"<!doctype html><meta http-equiv="refresh" content="0; url={url}">"#)?;
+    let mut file = tempfile::Builder::new()
+        .prefix("metastore-ui-")
+        .suffix(".html")
+        .tempfile()?;
+    writeln!(
+        file,
+        r#"<!doctype html><meta http-equiv="refresh" content="0; url={url}">"#
+    )?;
 
     // The browser gets its own process group, so that Ctrl-C does not close it.
     Command::new(opener)

@@ -99,14 +99,21 @@ async fn serve(
     match login.token(None).await {
         Ok(_) => {}
         Err(failure) if failure.is_permanent() => return Err(Error::Login(failure.message)),
-        Err(failure) => eprintln!("Warning: {}. Only the Overview works for now.", failure.message),
+        Err(failure) => eprintln!(
+            "Warning: {}. Only the Overview works for now.",
+            failure.message
+        ),
     }
 
     let listen_error = |error| Error::Listen(options.port, error);
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, options.port));
     let listener = TcpListener::bind(address).await.map_err(listen_error)?;
     let address = listener.local_addr().map_err(listen_error)?;
-    let proxy = Arc::new(Proxy { secret: Secret::generate(), member, login });
+    let proxy = Arc::new(Proxy {
+        secret: Secret::generate(),
+        member,
+        login,
+    });
 
     let url = proxy.secret.url(address);
     eprintln!("Serving the web UI of {endpoint}. Keep this URL private. Press Ctrl-C to stop.");
@@ -145,7 +152,10 @@ async fn find_member<'a>(
             Ok(Err(failure)) => failure.message,
             Err(_) => format!("no response within {:?}", dial.dial_timeout),
         };
-        last_error = Error::NoUi { endpoint: endpoint.clone(), reason };
+        last_error = Error::NoUi {
+            endpoint: endpoint.clone(),
+            reason,
+        };
     }
     Err(last_error)
 }

@@ -35,7 +35,11 @@ pub struct Login {
 
 impl Login {
     pub fn new(member: Cluster, credentials: Option<Credentials>) -> Self {
-        Self { member, credentials, latest_attempt: Mutex::new(None) }
+        Self {
+            member,
+            credentials,
+            latest_attempt: Mutex::new(None),
+        }
     }
 
     /// Returns the token. Logs in if there is none yet, or if it is the `rejected` one.
@@ -94,7 +98,10 @@ impl Login {
         }
 
         let failure = Failure::from_response(response).await;
-        if !LOGIN_ERRORS.iter().any(|error| failure.message == error.text()) {
+        if !LOGIN_ERRORS
+            .iter()
+            .any(|error| failure.message == error.text())
+        {
             return Err(failure);
         }
 
@@ -117,7 +124,9 @@ impl Login {
 
 fn with_token(mut request: Request<Bytes>, token: &Token) -> Request<Bytes> {
     if let Some(token) = token {
-        request.headers_mut().insert(header::AUTHORIZATION, token.clone());
+        request
+            .headers_mut()
+            .insert(header::AUTHORIZATION, token.clone());
     }
     request
 }
@@ -132,8 +141,11 @@ fn start(member: &Cluster, credentials: &Credentials) -> Attempt {
         let result = task.await.ok().and_then(Result::ok).unwrap_or(Err(timeout));
         result.map_err(|failure| {
             // After a 401, the web UI offers its own login.
-            let status =
-                if failure.is_permanent() { StatusCode::UNAUTHORIZED } else { failure.status };
+            let status = if failure.is_permanent() {
+                StatusCode::UNAUTHORIZED
+            } else {
+                failure.status
+            };
             Failure::new(status, format!("cannot log in: {}", failure.message))
         })
     };
@@ -152,8 +164,9 @@ async fn log_in(upstream: Upstream, credentials: Credentials) -> Result<Token, F
 
     let mut request = message::get(AUTHENTICATE_PATH);
     *request.method_mut() = Method::POST;
-    *request.body_mut() =
-        json!({ "name": login.name, "password": login.password }).to_string().into();
+    *request.body_mut() = json!({ "name": login.name, "password": login.password })
+        .to_string()
+        .into();
     let response = upstream.send(request).await?;
 
     if response.status() != StatusCode::OK {
@@ -163,7 +176,10 @@ async fn log_in(upstream: Upstream, credentials: Credentials) -> Result<Token, F
     }
     match message::json_field(&message::read_text(response).await?, "token") {
         Some(token) => parse_token(&token),
-        None => Err(Failure::new(StatusCode::BAD_GATEWAY, "the response has no token")),
+        None => Err(Failure::new(
+            StatusCode::BAD_GATEWAY,
+            "the response has no token",
+        )),
     }
 }
 

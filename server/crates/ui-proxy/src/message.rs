@@ -11,7 +11,11 @@ use serde_json::{Value, json};
 /// `Upgrade`, there are no WebSockets, which the web UI does not use.
 const REQUEST_HEADERS: &[&str] = &["accept-encoding", "authorization", "content-type"];
 /// The member's CORS headers do not apply to the proxy.
-const RESPONSE_HEADERS: &[&str] = &["content-encoding", "content-security-policy", "content-type"];
+const RESPONSE_HEADERS: &[&str] = &[
+    "content-encoding",
+    "content-security-policy",
+    "content-type",
+];
 /// The limit for a response that the proxy reads itself: an error or a token.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
@@ -27,7 +31,10 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(status: StatusCode, message: impl ToString) -> Self {
-        Self { status, message: message.to_string() }
+        Self {
+            status,
+            message: message.to_string(),
+        }
     }
 
     /// Reads the member's error.
@@ -37,7 +44,12 @@ impl Failure {
             Ok(text) => text,
             Err(failure) => return failure,
         };
-        Self::new(status, json_field(&text, "message").as_deref().unwrap_or(text.trim()))
+        Self::new(
+            status,
+            json_field(&text, "message")
+                .as_deref()
+                .unwrap_or(text.trim()),
+        )
     }
 
     /// Whether the same request would fail again.
@@ -54,14 +66,18 @@ impl Failure {
         let mut response = Response::new(body.boxed());
         *response.status_mut() = self.status;
         let content_type = HeaderValue::from_static("application/json");
-        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, content_type);
         response
     }
 }
 
 /// Reads a short response.
 pub async fn read_text(response: Response<Body>) -> Result<String, Failure> {
-    let body = Limited::new(response.into_body(), TEXT_BYTES_MAX).collect().await;
+    let body = Limited::new(response.into_body(), TEXT_BYTES_MAX)
+        .collect()
+        .await;
     let body = body.map_err(|error| Failure::new(StatusCode::BAD_GATEWAY, error))?;
     Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
 }
@@ -105,6 +121,10 @@ pub fn for_browser(mut response: Response<Body>) -> Response<Body> {
 }
 
 fn select(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
-    let selected = headers.iter().filter(|(name, _)| names.contains(&name.as_str()));
-    selected.map(|(name, value)| (name.clone(), value.clone())).collect()
+    let selected = headers
+        .iter()
+        .filter(|(name, _)| names.contains(&name.as_str()));
+    selected
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }

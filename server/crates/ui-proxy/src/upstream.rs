@@ -25,7 +25,10 @@ struct Connection {
 
 impl Upstream {
     pub fn new(member: Cluster) -> Self {
-        Self { member, open: Mutex::new(None) }
+        Self {
+            member,
+            open: Mutex::new(None),
+        }
     }
 
     /// Sends a request once, and returns when the response starts.
@@ -35,10 +38,18 @@ impl Upstream {
         // The proxy has checked the origin. The member accepts a client certificate at its gateway
         // only in a same-origin request.
         let mut request = request.map(Full::new);
-        request.headers_mut().insert(header::HOST, connection.host.clone());
-        request.headers_mut().insert("sec-fetch-site", HeaderValue::from_static("same-origin"));
+        request
+            .headers_mut()
+            .insert(header::HOST, connection.host.clone());
+        request
+            .headers_mut()
+            .insert("sec-fetch-site", HeaderValue::from_static("same-origin"));
 
-        let response = connection.sender.send_request(request).await.map_err(bad_gateway)?;
+        let response = connection
+            .sender
+            .send_request(request)
+            .await
+            .map_err(bad_gateway)?;
         *self.open.lock() = Some(connection);
         Ok(response.map(BodyExt::boxed))
     }
@@ -53,7 +64,9 @@ impl Upstream {
 
         let (stream, authority) = self.member.connect_http().await.map_err(bad_gateway)?;
         let host = HeaderValue::try_from(authority).map_err(bad_gateway)?;
-        let (sender, task) = http1::handshake(TokioIo::new(stream)).await.map_err(bad_gateway)?;
+        let (sender, task) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(bad_gateway)?;
         // The task ends once the sender and the last response have been dropped.
         tokio::spawn(task);
         Ok(Connection { sender, host })
@@ -66,5 +79,8 @@ fn bad_gateway(error: impl Error) -> Failure {
     while let Some(source) = cause.source() {
         cause = source;
     }
-    Failure::new(StatusCode::BAD_GATEWAY, format!("the connection to the member failed: {cause}"))
+    Failure::new(
+        StatusCode::BAD_GATEWAY,
+        format!("the connection to the member failed: {cause}"),
+    )
 }

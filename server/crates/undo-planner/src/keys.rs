@@ -15,11 +15,19 @@ pub fn decide(input: &Input, target: Option<&KeyValue>, live: Option<&KeyValue>)
         (Some(_), Some(live)) => (Action::Change, live),
     };
     if !options.only.is_empty() || !options.selector.is_empty() {
-        return if action == Action::Create { Err(FILTERED_OUT) } else { Ok(None) };
+        return if action == Action::Create {
+            Err(FILTERED_OUT)
+        } else {
+            Ok(None)
+        };
     }
 
     if !input.may_overwrite(&pair.key)? && action == Action::Change {
-        return Err(if pair.create_revision > past.revision { REWRITTEN } else { DIFFERS });
+        return Err(if pair.create_revision > past.revision {
+            REWRITTEN
+        } else {
+            DIFFERS
+        });
     }
 
     input.check_lease(target)?;
@@ -28,5 +36,10 @@ pub fn decide(input: &Input, target: Option<&KeyValue>, live: Option<&KeyValue>)
         return Err(LEASED);
     }
 
-    Ok(Some(Write::new(input.registry, action, live, target.cloned())))
+    Ok(Some(Write::new(
+        input.registry,
+        action,
+        live,
+        target.cloned(),
+    )))
 }

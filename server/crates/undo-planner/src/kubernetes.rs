@@ -48,8 +48,13 @@ pub(crate) const NODES: &str = "minions";
 
 const AGGREGATOR: &str = "clusterrole-aggregation-controller";
 /// The field managers of Kubernetes itself.
-const CONTROLLERS: [&str; 5] =
-    ["kube-controller-manager", AGGREGATOR, "kube-scheduler", "kube-apiserver", "kubelet"];
+const CONTROLLERS: [&str; 5] = [
+    "kube-controller-manager",
+    AGGREGATOR,
+    "kube-scheduler",
+    "kube-apiserver",
+    "kubelet",
+];
 /// Annotations that controllers maintain.
 const CONTROLLER_ANNOTATIONS: [&str; 5] = [
     "deployment.kubernetes.io/",
@@ -118,14 +123,24 @@ impl Registry {
     pub fn parse_key<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(&self.0)?;
         let (first, rest) = path.split_once('/')?;
-        let rest =
-            if first.contains('.') || first == "services" { rest.split_once('/')?.1 } else { rest };
+        let rest = if first.contains('.') || first == "services" {
+            rest.split_once('/')?.1
+        } else {
+            rest
+        };
         let resource = &path[..path.len() - rest.len() - 1];
-        let (namespace, name) = rest.split_once('/').map_or((None, rest), |(a, b)| (Some(a), b));
-        Some(ObjectKey { resource, namespace, name })
+        let (namespace, name) = rest
+            .split_once('/')
+            .map_or((None, rest), |(a, b)| (Some(a), b));
+        Some(ObjectKey {
+            resource,
+            namespace,
+            name,
+        })
     }
 
-    /// Returns the keys of an object's Namespace and CRD, if it has them. Deleting either cascades to the object.
+    /// Returns the keys of an object's Namespace and CRD, if it has them. Deleting either cascades
+    /// to the object.
     pub fn namespace_and_crd(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let name = self.parse_key(key);
         let namespace = name.and_then(|name| Some(self.key(NAMESPACES, name.namespace?)));
@@ -140,22 +155,45 @@ impl Registry {
         let (api_version, kind, metadata) = if let Some(envelope) = plain.strip_prefix(PROTOBUF) {
             let type_meta = field(envelope, 1)?;
             let metadata = Metadata::decode(field(field(envelope, 2)?, 1)?).ok()?;
-            (printable(field(type_meta, 1)?), printable(field(type_meta, 2)?), Some(metadata))
+            (
+                printable(field(type_meta, 1)?),
+                printable(field(type_meta, 2)?),
+                Some(metadata),
+            )
         } else if plain.starts_with(ENCRYPTED) || plain.starts_with(CBOR) {
             (String::new(), name.kind(), None)
         } else {
-            let CustomResource { api_version, kind, metadata } =
-                serde_json::from_slice(&plain).ok()?;
+            let CustomResource {
+                api_version,
+                kind,
+                metadata,
+            } = serde_json::from_slice(&plain).ok()?;
             (api_version, printable(kind.as_bytes()), Some(metadata))
         };
-        Some(Object { pair, name, api_version, kind, metadata, plain, json: OnceCell::new() })
+        Some(Object {
+            pair,
+            name,
+            api_version,
+            kind,
+            metadata,
+            plain,
+            json: OnceCell::new(),
+        })
     }
 
     /// Returns an object of which only the key is known.
     pub(crate) fn unreadable<'a>(&self, pair: &'a KeyValue) -> Option<Object<'a>> {
         let name = self.parse_key(&pair.key)?;
         let (api_version, metadata, plain, json) = Default::default();
-        Some(Object { pair, name, api_version, kind: name.kind(), metadata, plain, json })
+        Some(Object {
+            pair,
+            name,
+            api_version,
+            kind: name.kind(),
+            metadata,
+            plain,
+            json,
+        })
     }
 
     /// Whether a value looks as if the API server wrote it, even if it cannot be decoded.
@@ -165,10 +203,12 @@ impl Registry {
 
     /// Whether this is an object that is marked for deletion.
     pub fn is_terminating(&self, pair: &KeyValue) -> bool {
-        self.object(pair).is_some_and(|object| object.is_terminating())
+        self.object(pair)
+            .is_some_and(|object| object.is_terminating())
     }
 
-    /// Hashes a value, ignoring the fields that controllers update routinely. The hash is valid only in this process.
+    /// Hashes a value, ignoring the fields that controllers update routinely. The hash is valid
+    /// only in this process.
     pub fn fingerprint(&self, pair: &KeyValue) -> u64 {
         let mut hasher = DefaultHasher::new();
         match self.object(pair).filter(Object::can_be_checked) {
@@ -200,16 +240,24 @@ impl<'a> ObjectKey<'a> {
         }
     }
 
-    /// Whether kubectl accepts this word for the resource: `deployments`, `deployment`, `deploy` or `deployments.apps`.
+    /// Whether kubectl accepts this word for the resource: `deployments`, `deployment`, `deploy` or
+    /// `deployments.apps`.
     pub fn matches_resource(&self, word: &str) -> bool {
         let word = word.to_ascii_lowercase();
-        let (word, group) = word.split_once('.').map_or((&word[..], None), |(a, b)| (a, Some(b)));
-        let resource_group = self.resource.split_once('/').filter(|_| self.crd_name().is_some());
+        let (word, group) = word
+            .split_once('.')
+            .map_or((&word[..], None), |(a, b)| (a, Some(b)));
+        let resource_group = self
+            .resource
+            .split_once('/')
+            .filter(|_| self.crd_name().is_some());
         let plural = self.plural();
         let is_full_name = plural
             .strip_prefix(word)
             .is_some_and(|suffix| ["", "s", "es"].contains(&suffix))
-            || word.strip_suffix('y').is_some_and(|stem| plural.strip_prefix(stem) == Some("ies"));
+            || word
+                .strip_suffix('y')
+                .is_some_and(|stem| plural.strip_prefix(stem) == Some("ies"));
         // The key of a built-in resource does not contain its API group.
         let is_in_group = |group: &str| match resource_group {
             Some((actual, _)) => actual == group,
@@ -227,18 +275,28 @@ impl<'a> ObjectKey<'a> {
 
     /// Whether the resource holds runtime state, which would be stale if restored.
     pub fn is_transient(&self) -> bool {
-        let runtime_state = ["pods", "events", "leases", "endpointslices", "services/endpoints"];
+        let runtime_state = [
+            "pods",
+            "events",
+            "leases",
+            "endpointslices",
+            "services/endpoints",
+        ];
         runtime_state.contains(&self.resource)
             || ["masterleases", "peerserverleases", IP_ADDRESSES].contains(&self.resource)
     }
 
     /// Whether a controller puts this object into every namespace.
     pub(crate) fn exists_in_every_namespace(&self) -> bool {
-        [("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")]
-            .contains(&(self.resource, self.name))
+        [
+            ("serviceaccounts", "default"),
+            ("configmaps", "kube-root-ca.crt"),
+        ]
+        .contains(&(self.resource, self.name))
     }
 
-    /// Whether workload controllers create and delete objects of this resource in their normal work.
+    /// Whether workload controllers create and delete objects of this resource in their normal
+    /// work.
     pub fn is_controller_managed(&self) -> bool {
         self.is_transient()
             || ["replicasets", "controllerrevisions", "jobs"].contains(&self.resource)
@@ -279,13 +337,22 @@ impl<'a> ObjectKey<'a> {
     }
 
     pub(crate) fn is_webhook(&self) -> bool {
-        ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"]
-            .contains(&self.resource)
+        [
+            "mutatingwebhookconfigurations",
+            "validatingwebhookconfigurations",
+        ]
+        .contains(&self.resource)
     }
 
     /// Whether this is an RBAC object, an admission webhook or an admission policy.
     pub(crate) fn controls_access(&self) -> bool {
-        ["roles", "rolebindings", "clusterroles", "clusterrolebindings"].contains(&self.resource)
+        [
+            "roles",
+            "rolebindings",
+            "clusterroles",
+            "clusterrolebindings",
+        ]
+        .contains(&self.resource)
             || self.is_webhook()
             || !self.is_extension() && self.resource.contains("admissionpolic")
     }
@@ -341,7 +408,9 @@ impl Object<'_> {
 
     /// Returns the known owners.
     pub fn owners(&self) -> &[OwnerReference] {
-        self.metadata.as_ref().map_or(&[], |metadata| &metadata.owner_references)
+        self.metadata
+            .as_ref()
+            .map_or(&[], |metadata| &metadata.owner_references)
     }
 
     pub(crate) fn is_unfinished_job(&self) -> bool {
@@ -352,8 +421,9 @@ impl Object<'_> {
         self.name.resource == "jobs" && !items(&self.json()["status"]["conditions"]).any(is_final)
     }
 
-    /// Whether a controller created this object because it was missing, and no user has touched it: an empty
-    /// ServiceAccount `default`, or an aggregated ClusterRole without its aggregation rule.
+    /// Whether a controller created this object because it was missing, and no user has touched it:
+    /// an empty ServiceAccount `default`, or an aggregated ClusterRole without its aggregation
+    /// rule.
     pub(crate) fn is_placeholder(&self) -> bool {
         let lacks = |field: &str| self.is_readable() && self.json()[field].is_null();
         match (self.name.resource, self.name.name) {
@@ -362,14 +432,18 @@ impl Object<'_> {
             }
             ("clusterroles", _) => {
                 lacks("aggregationRule")
-                    && self.managers().iter().all(|entry| entry.manager == AGGREGATOR)
+                    && self
+                        .managers()
+                        .iter()
+                        .all(|entry| entry.manager == AGGREGATOR)
                     && (lacks("rules") || !self.managers().is_empty())
             }
             _ => false,
         }
     }
 
-    /// Whether this is an APIService that the API server creates and deletes automatically for an API group it serves.
+    /// Whether this is an APIService that the API server creates and deletes automatically for an
+    /// API group it serves.
     pub fn is_automanaged(&self) -> bool {
         self.name.resource == "apiregistration.k8s.io/apiservices"
             && self.json()["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"]
@@ -378,7 +452,9 @@ impl Object<'_> {
 
     /// Whether the object has finalizers, or is unreadable.
     pub fn may_have_finalizers(&self) -> bool {
-        self.metadata.as_ref().is_none_or(|metadata| !metadata.finalizers.is_empty())
+        self.metadata
+            .as_ref()
+            .is_none_or(|metadata| !metadata.finalizers.is_empty())
     }
 
     /// Returns the `creationTimestamp`.
@@ -393,15 +469,21 @@ impl Object<'_> {
 
     /// Returns the `managedFields`.
     pub fn managers(&self) -> &[FieldManager] {
-        self.metadata.as_ref().map_or(&[], |metadata| &metadata.managed_fields)
+        self.metadata
+            .as_ref()
+            .map_or(&[], |metadata| &metadata.managed_fields)
     }
 
-    /// Returns the field manager that wrote this version: the latest `managedFields` entry that `before` does not have.
+    /// Returns the field manager that wrote this version: the latest `managedFields` entry that
+    /// `before` does not have.
     pub fn writer(&self, before: Option<&Object>) -> Option<&FieldManager> {
         let is_new = |manager: &&FieldManager| {
             before.is_none_or(|before| !before.managers().contains(manager))
         };
-        self.managers().iter().filter(is_new).max_by_key(|manager| manager.time)
+        self.managers()
+            .iter()
+            .filter(is_new)
+            .max_by_key(|manager| manager.time)
     }
 
     /// Returns the object as the API server would show it, or `Null` if it is unreadable.
@@ -416,14 +498,22 @@ impl Object<'_> {
         })
     }
 
-    /// Returns the fields that users set: labels, annotations, and everything outside `metadata` and `status`.
+    /// Returns the fields that users set: labels, annotations, and everything outside `metadata`
+    /// and `status`.
     pub fn user_fields(&self) -> Value {
-        let Value::Object(mut fields) = self.json().clone() else { return Value::Null };
+        let Value::Object(mut fields) = self.json().clone() else {
+            return Value::Null;
+        };
         fields.remove("status");
         let metadata = fields.remove("metadata").unwrap_or_default();
-        let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
+        let mut annotations = metadata["annotations"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
         annotations.retain(|name, _| {
-            !CONTROLLER_ANNOTATIONS.iter().any(|prefix| name.starts_with(prefix))
+            !CONTROLLER_ANNOTATIONS
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
         });
         json!([fields, metadata["labels"], annotations])
     }
@@ -433,8 +523,12 @@ impl Object<'_> {
             return Vec::new();
         }
         let spec = &self.json()["spec"];
-        let ips = items(&spec["clusterIPs"]).chain([&spec["clusterIP"]]).filter_map(Value::as_str);
-        ips.filter(|ip| !["", "None"].contains(ip)).map(str::to_owned).collect()
+        let ips = items(&spec["clusterIPs"])
+            .chain([&spec["clusterIP"]])
+            .filter_map(Value::as_str);
+        ips.filter(|ip| !["", "None"].contains(ip))
+            .map(str::to_owned)
+            .collect()
     }
 
     pub(crate) fn node_ports(&self) -> Vec<u64> {
@@ -443,7 +537,9 @@ impl Object<'_> {
         }
         let spec = &self.json()["spec"];
         let ports = items(&spec["ports"]).map(|port| &port["nodePort"]);
-        let ports = ports.chain([&spec["healthCheckNodePort"]]).filter_map(Value::as_u64);
+        let ports = ports
+            .chain([&spec["healthCheckNodePort"]])
+            .filter_map(Value::as_u64);
         ports.filter(|port| *port > 0).collect()
     }
 
@@ -462,9 +558,14 @@ impl Object<'_> {
             VOLUMES => {
                 let handle = field("/spec/csi/volumeHandle").as_str();
                 let csi = handle.map(|handle| format!("{} {handle}", field("/spec/csi/driver")));
-                let sources = DISK_SOURCES.iter().filter_map(|name| field("/spec").get(name));
+                let sources = DISK_SOURCES
+                    .iter()
+                    .filter_map(|name| field("/spec").get(name));
                 let nodes = field("/spec/nodeAffinity");
-                sources.map(|source| format!("{source} {nodes}")).chain(csi).collect()
+                sources
+                    .map(|source| format!("{source} {nodes}"))
+                    .chain(csi)
+                    .collect()
             }
             "resourceclaims" => items(field("/status/allocation/devices/results"))
                 .map(|used| format!("{} {} {}", used["driver"], used["pool"], used["device"]))
@@ -480,14 +581,15 @@ pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// The outer encoding of a value. Whether the API server can decode it depends on the API server's version and
-/// configuration.
+/// The outer encoding of a value. Whether the API server can decode it depends on the API server's
+/// version and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Encoding {
     Plain,
     Compressed,
     Cbor,
-    /// Holds the provider and key name, such as `k8s:enc:aescbc:v1:key1`. For KMS v2, the key id is appended.
+    /// Holds the provider and key name, such as `k8s:enc:aescbc:v1:key1`. For KMS v2, the key id is
+    /// appended.
     Encrypted(String),
 }
 
@@ -521,10 +623,13 @@ impl Encoding {
 
 /// Whether a value starts with one of the API server's magic prefixes.
 pub fn has_magic(value: &[u8]) -> bool {
-    [PROTOBUF, ENCRYPTED, COMPRESSED].iter().any(|magic| value.starts_with(magic))
+    [PROTOBUF, ENCRYPTED, COMPRESSED]
+        .iter()
+        .any(|magic| value.starts_with(magic))
 }
 
-/// Decompresses a value if it is compressed (KEP-6264, Kubernetes 1.38). `None` for a corrupt frame or an unknown algorithm.
+/// Decompresses a value if it is compressed (KEP-6264, Kubernetes 1.38). `None` for a corrupt frame
+/// or an unknown algorithm.
 fn inflate(value: &[u8]) -> Option<Cow<'_, [u8]>> {
     if !value.starts_with(COMPRESSED) {
         return Some(value.into());
@@ -628,6 +733,8 @@ impl TryFrom<String> for Time {
     type Error = jiff::Error;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        Ok(Self { seconds: text.parse::<jiff::Timestamp>()?.as_second() })
+        Ok(Self {
+            seconds: text.parse::<jiff::Timestamp>()?.as_second(),
+        })
     }
 }

@@ -47,7 +47,10 @@ pub fn plan(input: &Input) -> Plan {
             Ok(Some(_)) => reason::UNCONFIRMED,
             Err(reason) => reason,
         };
-        plan.skipped.entry(reason).or_default().push(Item::new(input.registry, pair));
+        plan.skipped
+            .entry(reason)
+            .or_default()
+            .push(Item::new(input.registry, pair));
     }
 
     objects.complete(&object_writes, &mut plan);

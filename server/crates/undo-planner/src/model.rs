@@ -15,8 +15,8 @@ pub type State = BTreeMap<Bytes, KeyValue>;
 /// The flags that control what a plan includes.
 #[derive(Clone, Default, clap::Args)]
 pub struct Options {
-    /// Also revert changed keys to the chosen restore point. Nothing is deleted. Without this flag,
-    /// the undo only restores missing keys and reverts the edits of an incident
+    /// Also revert changed keys to the chosen restore point. Nothing is deleted. Without this
+    /// flag, the undo only restores missing keys and reverts the edits of an incident
     #[arg(long)]
     pub overwrite: bool,
     /// Like --overwrite, and also delete newer keys, so that the selection matches the restore
@@ -40,8 +40,8 @@ pub struct Options {
     /// Exclude these Kubernetes resources, for example cronjobs
     #[arg(long, value_delimiter = ',', value_name = "RESOURCES")]
     pub without: Vec<String>,
-    /// Also write and delete keys with leases. A restored lock blocks other clients until its lease
-    /// expires
+    /// Also write and delete keys with leases. A restored lock blocks other clients until its
+    /// lease expires
     #[arg(long)]
     pub with_leases: bool,
     /// Also write objects whose safety the stored data does not prove, such as encrypted custom
@@ -56,9 +56,13 @@ pub struct Options {
 }
 
 fn parse_selector(text: &str) -> Result<String, &'static str> {
-    let is_valid =
-        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=!".contains(c));
-    is_valid.then(|| text.to_owned()).ok_or("use app=front, app!=front, app or !app")
+    let is_valid = !text.is_empty()
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_./=!".contains(c));
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or("use app=front, app!=front, app or !app")
 }
 
 /// A class of objects whose deletion can destroy data or orphan resources.
@@ -157,7 +161,11 @@ impl Input<'_> {
             return Ok(true);
         }
 
-        let fingerprint = || self.current.get(key).map(|pair| self.registry.fingerprint(pair));
+        let fingerprint = || {
+            self.current
+                .get(key)
+                .map(|pair| self.registry.fingerprint(pair))
+        };
         match self.past.edits.get(key) {
             Some(edit) if *edit != fingerprint() => Err(CHANGED_AGAIN),
             edit => Ok(edit.is_some()),
@@ -166,7 +174,11 @@ impl Input<'_> {
 
     pub(crate) fn check_lease(&self, target: Option<&KeyValue>) -> Result<(), Reason> {
         let lease = target.map_or(0, |pair| pair.lease);
-        if lease == 0 || self.live_leases.contains(&lease) { Ok(()) } else { Err(LEASE_EXPIRED) }
+        if lease == 0 || self.live_leases.contains(&lease) {
+            Ok(())
+        } else {
+            Err(LEASE_EXPIRED)
+        }
     }
 }
 
@@ -203,7 +215,13 @@ impl Item {
         let key = pair.key.clone();
         let Some(object) = registry.object(pair) else {
             let (kind, name) = (String::new(), printable(&key));
-            return Self { key, kind, name, is_protected: false, controls_access: false };
+            return Self {
+                key,
+                kind,
+                name,
+                is_protected: false,
+                controls_access: false,
+            };
         };
 
         let name = match object.name.namespace {
@@ -256,8 +274,10 @@ impl Write {
         current: Option<&KeyValue>,
         target: Option<KeyValue>,
     ) -> Self {
-        let mut item =
-            Item::new(registry, target.as_ref().or(current).unwrap_or(&KeyValue::default()));
+        let mut item = Item::new(
+            registry,
+            target.as_ref().or(current).unwrap_or(&KeyValue::default()),
+        );
         item.is_protected |= current.is_some_and(|pair| Item::new(registry, pair).is_protected);
         Self {
             item,
@@ -300,6 +320,8 @@ impl Plan {
     /// Whether kube-controller-manager must be stopped during the writes. Controllers expect edits
     /// at any time, but not that a deleted UID returns, or that an object skips its finalizers.
     pub fn needs_stopped_controllers(&self) -> bool {
-        self.writes.iter().any(|write| write.is_object && write.action != Action::Change)
+        self.writes
+            .iter()
+            .any(|write| write.is_object && write.action != Action::Change)
     }
 }

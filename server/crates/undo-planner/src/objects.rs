@@ -72,13 +72,23 @@ impl<'a> Objects<'a> {
         let live = Live::new(input);
         let mut resources: HashSet<_> = live.encodings.resources().collect();
         let mut past_owners = HashSet::new();
-        for object in input.past.state.values().filter_map(|pair| input.registry.object(pair)) {
+        for object in input
+            .past
+            .state
+            .values()
+            .filter_map(|pair| input.registry.object(pair))
+        {
             resources.insert(object.name.resource);
             if !object.name.is_transient() {
                 past_owners.extend(object.owners().iter().map(|owner| owner.uid.clone()));
             }
         }
-        Self { input, live, resources, past_owners }
+        Self {
+            input,
+            live,
+            resources,
+            past_owners,
+        }
     }
 
     /// Whether a key belongs to Kubernetes. Another application may use the same prefix.
@@ -87,12 +97,25 @@ impl<'a> Objects<'a> {
         name.is_some_and(|name| has_magic(&pair.value) || self.resources.contains(name.resource))
     }
 
-    /// Decides about an object whose past and current values differ, without regard to other writes.
+    /// Decides about an object whose past and current values differ, without regard to other
+    /// writes.
     pub fn decide(&self, target: Option<&KeyValue>, current: Option<&KeyValue>) -> Decision {
-        let Input { registry, options, past, .. } = *self.input;
-        let old = target.map(|pair| registry.object(pair).ok_or(UNDECODABLE)).transpose()?;
-        let (old, live) = (old.as_ref(), current.and_then(|pair| self.live.get(&pair.key)));
-        let Some(object) = old.or(live) else { return Ok(None) };
+        let Input {
+            registry,
+            options,
+            past,
+            ..
+        } = *self.input;
+        let old = target
+            .map(|pair| registry.object(pair).ok_or(UNDECODABLE))
+            .transpose()?;
+        let (old, live) = (
+            old.as_ref(),
+            current.and_then(|pair| self.live.get(&pair.key)),
+        );
+        let Some(object) = old.or(live) else {
+            return Ok(None);
+        };
         let action = action(old, live);
 
         if let Some(reason) = self.exclusion(object) {
@@ -151,7 +174,13 @@ impl<'a> Objects<'a> {
 
     /// Returns why an object is excluded from the plan, whether or not it has changed.
     fn exclusion(&self, object: &Object) -> Option<Reason> {
-        let Input { registry, options, past, current, .. } = *self.input;
+        let Input {
+            registry,
+            options,
+            past,
+            current,
+            ..
+        } = *self.input;
         let name = object.name;
         if !self.passes_filters(object) {
             return Some(FILTERED_OUT);
@@ -190,13 +219,21 @@ impl<'a> Objects<'a> {
         let Options { with, only, .. } = self.input.options;
         self.input.past.is_revert
             || (self.input.is_named)(object.name)
-            || with.iter().chain(only).any(|word| object.matches_resource(word))
+            || with
+                .iter()
+                .chain(only)
+                .any(|word| object.matches_resource(word))
     }
 
     /// Applies `--only`, `--without` and `--selector`. A volume is selected with its claim.
     fn passes_filters(&self, object: &Object) -> bool {
         let Input { registry, past, .. } = *self.input;
-        let Options { only, without, selector, .. } = self.input.options;
+        let Options {
+            only,
+            without,
+            selector,
+            ..
+        } = self.input.options;
         let is_in = |list: &[String]| list.iter().any(|word| object.matches_resource(word));
         let has_label = |rule: &String| {
             let labels = &object.json()["metadata"]["labels"];
@@ -207,7 +244,9 @@ impl<'a> Objects<'a> {
             }
         };
 
-        let claim = registry.volume(object).and_then(|volume| past.state.get(&volume.claim?.0));
+        let claim = registry
+            .volume(object)
+            .and_then(|volume| past.state.get(&volume.claim?.0));
         !is_in(without)
             && match claim.and_then(|claim| registry.object(claim)) {
                 Some(claim) if !is_in(only) => self.passes_filters(&claim),
@@ -269,12 +308,20 @@ impl<'a> Objects<'a> {
 
     fn has_terminating_parent(&self, object: &Object) -> bool {
         let parents = self.input.registry.namespace_and_crd(&object.pair.key);
-        parents.filter_map(|key| self.live.get(&key)).any(Object::is_terminating)
+        parents
+            .filter_map(|key| self.live.get(&key))
+            .any(Object::is_terminating)
     }
 
     /// Reports the objects that a cancelled deletion may take, and that the undo cannot restore.
     fn skip_newer_objects(&self, plan: &mut Plan) {
-        let Input { registry, options, past, is_selected, .. } = *self.input;
+        let Input {
+            registry,
+            options,
+            past,
+            is_selected,
+            ..
+        } = *self.input;
         if !plan.cancels_deletion || options.exact || past.is_revert {
             return;
         }
@@ -337,7 +384,11 @@ impl<'a> Objects<'a> {
         let has_changed = |(resource, path): &(&str, &str)| {
             *resource == old.name.resource && old.json().pointer(path) != live.json().pointer(path)
         };
-        if IRREVERSIBLE_FIELDS.iter().any(has_changed) { Err(IRREVERSIBLE) } else { Ok(()) }
+        if IRREVERSIBLE_FIELDS.iter().any(has_changed) {
+            Err(IRREVERSIBLE)
+        } else {
+            Ok(())
+        }
     }
 
     /// Adds those of `writes` to the plan that are safe together, and the writes that they imply.
@@ -358,7 +409,10 @@ impl<'a> Objects<'a> {
             }
             for (write, reason) in rejected {
                 after.remove(write);
-                plan.skipped.entry(reason).or_default().push(write.item.clone());
+                plan.skipped
+                    .entry(reason)
+                    .or_default()
+                    .push(write.item.clone());
             }
         }
 
@@ -368,10 +422,13 @@ impl<'a> Objects<'a> {
         for write in &mut writes {
             write.guards = checks::guards(&after, write);
             let command = volumes::policy_command(&after, write);
-            plan.policy_commands.extend(command.map(|command| (write.key().clone(), command)));
+            plan.policy_commands
+                .extend(command.map(|command| (write.key().clone(), command)));
         }
 
-        after.writes().for_each(|write| self.add_warnings(&after, write, plan));
+        after
+            .writes()
+            .for_each(|write| self.add_warnings(&after, write, plan));
         plan.cancels_deletion = after.writes().any(|write| {
             let live = self.live.get(write.key());
             write.action == Action::Create
@@ -379,19 +436,27 @@ impl<'a> Objects<'a> {
         });
         self.skip_newer_objects(plan);
         plan.writes.extend(order::sort(&after, writes));
-        let urgent = plan.writes.iter().filter_map(|write| volumes::urgent_write(&after, write));
+        let urgent = plan
+            .writes
+            .iter()
+            .filter_map(|write| volumes::urgent_write(&after, write));
         plan.urgent_writes = urgent.collect();
     }
 
     fn add_warnings(&self, after: &After, write: &Write, plan: &mut Plan) {
-        let Some(object) = after.get(write.key()) else { return };
+        let Some(object) = after.get(write.key()) else {
+            return;
+        };
         let is_new = write.action != Action::Change;
         let volume_key = self.input.registry.bound_volume_key(object);
         let lacks_volume =
             volume_key.is_some_and(|key| after.get(&key).is_none_or(Object::is_terminating));
 
         let warnings = [
-            (is_new && lacks_volume, "the volume is not restored, so the claim has no data"),
+            (
+                is_new && lacks_volume,
+                "the volume is not restored, so the claim has no data",
+            ),
             (is_new && object.is_unfinished_job(), "will run again"),
             (
                 is_new && object.name.resource == "cronjobs",
@@ -407,7 +472,10 @@ impl<'a> Objects<'a> {
             ),
         ];
         for (_, text) in warnings.into_iter().filter(|(applies, _)| *applies) {
-            plan.warnings.entry(text).or_default().push(write.item.clone());
+            plan.warnings
+                .entry(text)
+                .or_default()
+                .push(write.item.clone());
         }
 
         // Only a key's first version is certain to have no `deletionTimestamp`.
@@ -421,8 +489,12 @@ impl<'a> Objects<'a> {
 }
 
 fn action(old: Option<&Object>, live: Option<&Object>) -> Action {
-    let Some(old) = old else { return Action::Delete };
-    let Some(live) = live else { return Action::Create };
+    let Some(old) = old else {
+        return Action::Delete;
+    };
+    let Some(live) = live else {
+        return Action::Create;
+    };
     let is_same_object = match old.uid().zip(live.uid()) {
         Some((old, live)) => old == live,
         None => old.pair.create_revision == live.pair.create_revision,

@@ -11,11 +11,17 @@ pub struct Reason {
 }
 
 const fn benign(text: &'static str) -> Reason {
-    Reason { is_omission: false, text }
+    Reason {
+        is_omission: false,
+        text,
+    }
 }
 
 pub(crate) const fn omit(text: &'static str) -> Reason {
-    Reason { is_omission: true, text }
+    Reason {
+        is_omission: true,
+        text,
+    }
 }
 
 pub const TRANSIENT: Reason = benign("stale runtime state");

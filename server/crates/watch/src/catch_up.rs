@@ -1,5 +1,5 @@
-//! Catch-up for unsynced watchers, which share history scans where possible. Watchers with the same key range and
-//! options form a group, whose events are encoded once.
+//! Catch-up for unsynced watchers, which share history scans where possible. Watchers with the same
+//! key range and options form a group, whose events are encoded once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,14 +16,17 @@ use crate::index::RangeIndex;
 use crate::previous::must_load_previous;
 use crate::selector::Selector;
 
-/// Up to this many revisions from the ring buffer are processed without releasing the `Core` lock. Otherwise, new
-/// changes could arrive during every batch, and the watcher would never become synced.
+/// Up to this many revisions from the ring buffer are processed without releasing the `Core` lock.
+/// Otherwise, new changes could arrive during every batch, and the watcher would never become
+/// synced.
 const LOCKED_REVISIONS_MAX: usize = 64;
 
-/// The lock is also released if a batch must load more than this many previous values from the store.
+/// The lock is also released if a batch must load more than this many previous values from the
+/// store.
 const LOCKED_LOADS_MAX: usize = 1024;
 
-/// The maximum number of revisions per [`CatchUpPlan`], so that a watcher on rarely changing keys cannot starve others.
+/// The maximum number of revisions per [`CatchUpPlan`], so that a watcher on rarely changing keys
+/// cannot starve others.
 const TURN_REVISIONS_MAX: i64 = 64 << 10;
 
 /// One catch-up turn: up to one response for each of a set of watchers, read in several batches.
@@ -35,7 +38,8 @@ struct CatchUpPlan {
     next: i64,
     /// The last revision to read. Later ones are delivered live.
     to: i64,
-    /// The size limit for the encoded events of all groups together. A single large revision may exceed it.
+    /// The size limit for the encoded events of all groups together. A single large revision may
+    /// exceed it.
     bytes_max: usize,
     bytes: usize,
     /// Whether the next revision would exceed `bytes_max`.
@@ -47,8 +51,14 @@ struct CatchUpPlan {
 }
 
 enum ChangeSource {
-    Ring { revisions: Vec<Arc<RevisionEvents>>, next: i64 },
-    Store { to: i64, bytes_max: usize },
+    Ring {
+        revisions: Vec<Arc<RevisionEvents>>,
+        next: i64,
+    },
+    Store {
+        to: i64,
+        bytes_max: usize,
+    },
 }
 
 impl ChangeSource {
@@ -87,7 +97,8 @@ struct ScanResult {
     next: i64,
 }
 
-/// Runs one turn for the next queued watcher and those that can share its scan. Returns false if none is queued.
+/// Runs one turn for the next queued watcher and those that can share its scan. Returns false if
+/// none is queued.
 pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
     let mut core = core.lock();
     let Some(mut plan) = plan(&mut core) else {
@@ -100,7 +111,8 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
             MutexGuard::unlocked(&mut core, || plan.read_batch())
         };
         if core.epoch != plan.epoch {
-            // A snapshot replaced the history in the meantime. Discard the result, even if it is an error.
+            // A snapshot replaced the history in the meantime. Discard the result, even if it is an
+            // error.
             requeue(&mut core, &plan);
             return Ok(true);
         }
@@ -108,8 +120,8 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
             Ok(()) if plan.should_continue() => {
                 plan.source = ChangeSource::choose(&core, plan.next, plan.to)
             }
-            // Cancel at once only if nothing was read. If changes were read before the compaction, the next arm
-            // delivers them, and the next turn cancels the watchers.
+            // Cancel at once only if nothing was read. If changes were read before the compaction,
+            // the next arm delivers them, and the next turn cancels the watchers.
             Err(HistoryError::Compacted) if plan.next == plan.from => {
                 finish_compacted(&mut core, &plan);
                 return Ok(true);
@@ -123,7 +135,8 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
     }
 }
 
-/// Plans the next scan. Watchers at the head of the queue that need no scan are synced, canceled or paused first.
+/// Plans the next scan. Watchers at the head of the queue that need no scan are synced, canceled or
+/// paused first.
 fn plan(core: &mut Core) -> Option<CatchUpPlan> {
     let from = loop {
         let first = core.catch_up.first()?;
@@ -175,7 +188,12 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         let group = *plan_groups
             .entry(group)
             .or_insert_with(|| plan.add_group(core.groups[group].selector.clone(), next));
-        plan.watchers.push(PlanWatcher { watcher: key, ticket, next, group });
+        plan.watchers.push(PlanWatcher {
+            watcher: key,
+            ticket,
+            next,
+            group,
+        });
     }
     Some(plan)
 }
@@ -215,7 +233,10 @@ impl CatchUpPlan {
     /// Reads the next batch and adds its events to the matching groups.
     fn read_batch(&mut self) -> Result<(), HistoryError> {
         let compact_revision = self.history.compact_revision();
-        let placeholder = ChangeSource::Store { to: 0, bytes_max: 0 };
+        let placeholder = ChangeSource::Store {
+            to: 0,
+            bytes_max: 0,
+        };
         match std::mem::replace(&mut self.source, placeholder) {
             ChangeSource::Ring { revisions, next } => {
                 let revisions = revisions.iter().map(Arc::as_ref);
@@ -285,7 +306,13 @@ impl CatchUpPlan {
         revision: &RevisionEvents,
         compact_revision: i64,
     ) -> Result<(), EngineError> {
-        let Self { history, groups, index, bytes, .. } = self;
+        let Self {
+            history,
+            groups,
+            index,
+            bytes,
+            ..
+        } = self;
         for event in &revision.events {
             let mut encoder = EventEncoder::new(event, Some(compact_revision));
             let mut failure = None;
@@ -297,7 +324,10 @@ impl CatchUpPlan {
                 {
                     return;
                 }
-                if group.builder.is_full_for(revision.revision, RESPONSE_REVISIONS_MAX) {
+                if group
+                    .builder
+                    .is_full_for(revision.revision, RESPONSE_REVISIONS_MAX)
+                {
                     group.next = Some(revision.revision);
                     return;
                 }
@@ -381,6 +411,11 @@ fn requeue(core: &mut Core, plan: &CatchUpPlan) {
 
 /// Whether the watcher is still in the state that the plan left it in.
 fn still_reading(core: &Core, planned: &PlanWatcher) -> bool {
-    let expected = WatcherState::Reading { next: planned.next, ticket: planned.ticket };
-    core.watchers.get(planned.watcher).is_some_and(|watcher| watcher.state == expected)
+    let expected = WatcherState::Reading {
+        next: planned.next,
+        ticket: planned.ticket,
+    };
+    core.watchers
+        .get(planned.watcher)
+        .is_some_and(|watcher| watcher.state == expected)
 }

@@ -45,11 +45,15 @@ impl CatchUpQueue {
         self.by_next_revision.insert((next, ticket));
     }
 
-    /// The watcher at whose revision the next scan starts. Alternates between the longest-waiting watcher, which
-    /// prevents starvation, and the watcher furthest behind, whose scan can be shared by the most watchers.
+    /// The watcher at whose revision the next scan starts. Alternates between the longest-waiting
+    /// watcher, which prevents starvation, and the watcher furthest behind, whose scan can be
+    /// shared by the most watchers.
     pub(crate) fn first(&self) -> Option<WatcherKey> {
         if self.furthest_behind_first {
-            return self.by_next_revision.first().map(|(_, ticket)| self.order[ticket]);
+            return self
+                .by_next_revision
+                .first()
+                .map(|(_, ticket)| self.order[ticket]);
         }
         self.order.first_key_value().map(|(_, key)| *key)
     }

@@ -41,7 +41,8 @@ impl ChunkBuilder {
         }
     }
 
-    /// Whether adding an event of `revision` would make the chunk span more than `revisions_max` revisions.
+    /// Whether adding an event of `revision` would make the chunk span more than `revisions_max`
+    /// revisions.
     pub(crate) fn is_full_for(&self, revision: i64, revisions_max: usize) -> bool {
         self.revisions == revisions_max && self.is_new_revision(revision)
     }
@@ -70,7 +71,10 @@ impl ChunkBuilder {
             }
             bytes.extend_from_slice(&part);
         }
-        Chunk { bytes: bytes.freeze(), offsets }
+        Chunk {
+            bytes: bytes.freeze(),
+            offsets,
+        }
     }
 }
 
@@ -119,7 +123,9 @@ impl UnsentChunks {
 impl Chunk {
     /// The events from revision `from` on. Empty if all are older.
     pub(crate) fn since(&self, from: i64) -> Bytes {
-        let position = self.offsets.partition_point(|(revision, _)| *revision < from);
+        let position = self
+            .offsets
+            .partition_point(|(revision, _)| *revision < from);
         match self.offsets.get(position) {
             Some((_, 0)) => self.bytes.clone(),
             Some((_, offset)) => self.bytes.slice(*offset..),
@@ -127,19 +133,27 @@ impl Chunk {
         }
     }
 
-    /// Splits the events from revision `from` on into responses, each paired with its last revision. Up to
-    /// `unbatched_max` revisions get one response each. If there are more, they all share a single response.
+    /// Splits the events from revision `from` on into responses, each paired with its last
+    /// revision. Up to `unbatched_max` revisions get one response each. If there are more, they
+    /// all share a single response.
     pub(crate) fn responses(
         &self,
         from: i64,
         unbatched_max: usize,
     ) -> impl Iterator<Item = (i64, Bytes)> + '_ {
-        let position = self.offsets.partition_point(|(revision, _)| *revision < from);
+        let position = self
+            .offsets
+            .partition_point(|(revision, _)| *revision < from);
         let offsets = &self.offsets[position..];
-        let step = if offsets.len() <= unbatched_max { 1 } else { offsets.len() };
+        let step = if offsets.len() <= unbatched_max {
+            1
+        } else {
+            offsets.len()
+        };
         offsets.chunks(step).enumerate().map(move |(index, part)| {
-            let end =
-                offsets.get((index + 1) * step).map_or(self.bytes.len(), |(_, offset)| *offset);
+            let end = offsets
+                .get((index + 1) * step)
+                .map_or(self.bytes.len(), |(_, offset)| *offset);
             let last = part.last().map_or(0, |(revision, _)| *revision);
             (last, self.bytes.slice(part[0].1..end))
         })

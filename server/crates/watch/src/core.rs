@@ -1,6 +1,6 @@
-//! The state of all watchers, groups and streams. Everything here runs under the `Core` lock. A group is a set of
-//! watchers with the same key range and options. The apply thread publishes committed changes to the inbox, and the hub
-//! dispatches them from there to the synced watchers.
+//! The state of all watchers, groups and streams. Everything here runs under the `Core` lock. A
+//! group is a set of watchers with the same key range and options. The apply thread publishes
+//! committed changes to the inbox, and the hub dispatches them from there to the synced watchers.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
@@ -40,8 +40,9 @@ pub const REASON_DUPLICATE_WATCH_ID: &str = "mvcc: duplicate watch ID provided o
 /// The maximum number of revisions per response, as in etcd.
 pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 
-/// A batch of up to this many revisions is sent as a separate response for each revision. etcd sends one response
-/// per revision to a synced watcher, and clients that read a response after each write rely on that.
+/// A batch of up to this many revisions is sent as a separate response for each revision. etcd
+/// sends one response per revision to a synced watcher, and clients that read a response after each
+/// write rely on that.
 const UNBATCHED_REVISIONS_MAX: usize = 16;
 
 /// A stream with more queued bytes than this gets no periodic or early progress notifications,
@@ -55,14 +56,16 @@ pub(crate) type StreamId = u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WatcherState {
-    /// Receives changes live. `position` is its index in `Group::synced_watchers`. Becomes `Paused` if its stream is full,
-    /// or `Queued` if the inbox overflows.
+    /// Receives changes live. `position` is its index in `Group::synced_watchers`. Becomes `Paused`
+    /// if its stream is full, or `Queued` if the inbox overflows.
     Synced { position: usize },
     /// Waiting to read the history from `next` on.
     Queued { next: i64, ticket: u64 },
-    /// A catch-up scan is reading the history for this watcher. `ticket` is its queue sequence number.
+    /// A catch-up scan is reading the history for this watcher. `ticket` is its queue sequence
+    /// number.
     Reading { next: i64, ticket: u64 },
-    /// Its stream is full (backpressure). Becomes `Queued` once the client reads, with the same `ticket`.
+    /// Its stream is full (backpressure). Becomes `Queued` once the client reads, with the same
+    /// `ticket`.
     Paused { next: i64, ticket: u64 },
 }
 
@@ -76,7 +79,8 @@ pub(crate) struct Watcher {
     progress_notify: bool,
     /// No events were sent since the last periodic progress tick.
     is_idle: bool,
-    /// While unsynced: whether the last catch-up scan or live delivery found events for this watcher.
+    /// While unsynced: whether the last catch-up scan or live delivery found events for this
+    /// watcher.
     pub(crate) had_events: bool,
     /// The first revision for which this watcher may get a progress notification.
     progress_from: i64,
@@ -111,7 +115,8 @@ pub(crate) struct Group {
 struct StreamState {
     queue: Arc<StreamQueue>,
     watchers: HashMap<i64, WatcherKey>,
-    /// The ids of watchers canceled by compaction. As in etcd, such an id stays in use until the client cancels it.
+    /// The ids of watchers canceled by compaction. As in etcd, such an id stays in use until the
+    /// client cancels it.
     compacted_ids: HashSet<i64>,
     next_watch_id: i64,
     /// Watchers waiting for the queue to drain. May contain stale keys.
@@ -141,8 +146,8 @@ pub(crate) struct Core {
     pub(crate) unsent_chunks: UnsentChunks,
     /// Streams with a pending progress request, and the revision that was visible when it arrived.
     progress_requests: Vec<(StreamId, i64)>,
-    /// Watchers with a pending early progress notification, and the revision that it must reach. May
-    /// contain stale keys.
+    /// Watchers with a pending early progress notification, and the revision that it must reach.
+    /// May contain stale keys.
     early_progress_pending: Vec<(WatcherKey, i64)>,
     progress_due: BinaryHeap<Reverse<(Duration, StreamId)>>,
     now: Duration,
@@ -201,7 +206,8 @@ impl Core {
             queue.close(&mut self.wakers);
         }
         let progress_interval = with_jitter(self.options.progress_interval, id);
-        self.progress_due.push(Reverse((self.now + progress_interval, id)));
+        self.progress_due
+            .push(Reverse((self.now + progress_interval, id)));
         self.streams.insert(
             id,
             StreamState {
@@ -236,8 +242,11 @@ impl Core {
         reason: std::borrow::Cow<'static, str>,
     ) {
         // etcd checks the revision before the permissions.
-        let reason =
-            if request.start_revision < 0 { EtcdError::Compacted.text().into() } else { reason };
+        let reason = if request.start_revision < 0 {
+            EtcdError::Compacted.text().into()
+        } else {
+            reason
+        };
         let output = WatchOutput {
             watch_id: INVALID_WATCH_ID,
             header_revision: self.visible_revision(),
@@ -289,7 +298,10 @@ impl Core {
             stream: stream_id,
             watch_id,
             group,
-            state: WatcherState::Paused { next: start, ticket: 0 },
+            state: WatcherState::Paused {
+                next: start,
+                ticket: 0,
+            },
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             is_idle: true,
@@ -339,8 +351,9 @@ impl Core {
         self.push_control(stream_id, output);
     }
 
-    /// Handles a progress request. The response waits until the hub has processed the currently visible revision, so
-    /// that it is not older than anything the client has read from this member.
+    /// Handles a progress request. The response waits until the hub has processed the currently
+    /// visible revision, so that it is not older than anything the client has read from this
+    /// member.
     pub(crate) fn request_progress(&mut self, stream: StreamId) {
         if let Some(state) = self.streams.get_mut(&stream) {
             state.has_requested_progress = true;
@@ -356,7 +369,10 @@ impl Core {
 
     /// See [`StreamControl::send_early_progress`](crate::StreamControl::send_early_progress).
     pub(crate) fn send_early_progress(&mut self, stream: StreamId, key: &[u8]) {
-        let Some(stream) = self.streams.get(&stream).filter(|state| state.has_requested_progress)
+        let Some(stream) = self
+            .streams
+            .get(&stream)
+            .filter(|state| state.has_requested_progress)
         else {
             return;
         };
@@ -371,7 +387,8 @@ impl Core {
                 && self.groups[watcher.group].selector.range.start == key
             {
                 watcher.early_progress_revision = visible_revision;
-                self.early_progress_pending.push((watcher_key, visible_revision));
+                self.early_progress_pending
+                    .push((watcher_key, visible_revision));
             }
         }
         self.send_pending_early_progress();
@@ -393,8 +410,9 @@ impl Core {
         }
     }
 
-    /// The latest revision that a client may have read from this member. Readers see a commit slightly before it is
-    /// published here, and a new watcher must not get a change that its client has already read.
+    /// The latest revision that a client may have read from this member. Readers see a commit
+    /// slightly before it is published here, and a new watcher must not get a change that its
+    /// client has already read.
     fn visible_revision(&self) -> i64 {
         self.inbox.published().max(self.history.revision())
     }
@@ -403,8 +421,10 @@ impl Core {
         let Some(stream) = self.streams.get(&stream_id) else {
             return;
         };
-        let all_caught_up =
-            stream.watchers.values().all(|watcher| self.is_caught_up(&self.watchers[*watcher]));
+        let all_caught_up = stream
+            .watchers
+            .values()
+            .all(|watcher| self.is_caught_up(&self.watchers[*watcher]));
         if all_caught_up && !stream.watchers.is_empty() {
             let output = WatchOutput::progress(INVALID_WATCH_ID, self.dispatched_revision);
             stream.queue.push_control(output, &mut self.wakers);
@@ -465,11 +485,14 @@ impl Core {
 
     // Delivery of new changes.
 
-    /// Delivers up to one response's worth of changes from the inbox to the synced watchers. Returns false if there
-    /// were none. Releases the lock while it reads from the store, so only one thread may call this.
+    /// Delivers up to one response's worth of changes from the inbox to the synced watchers.
+    /// Returns false if there were none. Releases the lock while it reads from the store, so
+    /// only one thread may call this.
     pub(crate) fn dispatch(core: &mut MutexGuard<'_, Self>) -> Result<bool, EngineError> {
         let bytes_max = core.options.chunk_bytes_max();
-        let changes = core.inbox.take(core.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
+        let changes = core
+            .inbox
+            .take(core.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
         let made_progress = !changes.revisions.is_empty() || changes.resume_at.is_some();
         let mut pending = VecDeque::from(changes.revisions);
         let mut first = core.dispatched_revision + 1;
@@ -492,8 +515,9 @@ impl Core {
                     load_previous(history.as_ref(), missing)
                 });
                 if core.dispatched_revision >= number {
-                    // While unlocked, the hub moved past these revisions: a snapshot was installed, or all watchers
-                    // were removed and a new watcher was created. An error may come from the replaced history, so it is
+                    // While unlocked, the hub moved past these revisions: a snapshot was installed,
+                    // or all watchers were removed and a new watcher was
+                    // created. An error may come from the replaced history, so it is
                     // discarded too.
                     core.send_requested_progress();
                     return Ok(true);
@@ -506,7 +530,8 @@ impl Core {
             }
             bytes += core.collect(&revision)?;
             core.ring.push(Arc::new(revision));
-            // Check the size again: the inbox's size limit did not include the previous values loaded above.
+            // Check the size again: the inbox's size limit did not include the previous values
+            // loaded above.
             if bytes > bytes_max {
                 core.deliver(first);
                 (first, bytes) = (number + 1, 0);
@@ -521,10 +546,14 @@ impl Core {
         Ok(made_progress)
     }
 
-    /// The store does not publish the events of a large deletion if no watcher covers the deleted range. Unsyncs any
-    /// watchers created on that range since then, so that they read the events from the history.
+    /// The store does not publish the events of a large deletion if no watcher covers the deleted
+    /// range. Unsyncs any watchers created on that range since then, so that they read the
+    /// events from the history.
     fn unsync_omitted(&mut self, revisions: &VecDeque<RevisionEvents>) {
-        for omitted_range in revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
+        for omitted_range in revisions
+            .iter()
+            .filter_map(|revision| revision.omitted.as_ref())
+        {
             self.unsync_where(|selector| selector.range.overlaps(omitted_range));
         }
     }
@@ -542,8 +571,8 @@ impl Core {
             .collect()
     }
 
-    /// Adds a revision's events to the builders of the matching groups. Returns their encoded size, counting each
-    /// event once.
+    /// Adds a revision's events to the builders of the matching groups. Returns their encoded size,
+    /// counting each event once.
     fn collect(&mut self, revision: &RevisionEvents) -> Result<usize, EngineError> {
         let mut bytes = 0;
         for event in &revision.events {
@@ -578,7 +607,10 @@ impl Core {
     /// Sends the builders' contents, which start no earlier than revision `first`.
     fn deliver(&mut self, first: i64) {
         let mut to_pause = Vec::new();
-        let charge = Charge { extra_bytes: 0, weight: self.weight() };
+        let charge = Charge {
+            extra_bytes: 0,
+            weight: self.weight(),
+        };
         for key in std::mem::take(&mut self.dirty_groups) {
             let group = &mut self.groups[key];
             let chunk = self.unsent_chunks.track(group.builder.finish());
@@ -592,7 +624,10 @@ impl Core {
                         ..WatchOutput::default()
                     };
                     let fragment_limit = entry.fragment.then_some(self.options.fragment_bytes);
-                    if !entry.queue.push_events(output, fragment_limit, charge, &mut self.wakers) {
+                    if !entry
+                        .queue
+                        .push_events(output, fragment_limit, charge, &mut self.wakers)
+                    {
                         to_pause.push((entry.watcher, next));
                         break;
                     }
@@ -627,7 +662,8 @@ impl Core {
         }
     }
 
-    /// Unsyncs all watchers, because the changes from `dispatched_revision` to `resume_at` are only in the history.
+    /// Unsyncs all watchers, because the changes from `dispatched_revision` to `resume_at` are only
+    /// in the history.
     fn unsync_all(&mut self, resume_at: i64) {
         self.unsync_where(|_| true);
         self.dispatched_revision = resume_at;
@@ -699,8 +735,8 @@ impl Core {
         }
     }
 
-    /// Syncs a watcher: live delivery starts at `min_revision`. The watcher must already have its events up to
-    /// `dispatched_revision`.
+    /// Syncs a watcher: live delivery starts at `min_revision`. The watcher must already have its
+    /// events up to `dispatched_revision`.
     pub(crate) fn sync(&mut self, key: WatcherKey, min_revision: i64) {
         debug_assert!(min_revision > self.dispatched_revision);
         let watcher = &mut self.watchers[key];
@@ -712,7 +748,9 @@ impl Core {
             self.index.insert(&group.selector.range, watcher.group);
         }
         watcher.had_events = false;
-        watcher.state = WatcherState::Synced { position: group.synced_watchers.len() };
+        watcher.state = WatcherState::Synced {
+            position: group.synced_watchers.len(),
+        };
         group.synced_watchers.push(SyncedWatcher {
             watcher: key,
             queue: Arc::clone(&stream.queue),
@@ -724,7 +762,8 @@ impl Core {
         self.synced_count += 1;
     }
 
-    /// Removes a synced watcher from live delivery and returns its minimum revision. The caller sets its next state.
+    /// Removes a synced watcher from live delivery and returns its minimum revision. The caller
+    /// sets its next state.
     fn unsync(&mut self, key: WatcherKey) -> i64 {
         let WatcherState::Synced { position } = self.watchers[key].state else {
             unreachable!("the watcher must be synced");
@@ -755,12 +794,16 @@ impl Core {
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
-    /// Whether a scan would probably find events that the watcher's stream has no room for. A watcher without events
-    /// needs no room, and must advance so that a compaction does not cancel it.
+    /// Whether a scan would probably find events that the watcher's stream has no room for. A
+    /// watcher without events needs no room, and must advance so that a compaction does not
+    /// cancel it.
     pub(crate) fn should_pause(&self, key: WatcherKey) -> bool {
         let watcher = &self.watchers[key];
         watcher.had_events
-            && self.streams.get(&watcher.stream).is_some_and(|stream| !stream.queue.has_room())
+            && self
+                .streams
+                .get(&watcher.stream)
+                .is_some_and(|stream| !stream.queue.has_room())
     }
 
     /// Pauses the watcher until its stream has room.
@@ -781,17 +824,20 @@ impl Core {
             return;
         };
         for key in std::mem::take(&mut stream.paused_watchers) {
-            if let Some(Watcher { state: WatcherState::Paused { next, ticket }, .. }) =
-                self.watchers.get(key)
+            if let Some(Watcher {
+                state: WatcherState::Paused { next, ticket },
+                ..
+            }) = self.watchers.get(key)
             {
                 self.reinsert(key, *next, *ticket);
             }
         }
     }
 
-    /// Sends historical events to an unsynced watcher. Returns false if its stream is full. One catch-up turn (a shared
-    /// scan) can produce responses for several watchers of a stream. The queue may exceed its limit by the size of a
-    /// large turn, so that none of these responses has to be dropped and read again.
+    /// Sends historical events to an unsynced watcher. Returns false if its stream is full. One
+    /// catch-up turn (a shared scan) can produce responses for several watchers of a stream.
+    /// The queue may exceed its limit by the size of a large turn, so that none of these
+    /// responses has to be dropped and read again.
     pub(crate) fn push_history(
         &mut self,
         key: WatcherKey,
@@ -800,11 +846,15 @@ impl Core {
         is_large_turn: bool,
     ) -> bool {
         let extra_bytes = if is_large_turn {
-            self.history_bytes_max().saturating_sub(self.options.chunk_bytes_max())
+            self.history_bytes_max()
+                .saturating_sub(self.options.chunk_bytes_max())
         } else {
             0
         };
-        let charge = Charge { extra_bytes, weight: self.weight() };
+        let charge = Charge {
+            extra_bytes,
+            weight: self.weight(),
+        };
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return true;
@@ -816,7 +866,9 @@ impl Core {
             ..WatchOutput::default()
         };
         let fragment_limit = watcher.fragment.then_some(self.options.fragment_bytes);
-        let accepted = stream.queue.push_events(output, fragment_limit, charge, &mut self.wakers);
+        let accepted = stream
+            .queue
+            .push_events(output, fragment_limit, charge, &mut self.wakers);
         if accepted {
             watcher.is_idle = false;
             self.responses_sent += 1;
@@ -836,7 +888,11 @@ impl Core {
 
     /// How many times each byte of a response counts against its queue.
     fn weight(&self) -> usize {
-        if self.is_over_budget() { OVER_BUDGET_DIVISOR } else { 1 }
+        if self.is_over_budget() {
+            OVER_BUDGET_DIVISOR
+        } else {
+            1
+        }
     }
 
     fn is_over_budget(&self) -> bool {
@@ -845,14 +901,20 @@ impl Core {
 
     /// Cancels a watcher whose events have been compacted.
     pub(crate) fn cancel_compacted(&mut self, key: WatcherKey, compact_revision: i64) {
-        let Watcher { stream, watch_id, .. } = self.watchers[key];
+        let Watcher {
+            stream, watch_id, ..
+        } = self.watchers[key];
         self.remove_watcher(key);
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.watchers.remove(&watch_id);
             stream.compacted_ids.insert(watch_id);
         }
-        let output =
-            WatchOutput { watch_id, canceled: true, compact_revision, ..WatchOutput::default() };
+        let output = WatchOutput {
+            watch_id,
+            canceled: true,
+            compact_revision,
+            ..WatchOutput::default()
+        };
         self.push_control(stream, output);
     }
 
@@ -889,11 +951,17 @@ impl Core {
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.streams.values().map(|stream| stream.queue.bytes()).sum()
+        self.streams
+            .values()
+            .map(|stream| stream.queue.bytes())
+            .sum()
     }
 
     pub(crate) fn queued_events(&self) -> usize {
-        self.streams.values().map(|stream| stream.queue.event_count()).sum()
+        self.streams
+            .values()
+            .map(|stream| stream.queue.event_count())
+            .sum()
     }
 }
 
@@ -928,8 +996,9 @@ pub(crate) struct EventEncoder<'a> {
 }
 
 impl<'a> EventEncoder<'a> {
-    /// Pass `compact_revision` for events from the history. Compacted previous values are then omitted even if they are
-    /// still on disk, so that the response does not depend on the member's garbage collection progress.
+    /// Pass `compact_revision` for events from the history. Compacted previous values are then
+    /// omitted even if they are still on disk, so that the response does not depend on the
+    /// member's garbage collection progress.
     pub(crate) fn new(event: &'a StoredEvent, compact_revision: Option<i64>) -> Self {
         Self {
             event,
@@ -949,7 +1018,9 @@ impl<'a> EventEncoder<'a> {
             && !event.previous.is_none()
             && event.revision.main > self.compact_revision;
         if !prev_kv || !has_previous {
-            let encoded = self.without_previous.get_or_insert_with(|| encode(event, None));
+            let encoded = self
+                .without_previous
+                .get_or_insert_with(|| encode(event, None));
             return Ok(encoded.clone());
         }
         if let Some(encoded) = &self.with_previous {
@@ -967,8 +1038,8 @@ impl<'a> EventEncoder<'a> {
     }
 }
 
-/// Adds up to 10% of jitter, so that streams opened together do not get their progress together. Derived from the
-/// stream id, to stay deterministic.
+/// Adds up to 10% of jitter, so that streams opened together do not get their progress together.
+/// Derived from the stream id, to stay deterministic.
 fn with_jitter(interval: Duration, stream: StreamId) -> Duration {
     let hash = (stream + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     let fraction = hash as f64 / f64::from(u32::MAX);

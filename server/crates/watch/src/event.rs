@@ -30,8 +30,8 @@ const KEY_VALUE_FIELD_KEY: u8 = (2 << 3) | 2;
 const PREVIOUS_FIELD_KEY: u8 = (3 << 3) | 2;
 const TYPE_DELETE: u8 = 1;
 
-/// Encodes an event as one entry of `WatchResponse.events`, including tag and length, so that a response can be built
-/// by concatenation.
+/// Encodes an event as one entry of `WatchResponse.events`, including tag and length, so that a
+/// response can be built by concatenation.
 pub(crate) fn encode(event: &StoredEvent, previous: Option<&EncodedKeyValue>) -> Bytes {
     let field_len = |pair: &EncodedKeyValue| 1 + varint_len(pair.0.len() as u64) + pair.0.len();
     let type_len = if event.tombstone { 2 } else { 0 };

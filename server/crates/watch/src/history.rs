@@ -23,7 +23,8 @@ pub trait History: Send + Sync + 'static {
     /// The compact revision. Events below it are unreadable, even if they are not deleted yet.
     fn compact_revision(&self) -> i64;
 
-    /// Reads about `max_bytes` of events in `from..=to` whose keys match `key_filter`, in whole revisions.
+    /// Reads about `max_bytes` of events in `from..=to` whose keys match `key_filter`, in whole
+    /// revisions.
     ///
     /// # Errors
     /// [`HistoryError::Compacted`] if `from` is below the compact revision: cancel the watcher.
@@ -75,11 +76,12 @@ impl History for Reader {
         key_filter: &dyn Fn(&[u8]) -> bool,
         with_previous: bool,
     ) -> Result<EventScan, HistoryError> {
-        self.events(from, to, max_bytes, key_filter, with_previous).map_err(|error| match error {
-            // `Compacted` is the only etcd error of an event scan.
-            ReadError::Etcd(_) => HistoryError::Compacted,
-            ReadError::Engine(error) => HistoryError::Engine(error),
-        })
+        self.events(from, to, max_bytes, key_filter, with_previous)
+            .map_err(|error| match error {
+                // `Compacted` is the only etcd error of an event scan.
+                ReadError::Etcd(_) => HistoryError::Compacted,
+                ReadError::Engine(error) => HistoryError::Engine(error),
+            })
     }
 
     fn previous_key_value(

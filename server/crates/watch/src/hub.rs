@@ -1,4 +1,5 @@
-//! The public handle and the threads of the watch hub, which delivers committed changes to watchers.
+//! The public handle and the threads of the watch hub, which delivers committed changes to
+//! watchers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +27,15 @@ pub struct HubStatistics {
     pub streams: usize,
     /// Watchers (`etcd_debugging_mvcc_watcher_total`).
     pub watchers: usize,
-    /// Watchers that are catching up or waiting for their client (`etcd_debugging_mvcc_slow_watcher_total`).
+    /// Watchers that are catching up or waiting for their client
+    /// (`etcd_debugging_mvcc_slow_watcher_total`).
     pub slow_watchers: usize,
     /// Responses with events sent since startup.
     pub responses_sent: u64,
     /// Bytes queued for clients.
     pub queued_bytes: usize,
-    /// Queued events that no connection has taken yet (`etcd_debugging_mvcc_pending_events_total`).
+    /// Queued events that no connection has taken yet
+    /// (`etcd_debugging_mvcc_pending_events_total`).
     pub queued_events: usize,
     /// Bytes published by the apply thread but not yet dispatched.
     pub inbox_bytes: usize,
@@ -56,8 +59,8 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Creates a hub that starts at the current revision of `history`. Nothing is delivered until threads call
-    /// [`run`](Self::run) and [`run_catch_up`](Self::run_catch_up).
+    /// Creates a hub that starts at the current revision of `history`. Nothing is delivered until
+    /// threads call [`run`](Self::run) and [`run_catch_up`](Self::run_catch_up).
     pub fn new(history: impl History, mut options: HubOptions) -> Self {
         options.progress_interval = options.progress_interval.max(PROGRESS_INTERVAL_MIN);
         let history: Arc<dyn History> = Arc::new(history);
@@ -73,19 +76,25 @@ impl Hub {
         }
     }
 
-    /// Publishes committed changes up to `revision`. Call this in order from one thread, after readers can see the
-    /// changes and before clients get their responses. Never waits for a client. Drops the events if there are no
-    /// watchers.
+    /// Publishes committed changes up to `revision`. Call this in order from one thread, after
+    /// readers can see the changes and before clients get their responses. Never waits for a
+    /// client. Drops the events if there are no watchers.
     pub fn publish(&self, changes: Vec<RevisionEvents>, revision: i64) {
         self.shared.inbox.publish(changes, revision);
     }
 
     /// Whether any watcher covers a key in this range. Visits all watchers.
     pub fn is_watched(&self, range: &KeyRange) -> bool {
-        self.shared.core.lock().groups.iter().any(|(_, group)| group.selector.range.overlaps(range))
+        self.shared
+            .core
+            .lock()
+            .groups
+            .iter()
+            .any(|(_, group)| group.selector.range.overlaps(range))
     }
 
-    /// Delivers live changes until [`close`](Self::close). Blocks, so run it on one dedicated thread.
+    /// Delivers live changes until [`close`](Self::close). Blocks, so run it on one dedicated
+    /// thread.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The hub is closed, and the member must stop.
@@ -96,7 +105,8 @@ impl Hub {
         Ok(())
     }
 
-    /// Serves unsynced watchers until [`close`](Self::close). Blocks, so run it on one or more dedicated threads.
+    /// Serves unsynced watchers until [`close`](Self::close). Blocks, so run it on one or more
+    /// dedicated threads.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The hub is closed, and the member must stop.
@@ -120,8 +130,8 @@ impl Hub {
         }
     }
 
-    /// One step of [`run`](Self::run), for simulations. Returns false if there was nothing to deliver.
-    /// Calls must not overlap.
+    /// One step of [`run`](Self::run), for simulations. Returns false if there was nothing to
+    /// deliver. Calls must not overlap.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -129,7 +139,8 @@ impl Hub {
         self.shared.with_core(Core::dispatch)
     }
 
-    /// One step of [`run_catch_up`](Self::run_catch_up), for simulations. Returns false if no watcher is behind.
+    /// One step of [`run_catch_up`](Self::run_catch_up), for simulations. Returns false if no
+    /// watcher is behind.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -149,8 +160,8 @@ impl Hub {
         made_progress
     }
 
-    /// Sends the progress notifications that are due. `now` is monotonic time since any fixed point. Call this several
-    /// times per progress interval.
+    /// Sends the progress notifications that are due. `now` is monotonic time since any fixed
+    /// point. Call this several times per progress interval.
     pub fn tick(&self, now: Duration) {
         self.shared.with_core(|core| core.tick(now));
     }
@@ -163,8 +174,8 @@ impl Hub {
         self.shared.with_core(|core| core.close());
     }
 
-    /// Switches to the history of an installed snapshot, from which watchers then catch up. The revision must not
-    /// decrease. Call this from the publishing thread.
+    /// Switches to the history of an installed snapshot, from which watchers then catch up. The
+    /// revision must not decrease. Call this from the publishing thread.
     pub fn replace_reader(&self, history: impl History) {
         let history: Arc<dyn History> = Arc::new(history);
         self.shared.with_core(|core| core.replace_history(history));

@@ -7,10 +7,12 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::event::{RevisionEvents, memory_bytes};
 
-/// The batching delay ends early once this many bytes are pending, so that the batch still fits into the stream queues.
+/// The batching delay ends early once this many bytes are pending, so that the batch still fits
+/// into the stream queues.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
-/// A bounded queue of changes for the hub. On overflow it drops changes rather than block the apply thread.
+/// A bounded queue of changes for the hub. On overflow it drops changes rather than block the apply
+/// thread.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
@@ -27,7 +29,8 @@ struct InboxState {
     /// The number of watchers. While it is 0, all changes are dropped.
     watchers: usize,
     batched_watchers: usize,
-    /// The first revision dropped on overflow. Later ones are dropped until the hub notices, so `pending` has no gaps.
+    /// The first revision dropped on overflow. Later ones are dropped until the hub notices, so
+    /// `pending` has no gaps.
     first_dropped_revision: Option<i64>,
     closed: bool,
     hub_is_waiting: bool,
@@ -38,7 +41,8 @@ pub(crate) struct TakenChanges {
     pub(crate) revisions: Vec<RevisionEvents>,
     /// All changes up to this revision have been taken.
     pub(crate) covered_revision: i64,
-    /// Set if changes after `covered_revision` were dropped. The hub skips to `resume_at`, and watchers must catch up.
+    /// Set if changes after `covered_revision` were dropped. The hub skips to `resume_at`, and
+    /// watchers must catch up.
     pub(crate) resume_at: Option<i64>,
 }
 
@@ -96,8 +100,10 @@ impl Inbox {
         revisions_max: usize,
     ) -> TakenChanges {
         let mut state = self.state.lock();
-        let mut taken =
-            TakenChanges { covered_revision: dispatched_revision, ..TakenChanges::default() };
+        let mut taken = TakenChanges {
+            covered_revision: dispatched_revision,
+            ..TakenChanges::default()
+        };
         let mut total = 0;
         while let Some((_, bytes)) = state.pending.front() {
             total += bytes;
@@ -125,8 +131,9 @@ impl Inbox {
         self.state.lock().published
     }
 
-    /// Registers a watcher. Returns the published revision and whether this is the first watcher. Changes are dropped
-    /// while there are no watchers, so for the first watcher the hub must skip to the published revision.
+    /// Registers a watcher. Returns the published revision and whether this is the first watcher.
+    /// Changes are dropped while there are no watchers, so for the first watcher the hub must
+    /// skip to the published revision.
     pub(crate) fn add_watcher(&self, is_batched: bool) -> (i64, bool) {
         let mut state = self.state.lock();
         if state.all_are_batched() && !is_batched {
@@ -163,8 +170,8 @@ impl Inbox {
         self.wake.notify_all();
     }
 
-    /// Blocks until there are changes. Returns false once closed. If all watchers accept batching, changes first
-    /// accumulate for `batch_delay` without waking this thread.
+    /// Blocks until there are changes. Returns false once closed. If all watchers accept batching,
+    /// changes first accumulate for `batch_delay` without waking this thread.
     pub(crate) fn wait(&self, batch_delay: Duration) -> bool {
         let mut state = self.state.lock();
         if state.all_are_batched() && state.is_idle() {

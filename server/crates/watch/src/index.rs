@@ -20,11 +20,11 @@ enum Bound {
 /// The values stored for a range: almost always a single one.
 type Values<T> = SmallVec<[T; 1]>;
 
-/// Maps key ranges to values. A lookup costs one hash probe for the key, one per distinct prefix length, and O(log n)
-/// in the interval tree for all other ranges.
+/// Maps key ranges to values. A lookup costs one hash probe for the key, one per distinct prefix
+/// length, and O(log n) in the interval tree for all other ranges.
 ///
-/// Most watchers are on single keys, and nearly all others on prefixes (Kubernetes uses nothing else), so the tree is
-/// usually empty.
+/// Most watchers are on single keys, and nearly all others on prefixes (Kubernetes uses nothing
+/// else), so the tree is usually empty.
 #[derive(Debug)]
 pub(crate) struct RangeIndex<T> {
     keys: HashMap<Bytes, Values<T>>,
@@ -46,7 +46,10 @@ impl<T: Copy + PartialEq> RangeIndex<T> {
     /// Adds a value for a non-empty range.
     pub(crate) fn insert(&mut self, range: &KeyRange, value: T) {
         if range.is_single() {
-            self.keys.entry(range.start.clone()).or_default().push(value);
+            self.keys
+                .entry(range.start.clone())
+                .or_default()
+                .push(value);
         } else if let Some(prefix) = prefix_of(range) {
             self.prefixes
                 .entry(prefix.len())
@@ -160,7 +163,10 @@ mod tests {
     use super::*;
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        prop::collection::vec(prop::sample::select(vec![0_u8, b'a', b'b', 0xfe, 0xff]), 1..4)
+        prop::collection::vec(
+            prop::sample::select(vec![0_u8, b'a', b'b', 0xfe, 0xff]),
+            1..4,
+        )
     }
 
     fn range() -> impl Strategy<Value = KeyRange> {
@@ -173,7 +179,9 @@ mod tests {
                 KeyRange::new(key.into(), end)
             }),
         ]
-        .prop_filter("empty ranges are rejected earlier", |range| !range.is_empty())
+        .prop_filter("empty ranges are rejected earlier", |range| {
+            !range.is_empty()
+        })
     }
 
     proptest! {

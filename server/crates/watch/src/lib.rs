@@ -1,8 +1,9 @@
 //! The watch hub: fans events out to watchers, with bounded memory for slow ones.
 //!
-//! Decides which watcher gets which event in which response, and when it gets a progress notification. Permissions and
-//! response headers are left to `api`, and there is no async runtime. Events are not buffered for a stalled client:
-//! its watcher stores only the next revision to send, and catches up from the store once the client reads again.
+//! Decides which watcher gets which event in which response, and when it gets a progress
+//! notification. Permissions and response headers are left to `api`, and there is no async runtime.
+//! Events are not buffered for a stalled client: its watcher stores only the next revision to send,
+//! and catches up from the store once the client reads again.
 //!
 //! ```text
 //! apply thread ──publish──► inbox ──► Hub::run            one wake per batch
@@ -14,8 +15,8 @@
 //!                             Hub::run_catch_up: ring of recent revisions, else the store
 //! ```
 //!
-//! Everything for a stream (created, events, progress, canceled) is queued under the hub's lock, so a progress
-//! notification cannot overtake events.
+//! Everything for a stream (created, events, progress, canceled) is queued under the hub's lock, so
+//! a progress notification cannot overtake events.
 
 mod catch_up;
 mod catch_up_queue;

@@ -5,25 +5,29 @@ use std::time::Duration;
 /// Options for a [`Hub`](crate::Hub).
 #[derive(Clone, Debug)]
 pub struct HubOptions {
-    /// The bytes queued per stream before its watchers are paused. A single revision may exceed it. Default 1 MiB.
+    /// The bytes queued per stream before its watchers are paused. A single revision may exceed
+    /// it. Default 1 MiB.
     pub stream_queue_bytes_max: usize,
-    /// The size limit of a catch-up response, unless a single revision is larger. etcd has no such limit, which breaks
-    /// clients with gRPC's default 4 MiB receive limit. Default 4 MiB minus 64 KiB.
+    /// The size limit of a catch-up response, unless a single revision is larger. etcd has no such
+    /// limit, which breaks clients with gRPC's default 4 MiB receive limit. Default 4 MiB
+    /// minus 64 KiB.
     pub history_bytes_max: usize,
     /// The number of recent events cached for watchers that are slightly behind. Default 65,536.
     pub recent_events_max: usize,
     /// The size limit of that cache. Default 16 MiB.
     pub recent_bytes_max: usize,
-    /// The bytes queued between the apply thread and the hub. On overflow, all watchers catch up from the history.
-    /// Responses that clients have not read have a separate budget of the same size. Default 64 MiB.
+    /// The bytes queued between the apply thread and the hub. On overflow, all watchers catch up
+    /// from the history. Responses that clients have not read have a separate budget of the
+    /// same size. Default 64 MiB.
     pub inbox_bytes_max: usize,
-    /// The fragment size for watchers with `fragment`: `--max-request-bytes` plus 512 KiB. Default 2 MiB.
+    /// The fragment size for watchers with `fragment`: `--max-request-bytes` plus 512 KiB. Default
+    /// 2 MiB.
     pub fragment_bytes: usize,
-    /// The interval between progress notifications for an idle watcher, plus up to 10% of jitter. Default 10 min,
-    /// minimum 100 ms.
+    /// The interval between progress notifications for an idle watcher, plus up to 10% of jitter.
+    /// Default 10 min, minimum 100 ms.
     pub progress_interval: Duration,
-    /// How long changes accumulate if all watchers accept batching. Waking threads for every change would add 10%
-    /// to the cost of a put. Default 100 ms.
+    /// How long changes accumulate if all watchers accept batching. Waking threads for every
+    /// change would add 10% to the cost of a put. Default 100 ms.
     pub batch_delay: Duration,
 }
 
@@ -43,14 +47,14 @@ impl Default for HubOptions {
 }
 
 impl HubOptions {
-    /// The size limit of a live response (one for a synced watcher), unless a single revision is larger. Half a
-    /// stream's queue, so that the next response fits while one is being sent.
+    /// The size limit of a live response (one for a synced watcher), unless a single revision is
+    /// larger. Half a stream's queue, so that the next response fits while one is being sent.
     pub(crate) fn chunk_bytes_max(&self) -> usize {
         self.stream_queue_bytes_max / 2
     }
 
-    /// The memory budget for responses that clients have not read yet. While it is exceeded, a stream
-    /// gets only a few small responses, so that stalled clients cannot exhaust memory.
+    /// The memory budget for responses that clients have not read yet. While it is exceeded, a
+    /// stream gets only a few small responses, so that stalled clients cannot exhaust memory.
     pub(crate) fn unsent_budget_bytes(&self) -> usize {
         self.inbox_bytes_max
     }

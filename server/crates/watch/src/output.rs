@@ -44,7 +44,11 @@ mod tag {
 impl WatchOutput {
     /// A progress notification: everything up to `revision` has been delivered.
     pub(crate) fn progress(watch_id: i64, revision: i64) -> Self {
-        Self { watch_id, header_revision: revision, ..Self::default() }
+        Self {
+            watch_id,
+            header_revision: revision,
+            ..Self::default()
+        }
     }
 
     /// Whether this response carries events.
@@ -70,7 +74,12 @@ impl WatchOutput {
 
     fn header(&self, cluster_id: u64, member_id: MemberId, term: Term) -> ResponseHeader {
         let revision = self.header_revision;
-        ResponseHeader { cluster_id, member_id: member_id.0, revision, raft_term: term.0 }
+        ResponseHeader {
+            cluster_id,
+            member_id: member_id.0,
+            revision,
+            raft_term: term.0,
+        }
     }
 
     /// The size of the encoded response, including its events.
@@ -91,7 +100,8 @@ impl WatchOutput {
         length + 2 * usize::from(self.fragment) + self.events.len()
     }
 
-    /// Writes the `etcdserverpb.WatchResponse` up to its [`events`](Self::events), which the caller must send next.
+    /// Writes the `etcdserverpb.WatchResponse` up to its [`events`](Self::events), which the caller
+    /// must send next.
     pub fn encode_head(
         &self,
         cluster_id: u64,
@@ -100,7 +110,11 @@ impl WatchOutput {
         buffer: &mut impl BufMut,
     ) {
         let header = self.header(cluster_id, member_id, term);
-        encode_key(tag::HEADER, prost::encoding::WireType::LengthDelimited, buffer);
+        encode_key(
+            tag::HEADER,
+            prost::encoding::WireType::LengthDelimited,
+            buffer,
+        );
         encode_varint(header.encoded_len() as u64, buffer);
         header.encode_raw(buffer);
         if self.watch_id != 0 {
@@ -116,7 +130,11 @@ impl WatchOutput {
             int64::encode(tag::COMPACT_REVISION, &self.compact_revision, buffer);
         }
         if !self.cancel_reason.is_empty() {
-            encode_key(tag::CANCEL_REASON, prost::encoding::WireType::LengthDelimited, buffer);
+            encode_key(
+                tag::CANCEL_REASON,
+                prost::encoding::WireType::LengthDelimited,
+                buffer,
+            );
             encode_varint(self.cancel_reason.len() as u64, buffer);
             buffer.put_slice(self.cancel_reason.as_bytes());
         }
@@ -133,7 +151,8 @@ impl WatchOutput {
         WatchResponse::decode(Bytes::from(buffer)).expect("the hub encodes valid responses")
     }
 
-    /// Splits the response between events into fragments below `limit` bytes. All but the last have `fragment` set.
+    /// Splits the response between events into fragments below `limit` bytes. All but the last have
+    /// `fragment` set.
     pub(crate) fn into_fragments(self, limit: usize) -> Vec<Self> {
         let limit = limit.saturating_sub(RESPONSE_FIELDS_BYTES_MAX);
         if self.events.len() < limit {
@@ -147,18 +166,26 @@ impl WatchOutput {
                 length += entry_len(&rest[length..]);
             }
             let events = rest.split_to(length);
-            fragments.push(Self { fragment: !rest.is_empty(), events, ..self.clone() });
+            fragments.push(Self {
+                fragment: !rest.is_empty(),
+                events,
+                ..self.clone()
+            });
         }
         fragments
     }
 }
 
-/// An upper bound on everything but the events: the header with four full varints, the id and the flags.
+/// An upper bound on everything but the events: the header with four full varints, the id and the
+/// flags.
 const RESPONSE_FIELDS_BYTES_MAX: usize = 64;
 
 /// Length of the first entry of encoded `events`.
 fn entry_len(entries: &[u8]) -> usize {
-    assert_eq!(entries[0], EVENTS_FIELD_KEY, "each event starts with its field tag");
+    assert_eq!(
+        entries[0], EVENTS_FIELD_KEY,
+        "each event starts with its field tag"
+    );
     let mut content = &entries[1..];
     let length = prost::encoding::decode_varint(&mut content).expect("the hub wrote this length");
     entries.len() - content.len() + length as usize
@@ -174,14 +201,19 @@ mod tests {
         let events = sizes
             .iter()
             .map(|size| mvccpb::Event {
-                kv: Some(metastore_proto::EncodedKeyValue::from(&metastore_proto::KeyValue {
-                    key: vec![b'k'; *size].into(),
-                    ..Default::default()
-                })),
+                kv: Some(metastore_proto::EncodedKeyValue::from(
+                    &metastore_proto::KeyValue {
+                        key: vec![b'k'; *size].into(),
+                        ..Default::default()
+                    },
+                )),
                 ..Default::default()
             })
             .collect();
-        let response = WatchResponse { events, ..WatchResponse::default() };
+        let response = WatchResponse {
+            events,
+            ..WatchResponse::default()
+        };
         response.encode_to_vec().into()
     }
 
@@ -213,20 +245,27 @@ mod tests {
                 events: WatchResponse::decode(output.events.clone()).unwrap().events,
             };
             assert_eq!(response, expected);
-            assert_eq!(expected.encoded_len(), output.encoded_len(1 << 63, MemberId(2), Term(3)));
+            assert_eq!(
+                expected.encoded_len(),
+                output.encoded_len(1 << 63, MemberId(2), Term(3))
+            );
         }
     }
 
     #[test]
     fn fragments_split_between_events_only() {
-        let output =
-            WatchOutput { events: entries(&[100, 100, 5000, 100, 100]), ..WatchOutput::default() };
+        let output = WatchOutput {
+            events: entries(&[100, 100, 5000, 100, 100]),
+            ..WatchOutput::default()
+        };
         let all = output.to_response().events;
         let fragments = output.clone().into_fragments(400);
         let flags: Vec<bool> = fragments.iter().map(|part| part.fragment).collect();
         assert_eq!(flags, [true, true, false]);
-        let joined: Vec<mvccpb::Event> =
-            fragments.iter().flat_map(|part| part.to_response().events).collect();
+        let joined: Vec<mvccpb::Event> = fragments
+            .iter()
+            .flat_map(|part| part.to_response().events)
+            .collect();
         assert_eq!(joined, all);
         assert_eq!(output.clone().into_fragments(1 << 20), [output]);
     }

@@ -8,7 +8,8 @@ use crate::history::History;
 use crate::index::RangeIndex;
 use crate::selector::Selector;
 
-/// The number of keys per multi-get. Limited because the engine pins all the blocks it reads during a multi-get.
+/// The number of keys per multi-get. Limited because the engine pins all the blocks it reads during
+/// a multi-get.
 const MULTI_GET_KEYS_MAX: usize = 128;
 
 /// Whether encoding the event for the watchers in `index` would read from the store.
@@ -36,7 +37,10 @@ pub(crate) fn load_previous(
     events.sort_by_key(|event| event.previous);
     for batch in events.chunks_mut(MULTI_GET_KEYS_MAX) {
         let revisions: Vec<Revision> = batch.iter().map(|event| event.previous).collect();
-        for (event, pair) in batch.iter_mut().zip(history.previous_key_values(&revisions)?) {
+        for (event, pair) in batch
+            .iter_mut()
+            .zip(history.previous_key_values(&revisions)?)
+        {
             if pair.is_none() {
                 // The value was compacted, so do not look for it again.
                 event.previous = Revision::NONE;

@@ -21,7 +21,14 @@ pub(crate) struct RevisionRing {
 impl RevisionRing {
     /// An empty ring that covers revisions from `first` on.
     pub(crate) fn new(first: i64, events_max: usize, bytes_max: usize) -> Self {
-        Self { revisions: VecDeque::new(), first, events: 0, bytes: 0, events_max, bytes_max }
+        Self {
+            revisions: VecDeque::new(),
+            first,
+            events: 0,
+            bytes: 0,
+            events_max,
+            bytes_max,
+        }
     }
 
     /// Clears the ring, which then covers revisions from `first` on.
@@ -56,8 +63,8 @@ impl RevisionRing {
         }
     }
 
-    /// Reads about `bytes_max` of the revisions in `from..=to`, and at least one if there are any. Also returns the
-    /// revision at which to resume.
+    /// Reads about `bytes_max` of the revisions in `from..=to`, and at least one if there are any.
+    /// Also returns the revision at which to resume.
     pub(crate) fn read(
         &self,
         from: i64,
@@ -65,7 +72,9 @@ impl RevisionRing {
         bytes_max: usize,
     ) -> (Vec<Arc<RevisionEvents>>, i64) {
         debug_assert!(self.covers(from));
-        let start = self.revisions.partition_point(|(revision, _)| revision.revision < from);
+        let start = self
+            .revisions
+            .partition_point(|(revision, _)| revision.revision < from);
         let mut batch = Vec::new();
         let mut total = 0;
         for (revision, bytes) in self.revisions.range(start..) {
@@ -98,11 +107,18 @@ mod tests {
             previous: Revision::NONE,
             previous_key_value: None,
         };
-        Arc::new(RevisionEvents { revision: number, events: vec![event], omitted: None })
+        Arc::new(RevisionEvents {
+            revision: number,
+            events: vec![event],
+            omitted: None,
+        })
     }
 
     fn numbers(read: (Vec<Arc<RevisionEvents>>, i64)) -> (Vec<i64>, i64) {
-        (read.0.iter().map(|events| events.revision).collect(), read.1)
+        (
+            read.0.iter().map(|events| events.revision).collect(),
+            read.1,
+        )
     }
 
     #[test]

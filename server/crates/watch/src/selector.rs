@@ -6,8 +6,8 @@ use metastore_revision_model::{KeyRange, RangeEnd};
 
 use crate::event::StoredEvent;
 
-/// The options that determine a watcher's encoded events. Watchers with equal selectors form a group, whose events are
-/// matched and encoded once.
+/// The options that determine a watcher's encoded events. Watchers with equal selectors form a
+/// group, whose events are matched and encoded once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Selector {
     pub(crate) range: KeyRange,
@@ -34,7 +34,11 @@ impl Selector {
 
     /// Whether the event passes the filters. Does not check the key.
     pub(crate) fn passes_filters(&self, event: &StoredEvent) -> bool {
-        if event.tombstone { !self.no_delete } else { !self.no_put }
+        if event.tombstone {
+            !self.no_delete
+        } else {
+            !self.no_put
+        }
     }
 }
 
@@ -64,7 +68,11 @@ mod tests {
     fn ranges_of_prefixes_are_recognised() {
         for (start, end, prefix) in [
             (&b"a"[..], &b"b"[..], Some(&b"a"[..])),
-            (b"/registry/pods/", b"/registry/pods0", Some(b"/registry/pods/")),
+            (
+                b"/registry/pods/",
+                b"/registry/pods0",
+                Some(b"/registry/pods/"),
+            ),
             (b"a\xff", b"b", Some(b"a\xff")),
             (b"a\xff\xff", b"b", Some(b"a\xff\xff")),
             (b"\0", b"\0", Some(b"")),

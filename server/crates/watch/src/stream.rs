@@ -12,14 +12,16 @@ use crate::output::WatchOutput;
 use crate::shared::Shared;
 use crate::stream_queue::{QueuedOutput, StreamQueue};
 
-/// A client's watch stream: takes requests, and yields responses in send order. Dropping it cancels its watchers.
+/// A client's watch stream: takes requests, and yields responses in send order. Dropping it cancels
+/// its watchers.
 pub struct Stream {
     control: StreamControl,
     /// Responses taken from the queue but not yet returned.
     buffer: VecDeque<QueuedOutput>,
 }
 
-/// The request half of a [`Stream`], for use from another task. Does nothing once the stream is dropped.
+/// The request half of a [`Stream`], for use from another task. Does nothing once the stream is
+/// dropped.
 #[derive(Clone)]
 pub struct StreamControl {
     shared: Arc<Shared>,
@@ -33,11 +35,12 @@ impl StreamControl {
         self.shared.with_core(|core| core.create(self.id, request));
     }
 
-    /// Rejects a create request, for example for lack of permission. The response has `created`, `canceled`, watch id
-    /// -1 and `reason`, which must be the complete gRPC error string.
+    /// Rejects a create request, for example for lack of permission. The response has `created`,
+    /// `canceled`, watch id -1 and `reason`, which must be the complete gRPC error string.
     pub fn reject(&self, request: &WatchCreateRequest, reason: impl Into<Cow<'static, str>>) {
         let reason = reason.into();
-        self.shared.with_core(|core| core.reject(self.id, request, reason));
+        self.shared
+            .with_core(|core| core.reject(self.id, request, reason));
     }
 
     /// Cancels a watcher. Its last response has `canceled` set. Unknown ids are ignored.
@@ -45,8 +48,8 @@ impl StreamControl {
         self.shared.with_core(|core| core.cancel(self.id, watch_id));
     }
 
-    /// Handles a progress request. Responds with watch id -1 if all the stream's watchers are synced, and otherwise
-    /// not at all.
+    /// Handles a progress request. Responds with watch id -1 if all the stream's watchers are
+    /// synced, and otherwise not at all.
     pub fn request_progress(&self) {
         self.shared.with_core(|core| core.request_progress(self.id));
     }
@@ -58,7 +61,8 @@ impl StreamControl {
     /// Does nothing until the client has sent a progress request on this stream. Other clients do
     /// not wait for progress, and get exactly what etcd would send.
     pub fn send_early_progress(&self, key: &[u8]) {
-        self.shared.with_core(|core| core.send_early_progress(self.id, key));
+        self.shared
+            .with_core(|core| core.send_early_progress(self.id, key));
     }
 
     /// Whether both handles belong to the same stream.
@@ -66,8 +70,8 @@ impl StreamControl {
         Arc::ptr_eq(&self.queue, &other.queue)
     }
 
-    /// Backpressure: false while the client has too many unread responses, in which case the caller should stop
-    /// reading requests. Check again after taking each response.
+    /// Backpressure: false while the client has too many unread responses, in which case the caller
+    /// should stop reading requests. Check again after taking each response.
     pub fn accepts_requests(&self) -> bool {
         self.queue.accepts_requests()
     }
@@ -75,7 +79,10 @@ impl StreamControl {
 
 impl Stream {
     pub(crate) fn new(shared: Arc<Shared>, id: StreamId, queue: Arc<StreamQueue>) -> Self {
-        Self { control: StreamControl { shared, id, queue }, buffer: VecDeque::new() }
+        Self {
+            control: StreamControl { shared, id, queue },
+            buffer: VecDeque::new(),
+        }
     }
 
     /// Returns the request half.
@@ -108,8 +115,8 @@ impl Stream {
         self.control.accepts_requests()
     }
 
-    /// Polls for the next response, or `None` once the hub is closed. Poll only when the response can be sent: that
-    /// backpressure is what bounds a slow client's memory.
+    /// Polls for the next response, or `None` once the hub is closed. Poll only when the response
+    /// can be sent: that backpressure is what bounds a slow client's memory.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
         match self.control.queue.take_next(&mut self.buffer, context) {
             Poll::Ready(Some((output, drained))) => {

@@ -11,8 +11,9 @@ use crate::output::WatchOutput;
 /// A queued response's memory overhead on top of its events.
 const OUTPUT_OVERHEAD_BYTES: usize = 128;
 
-/// The number of queued control responses (created, canceled, progress) at which the server should stop reading
-/// requests. etcd buffers 16, but a client may well create a thousand watchers at once.
+/// The number of queued control responses (created, canceled, progress) at which the server should
+/// stop reading requests. etcd buffers 16, but a client may well create a thousand watchers at
+/// once.
 const CONTROL_OUTPUTS_MAX: usize = 1024;
 
 /// A drained buffer is shrunk to this capacity before it is reused.
@@ -36,9 +37,10 @@ pub(crate) struct Charge {
 
 /// The responses of one stream that its connection has not taken yet.
 ///
-/// Events that would exceed the limit are rejected, and their watcher catches up from the history later. A queue that
-/// is at most half full accepts anything, so that a revision of any size gets through. Memory is therefore bounded by
-/// `max(limit + the output of one catch-up scan, limit / 2 + the largest revision)`.
+/// Events that would exceed the limit are rejected, and their watcher catches up from the history
+/// later. A queue that is at most half full accepts anything, so that a revision of any size gets
+/// through. Memory is therefore bounded by `max(limit + the output of one catch-up scan, limit / 2
+/// + the largest revision)`.
 #[derive(Debug)]
 pub(crate) struct StreamQueue {
     state: Mutex<QueueState>,
@@ -68,10 +70,12 @@ impl StreamQueue {
         }
     }
 
-    /// Queues a control response regardless of the limit. Backpressure on requests bounds how many are queued.
+    /// Queues a control response regardless of the limit. Backpressure on requests bounds how many
+    /// are queued.
     pub(crate) fn push_control(&self, output: WatchOutput, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
-        // Coalesce unread progress notifications, so that a client that never reads cannot exhaust memory.
+        // Coalesce unread progress notifications, so that a client that never reads cannot exhaust
+        // memory.
         if output.is_progress()
             && let Some(last) = state.outputs.back_mut()
             && last.output.is_progress()
@@ -84,12 +88,16 @@ impl StreamQueue {
         self.append(&mut state, output, 1, wakers);
     }
 
-    /// Queues a response with events, fragmented to `fragment_limit` if given. Returns false if the queue is full.
+    /// Queues a response with events, fragmented to `fragment_limit` if given. Returns false if the
+    /// queue is full.
     pub(crate) fn push_events(
         &self,
         output: WatchOutput,
         fragment_limit: Option<usize>,
-        Charge { extra_bytes, weight }: Charge,
+        Charge {
+            extra_bytes,
+            weight,
+        }: Charge,
         wakers: &mut Vec<Waker>,
     ) -> bool {
         let mut state = self.state.lock();
@@ -118,7 +126,8 @@ impl StreamQueue {
         weight: usize,
         wakers: &mut Vec<Waker>,
     ) {
-        // Watchers with the same range and options share one buffer of events, so charge for it once.
+        // Watchers with the same range and options share one buffer of events, so charge for it
+        // once.
         let is_shared = state.outputs.back().is_some_and(|last| {
             last.output.events.as_ptr() == output.events.as_ptr()
                 && last.output.events.len() == output.events.len()
@@ -130,10 +139,12 @@ impl StreamQueue {
         wakers.extend(state.waker.take());
     }
 
-    /// Requests a one-shot drain notification from [`Self::take_next`]. Returns true if the queue already has room.
+    /// Requests a one-shot drain notification from [`Self::take_next`]. Returns true if the queue
+    /// already has room.
     pub(crate) fn pause(&self) -> bool {
         self.paused.store(true, Ordering::SeqCst);
-        // The consumer decrements `bytes` and then reads `paused`. We do the reverse, so no wakeup is lost.
+        // The consumer decrements `bytes` and then reads `paused`. We do the reverse, so no wakeup
+        // is lost.
         self.has_room() && self.paused.swap(false, Ordering::SeqCst)
     }
 
@@ -145,14 +156,19 @@ impl StreamQueue {
     /// The number of events that the connection has not taken.
     pub(crate) fn event_count(&self) -> usize {
         let state = self.state.lock();
-        state.outputs.iter().map(|queued| queued.output.event_count()).sum()
+        state
+            .outputs
+            .iter()
+            .map(|queued| queued.output.event_count())
+            .sum()
     }
 
     fn low_watermark(&self) -> usize {
         self.limit / 2
     }
 
-    /// Polls for the next response. `buffer` belongs to the consumer. The boolean is true if a paused queue has drained.
+    /// Polls for the next response. `buffer` belongs to the consumer. The boolean is true if a
+    /// paused queue has drained.
     pub(crate) fn take_next(
         &self,
         buffer: &mut VecDeque<QueuedOutput>,
@@ -205,10 +221,16 @@ impl StreamQueue {
 mod tests {
     use super::*;
 
-    const PLAIN: Charge = Charge { extra_bytes: 0, weight: 1 };
+    const PLAIN: Charge = Charge {
+        extra_bytes: 0,
+        weight: 1,
+    };
 
     fn events(length: usize) -> WatchOutput {
-        WatchOutput { events: vec![0; length].into(), ..WatchOutput::default() }
+        WatchOutput {
+            events: vec![0; length].into(),
+            ..WatchOutput::default()
+        }
     }
 
     fn push(queue: &StreamQueue, length: usize) -> bool {
@@ -284,6 +306,9 @@ mod tests {
         let mut buffer = VecDeque::new();
         take(&queue, &mut buffer);
         let mut context = Context::from_waker(Waker::noop());
-        assert!(matches!(queue.take_next(&mut buffer, &mut context), Poll::Ready(None)));
+        assert!(matches!(
+            queue.take_next(&mut buffer, &mut context),
+            Poll::Ready(None)
+        ));
     }
 }

@@ -12,19 +12,31 @@ use metastore_proto::etcdserverpb::watch_create_request::FilterType;
 use metastore_watch::{Hub, HubOptions};
 
 fn with_filters(request: WatchCreateRequest, filters: &[FilterType]) -> WatchCreateRequest {
-    WatchCreateRequest { filters: filters.iter().map(|filter| *filter as i32).collect(), ..request }
+    WatchCreateRequest {
+        filters: filters.iter().map(|filter| *filter as i32).collect(),
+        ..request
+    }
 }
 
 fn starting_at(request: WatchCreateRequest, start_revision: i64) -> WatchCreateRequest {
-    WatchCreateRequest { start_revision, ..request }
+    WatchCreateRequest {
+        start_revision,
+        ..request
+    }
 }
 
 fn with_prev_kv(request: WatchCreateRequest) -> WatchCreateRequest {
-    WatchCreateRequest { prev_kv: true, ..request }
+    WatchCreateRequest {
+        prev_kv: true,
+        ..request
+    }
 }
 
 fn with_id(request: WatchCreateRequest, watch_id: i64) -> WatchCreateRequest {
-    WatchCreateRequest { watch_id, ..request }
+    WatchCreateRequest {
+        watch_id,
+        ..request
+    }
 }
 
 #[test]
@@ -37,7 +49,10 @@ fn the_created_response_precedes_live_events() {
     store.put("other", "x");
     store.delete("k");
     store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @2: created", "0 @3: PUT k=new (3)", "0 @5: DELETE k (5)"]);
+    assert_eq!(
+        client.drain(),
+        ["0 @2: created", "0 @3: PUT k=new (3)", "0 @5: DELETE k (5)"]
+    );
 }
 
 #[test]
@@ -92,27 +107,50 @@ fn a_new_watcher_skips_changes_that_were_already_readable() {
 fn an_empty_key_is_the_smallest_key() {
     let mut store = Fixture::new();
     let mut client = store.client();
-    client.create(&WatchCreateRequest { range_end: "b".into(), ..watch("") });
+    client.create(&WatchCreateRequest {
+        range_end: "b".into(),
+        ..watch("")
+    });
     client.create(&watch(""));
     store.put("a", "1");
     store.put("b", "2");
     store.put("\0", "3");
     store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @2: PUT a=1 (2)", "0 @4: PUT \0=3 (4)", "1 @4: PUT \0=3 (4)"]);
+    assert_eq!(
+        client.drain(),
+        [
+            "0 @2: PUT a=1 (2)",
+            "0 @4: PUT \0=3 (4)",
+            "1 @4: PUT \0=3 (4)"
+        ]
+    );
 }
 
 #[test]
 fn a_range_end_of_zero_is_everything_from_the_key_on() {
     let mut store = Fixture::new();
     let mut client = store.client();
-    client.create(&WatchCreateRequest { range_end: "\0".into(), ..watch("b") });
-    client.create(&WatchCreateRequest { range_end: "\0".into(), ..watch("") });
+    client.create(&WatchCreateRequest {
+        range_end: "\0".into(),
+        ..watch("b")
+    });
+    client.create(&WatchCreateRequest {
+        range_end: "\0".into(),
+        ..watch("")
+    });
     store.put("a", "1");
     store.put("z", "2");
     store.run_until_idle();
     let mut responses = client.drain();
     responses.sort();
-    assert_eq!(responses, ["0 @3: PUT z=2 (3)", "1 @2: PUT a=1 (2)", "1 @3: PUT z=2 (3)"]);
+    assert_eq!(
+        responses,
+        [
+            "0 @3: PUT z=2 (3)",
+            "1 @2: PUT a=1 (2)",
+            "1 @3: PUT z=2 (3)"
+        ]
+    );
 }
 
 #[test]
@@ -120,8 +158,14 @@ fn an_empty_range_is_rejected() {
     let mut store = Fixture::new();
     let mut client = store.client();
     for end in ["b", "a"] {
-        client.stream.create(&WatchCreateRequest { range_end: end.into(), ..watch("b") });
-        assert_eq!(client.drain(), ["-1 @1: created canceled mvcc: watcher range is empty"]);
+        client.stream.create(&WatchCreateRequest {
+            range_end: end.into(),
+            ..watch("b")
+        });
+        assert_eq!(
+            client.drain(),
+            ["-1 @1: created canceled mvcc: watcher range is empty"]
+        );
     }
     store.put("b", "1");
     store.run_until_idle();
@@ -138,7 +182,12 @@ fn ids_are_assigned_from_zero_and_skip_those_in_use() {
     client.stream.create(&watch("a"));
     assert_eq!(
         client.drain(),
-        ["0 @1: created", "2 @1: created", "1 @1: created", "3 @1: created"]
+        [
+            "0 @1: created",
+            "2 @1: created",
+            "1 @1: created",
+            "3 @1: created"
+        ]
     );
 }
 
@@ -184,7 +233,10 @@ fn a_denied_watch_is_created_and_canceled() {
     let mut client = store.client();
     let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     client.stream.reject(&watch("a"), reason);
-    assert_eq!(client.drain(), [format!("-1 @1: created canceled {reason}")]);
+    assert_eq!(
+        client.drain(),
+        [format!("-1 @1: created canceled {reason}")]
+    );
     assert_eq!(store.hub.statistics().watchers, 0);
 }
 
@@ -198,7 +250,10 @@ fn a_watch_from_a_compacted_revision_is_canceled_after_created() {
     let mut client = store.client();
     client.stream.create(&starting_at(watch("k"), 3));
     store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @5: created", "0 @0: canceled compact 4"]);
+    assert_eq!(
+        client.drain(),
+        ["0 @5: created", "0 @0: canceled compact 4"]
+    );
     store.put("k", "6");
     store.run_until_idle();
     assert_eq!(client.drain(), Vec::<String>::new());
@@ -211,7 +266,9 @@ fn a_compacted_watch_can_still_be_canceled_once_as_in_etcd() {
     store.put("k", "3");
     store.compact(3);
     let mut client = store.client();
-    client.stream.create(&starting_at(with_id(watch("k"), 5), 1));
+    client
+        .stream
+        .create(&starting_at(with_id(watch("k"), 5), 1));
     client.drain();
     client.stream.create(&with_id(watch("k"), 5));
     client.stream.cancel(5);
@@ -227,7 +284,8 @@ fn a_compacted_watch_can_still_be_canceled_once_as_in_etcd() {
 
 #[test]
 fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
-    // Regression test for etcd #18089 and #19179: a watch missed a deletion at the compact revision.
+    // Regression test for etcd #18089 and #19179: a watch missed a deletion at the compact
+    // revision.
     let mut store = Fixture::new();
     store.put("k", "2");
     let delete_revision = store.delete("k");
@@ -235,9 +293,14 @@ fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
     store.compact(delete_revision);
     store.collect_garbage();
     let mut client = store.client();
-    client.stream.create(&with_prev_kv(starting_at(watch("k"), delete_revision)));
+    client
+        .stream
+        .create(&with_prev_kv(starting_at(watch("k"), delete_revision)));
     store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]);
+    assert_eq!(
+        client.drain(),
+        ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]
+    );
 }
 
 #[test]
@@ -253,7 +316,11 @@ fn a_past_start_revision_replays_the_history_and_continues_live() {
     store.run_until_idle();
     assert_eq!(
         client.drain(),
-        ["0 @4: created", "0 @4: PUT k=2 (2) PUT k=4 (4)", "0 @5: PUT k=5 (5)"]
+        [
+            "0 @4: created",
+            "0 @4: PUT k=2 (2) PUT k=4 (4)",
+            "0 @5: PUT k=5 (5)"
+        ]
     );
 }
 
@@ -311,13 +378,21 @@ fn stream_progress_is_sent_only_when_all_watchers_are_synced() {
     store.put("k", "2");
     let mut client = store.client();
     client.stream.request_progress();
-    assert_eq!(client.drain(), Vec::<String>::new(), "no watchers, no response");
+    assert_eq!(
+        client.drain(),
+        Vec::<String>::new(),
+        "no watchers, no response"
+    );
     client.create(&watch("k"));
     client.stream.request_progress();
     assert_eq!(client.drain(), ["-1 @2: progress"]);
     client.create(&starting_at(watch("k"), 2));
     client.stream.request_progress();
-    assert_eq!(client.drain(), Vec::<String>::new(), "one watcher is unsynced");
+    assert_eq!(
+        client.drain(),
+        Vec::<String>::new(),
+        "one watcher is unsynced"
+    );
     store.run_until_idle();
     client.stream.request_progress();
     assert_eq!(client.drain(), ["1 @2: PUT k=2 (2)", "-1 @2: progress"]);
@@ -357,7 +432,10 @@ fn periodic_progress_goes_to_idle_watchers_with_progress_notify() {
         ..HubOptions::default()
     });
     let mut client = store.client();
-    let watch_with_progress = |key| WatchCreateRequest { progress_notify: true, ..watch(key) };
+    let watch_with_progress = |key| WatchCreateRequest {
+        progress_notify: true,
+        ..watch(key)
+    };
     client.create(&watch_with_progress("k"));
     client.create(&watch_with_progress("x"));
     client.create(&watch("k"));
@@ -381,7 +459,10 @@ fn periodic_progress_does_not_pile_up_for_a_client_that_does_not_read() {
     });
     let client = store.client();
     for _ in 0..100 {
-        client.stream.create(&WatchCreateRequest { progress_notify: true, ..watch("k") });
+        client.stream.create(&WatchCreateRequest {
+            progress_notify: true,
+            ..watch("k")
+        });
     }
     for second in 0..10_000 {
         store.hub.tick(Duration::from_secs(second));
@@ -394,23 +475,41 @@ fn early_progress_is_a_periodic_notification_for_streams_that_have_requested_pro
     let mut store = Fixture::new();
     let mut client = store.client();
     let control = client.stream.control();
-    let watch_with_progress = |key| WatchCreateRequest { progress_notify: true, ..watch(key) };
+    let watch_with_progress = |key| WatchCreateRequest {
+        progress_notify: true,
+        ..watch(key)
+    };
     client.create(&watch("k"));
     client.create(&watch_with_progress("k"));
     client.create(&watch_with_progress("x"));
     control.send_early_progress(b"k");
-    assert_eq!(client.drain(), Vec::<String>::new(), "the client has not requested progress");
+    assert_eq!(
+        client.drain(),
+        Vec::<String>::new(),
+        "the client has not requested progress"
+    );
 
     client.stream.request_progress();
     assert_eq!(client.drain(), ["-1 @1: progress"]);
     store.put("k", "2");
     control.send_early_progress(b"k");
-    assert_eq!(client.drain(), Vec::<String>::new(), "progress must not overtake the event");
+    assert_eq!(
+        client.drain(),
+        Vec::<String>::new(),
+        "progress must not overtake the event"
+    );
     store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @2: PUT k=2 (2)", "1 @2: PUT k=2 (2)", "1 @2: progress"]);
+    assert_eq!(
+        client.drain(),
+        ["0 @2: PUT k=2 (2)", "1 @2: PUT k=2 (2)", "1 @2: progress"]
+    );
 
     control.send_early_progress(b"k");
-    assert_eq!(client.drain(), Vec::<String>::new(), "this revision has been reported");
+    assert_eq!(
+        client.drain(),
+        Vec::<String>::new(),
+        "this revision has been reported"
+    );
 }
 
 #[test]
@@ -419,7 +518,10 @@ fn early_progress_skips_unsynced_future_and_canceled_watchers() {
     store.put("k", "2");
     let mut client = store.client();
     let control = client.stream.control();
-    let request = WatchCreateRequest { progress_notify: true, ..watch("k") };
+    let request = WatchCreateRequest {
+        progress_notify: true,
+        ..watch("k")
+    };
     client.stream.request_progress();
     client.create(&starting_at(request.clone(), 2));
     client.create(&starting_at(request, 10));
@@ -441,7 +543,10 @@ fn all_events_of_a_revision_come_in_one_response() {
     let mut client = store.client_watching(&watch_prefix(""));
     store.apply(txn(&[("a", Some("1")), ("b", Some("2")), ("c", Some("3"))]));
     store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @2: PUT a=1 (2) PUT b=2 (2) PUT c=3 (2)"]);
+    assert_eq!(
+        client.drain(),
+        ["0 @2: PUT a=1 (2) PUT b=2 (2) PUT c=3 (2)"]
+    );
 }
 
 #[test]
@@ -452,32 +557,55 @@ fn a_response_has_at_most_a_thousand_revisions() {
     store.publish();
     let mut client = store.client_watching(&starting_at(watch("k"), 1));
     store.run_until_idle();
-    let sizes: Vec<usize> =
-        std::iter::from_fn(|| client.next()).map(|response| response.events.len()).collect();
+    let sizes: Vec<usize> = std::iter::from_fn(|| client.next())
+        .map(|response| response.events.len())
+        .collect();
     assert_eq!(sizes.iter().sum::<usize>(), 2_500);
     assert!(sizes.iter().all(|size| *size <= 1_000), "{sizes:?}");
 }
 
 #[test]
 fn fragmentation_is_opt_in_and_respects_the_limit() {
-    let mut store = Fixture::with(HubOptions { fragment_bytes: 10_000, ..HubOptions::default() });
+    let mut store = Fixture::with(HubOptions {
+        fragment_bytes: 10_000,
+        ..HubOptions::default()
+    });
     let mut client = store.client();
     client.create(&watch_prefix("k"));
-    client.create(&WatchCreateRequest { fragment: true, ..watch_prefix("k") });
+    client.create(&WatchCreateRequest {
+        fragment: true,
+        ..watch_prefix("k")
+    });
     let value = "v".repeat(3_000);
     let keys: Vec<String> = (0..7).map(|number| format!("k{number}")).collect();
-    let changes: Vec<_> = keys.iter().map(|key| (key.as_str(), Some(value.as_str()))).collect();
+    let changes: Vec<_> = keys
+        .iter()
+        .map(|key| (key.as_str(), Some(value.as_str())))
+        .collect();
     store.apply(txn(&changes));
     store.run_until_idle();
     let responses: Vec<_> = std::iter::from_fn(|| client.next()).collect();
-    let unfragmented: Vec<_> = responses.iter().filter(|response| response.watch_id == 0).collect();
-    let fragments: Vec<_> = responses.iter().filter(|response| response.watch_id == 1).collect();
+    let unfragmented: Vec<_> = responses
+        .iter()
+        .filter(|response| response.watch_id == 0)
+        .collect();
+    let fragments: Vec<_> = responses
+        .iter()
+        .filter(|response| response.watch_id == 1)
+        .collect();
     assert_eq!(unfragmented.len(), 1);
     assert!(!unfragmented[0].fragment);
     let flags: Vec<bool> = fragments.iter().map(|response| response.fragment).collect();
     assert_eq!(flags, [true, true, false]);
-    assert!(fragments.iter().all(|response| prost::Message::encoded_len(*response) < 10_000));
-    let joined: Vec<_> = fragments.iter().flat_map(|response| response.events.clone()).collect();
+    assert!(
+        fragments
+            .iter()
+            .all(|response| prost::Message::encoded_len(*response) < 10_000)
+    );
+    let joined: Vec<_> = fragments
+        .iter()
+        .flat_map(|response| response.events.clone())
+        .collect();
     assert_eq!(joined, unfragmented[0].events);
 }
 
@@ -487,7 +615,10 @@ fn filters_drop_events_without_sending_empty_responses() {
     let mut client = store.client();
     client.create(&with_filters(watch("k"), &[FilterType::Noput]));
     client.create(&with_filters(watch("k"), &[FilterType::Nodelete]));
-    client.create(&with_filters(watch("k"), &[FilterType::Nodelete, FilterType::Noput]));
+    client.create(&with_filters(
+        watch("k"),
+        &[FilterType::Nodelete, FilterType::Noput],
+    ));
     store.put("k", "2");
     store.run_until_idle();
     store.delete("k");
@@ -579,7 +710,10 @@ fn a_closed_hub_ends_its_streams_and_threads() {
         thread.join().unwrap().unwrap();
     }
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    assert!(matches!(client.stream.poll_next(&mut context), std::task::Poll::Ready(None)));
+    assert!(matches!(
+        client.stream.poll_next(&mut context),
+        std::task::Poll::Ready(None)
+    ));
 }
 
 #[test]
@@ -647,7 +781,10 @@ fn a_slow_client_that_falls_behind_compaction_is_canceled() {
 
 #[test]
 fn an_inbox_overflow_makes_all_watchers_catch_up() {
-    let mut store = Fixture::with(HubOptions { inbox_bytes_max: 1_000, ..HubOptions::default() });
+    let mut store = Fixture::with(HubOptions {
+        inbox_bytes_max: 1_000,
+        ..HubOptions::default()
+    });
     let mut client = store.client();
     client.create(&watch("k"));
     client.create(&starting_at(watch("k"), 30));
@@ -666,7 +803,10 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
     assert_eq!(revisions[1], (30..102).collect::<Vec<i64>>());
     store.put("k", "v");
     store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @102: PUT k=v (102)", "1 @102: PUT k=v (102)"]);
+    assert_eq!(
+        client.drain(),
+        ["0 @102: PUT k=v (102)", "1 @102: PUT k=v (102)"]
+    );
 }
 
 #[test]
@@ -695,12 +835,19 @@ fn watchers_resume_at_their_revision_after_a_snapshot_install() {
     store.put("k", "2");
     store.run_until_idle();
     assert_eq!(client.drain(), ["0 @2: PUT k=2 (2)"]);
-    // These changes are never published to the hub, as if they had arrived in a snapshot from the leader.
+    // These changes are never published to the hub, as if they had arrived in a snapshot from the
+    // leader.
     store.commit([put("k", "3"), put("k", "4"), put("k", "5")]);
     store.unpublished.clear();
     store.hub.replace_reader(store.reader.clone());
     store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @5: PUT k=3 (3) PUT k=4 (4) PUT k=5 (5)", "1 @5: PUT k=5 (5)"]);
+    assert_eq!(
+        client.drain(),
+        [
+            "0 @5: PUT k=3 (3) PUT k=4 (4) PUT k=5 (5)",
+            "1 @5: PUT k=5 (5)"
+        ]
+    );
     store.put("k", "6");
     store.run_until_idle();
     assert_eq!(client.drain(), ["0 @6: PUT k=6 (6)", "1 @6: PUT k=6 (6)"]);
@@ -734,7 +881,9 @@ fn unread_responses_apply_backpressure() {
 #[test]
 fn identical_watchers_share_their_events() {
     let mut store = Fixture::new();
-    let mut clients: Vec<_> = (0..100).map(|_| store.client_watching(&watch_prefix("k"))).collect();
+    let mut clients: Vec<_> = (0..100)
+        .map(|_| store.client_watching(&watch_prefix("k")))
+        .collect();
     let value = "v".repeat(1_000);
     store.apply(txn(&[("k1", Some(&value)), ("k2", Some(&value))]));
     store.run_until_idle();
@@ -788,9 +937,13 @@ fn the_background_threads_deliver_events() {
 #[test]
 fn changes_are_batched_only_if_all_watchers_opt_in() {
     let timeout = Duration::from_secs(30);
-    let mut store =
-        Fixture::with(HubOptions { batch_delay: 100 * timeout, ..HubOptions::default() });
-    let mut batched = Client { stream: store.hub.open_batched_stream() };
+    let mut store = Fixture::with(HubOptions {
+        batch_delay: 100 * timeout,
+        ..HubOptions::default()
+    });
+    let mut batched = Client {
+        stream: store.hub.open_batched_stream(),
+    };
     batched.create(&watch("k"));
     let hub = store.hub.clone();
     let thread = std::thread::spawn(move || hub.run());
@@ -809,7 +962,10 @@ fn changes_are_batched_only_if_all_watchers_opt_in() {
     assert_eq!(batched.wait_next(timeout).events.len(), 1);
     for _ in 0..3 {
         let revision = store.put("k", "at once");
-        assert_eq!(unbatched.wait_next(timeout).header.unwrap().revision, revision);
+        assert_eq!(
+            unbatched.wait_next(timeout).header.unwrap().revision,
+            revision
+        );
     }
     drop(unbatched);
     store.put("k", "batching resumes, but does not delay shutdown");
@@ -857,8 +1013,11 @@ fn watchers_with_different_start_revisions_share_their_scans() {
     while let Some(response) = client.next() {
         events[response.watch_id as usize] += response.events.len();
     }
-    let expected =
-        |(number, start)| (start..6002).filter(|revision| (revision - 2) % 60 == number).count();
+    let expected = |(number, start)| {
+        (start..6002)
+            .filter(|revision| (revision - 2) % 60 == number)
+            .count()
+    };
     assert_eq!(events, starts.map(expected).collect::<Vec<_>>());
 }
 
@@ -923,7 +1082,10 @@ fn a_watcher_without_events_syncs_on_a_full_stream() {
 
 #[test]
 fn a_catch_up_scan_split_among_many_watchers_counts_against_the_memory_budget() {
-    let mut store = Fixture::with(HubOptions { inbox_bytes_max: 50_000, ..small_queues() });
+    let mut store = Fixture::with(HubOptions {
+        inbox_bytes_max: 50_000,
+        ..small_queues()
+    });
     store.commit((0..400).map(|number| put(&format!("k{}", number % 20), &"v".repeat(1000))));
     store.publish();
     let mut clients: Vec<_> = (0..10).map(|_| store.client()).collect();
@@ -933,15 +1095,21 @@ fn a_catch_up_scan_split_among_many_watchers_counts_against_the_memory_budget() 
         }
         store.run_until_idle();
     }
-    // The bound is the sum of the ten stream queues, the budget for large catch-up scans (`inbox_bytes_max`), and one
-    // scan that exceeds the budget.
+    // The bound is the sum of the ten stream queues, the budget for large catch-up scans
+    // (`inbox_bytes_max`), and one scan that exceeds the budget.
     let statistics = store.hub.statistics();
-    assert!(statistics.queued_bytes <= 10 * 10_000 + 50_000 + 40_000, "{statistics:?}");
+    assert!(
+        statistics.queued_bytes <= 10 * 10_000 + 50_000 + 40_000,
+        "{statistics:?}"
+    );
 }
 
 #[test]
 fn stalled_streams_catch_up_in_small_steps_once_the_budget_is_used() {
-    let mut store = Fixture::with(HubOptions { inbox_bytes_max: 1 << 20, ..HubOptions::default() });
+    let mut store = Fixture::with(HubOptions {
+        inbox_bytes_max: 1 << 20,
+        ..HubOptions::default()
+    });
     store.commit((0..3000).map(|_| put("k", &"v".repeat(1000))));
     store.publish();
 

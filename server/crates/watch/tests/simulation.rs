@@ -1,5 +1,6 @@
-//! Checks the nine watch guarantees under random clients, changes, compactions and interleavings: ordered, unique,
-//! atomic, reliable, resumable, bookmarkable, and correct previous values, creations and filters.
+//! Checks the nine watch guarantees under random clients, changes, compactions and interleavings:
+//! ordered, unique, atomic, reliable, resumable, bookmarkable, and correct previous values,
+//! creations and filters.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -69,12 +70,17 @@ impl Interruptions {
             interruption(&hub);
             sender.send(()).unwrap();
         });
-        done.recv_timeout(Duration::from_secs(60)).expect("the hub's lock is released");
+        done.recv_timeout(Duration::from_secs(60))
+            .expect("the hub's lock is released");
     }
 
     fn run_during_scan(&self, run_all: bool) {
         let mut pending = std::mem::take(&mut *self.during_scan.lock().unwrap());
-        let later = if run_all { Vec::new() } else { pending.split_off(pending.len() / 2) };
+        let later = if run_all {
+            Vec::new()
+        } else {
+            pending.split_off(pending.len() / 2)
+        };
         self.during_scan.lock().unwrap().extend(later);
         for interruption in pending {
             interruption(self.hub.get().unwrap());
@@ -143,7 +149,8 @@ struct Watcher {
     range: KeyRange,
     /// The first revision whose events are still expected.
     cursor: i64,
-    /// Whether the start revision was already compacted. If so, the watcher must receive only a cancellation.
+    /// Whether the start revision was already compacted. If so, the watcher must receive only a
+    /// cancellation.
     is_start_compacted: bool,
     fragments: Vec<Event>,
 }
@@ -304,7 +311,8 @@ impl Simulation {
                 let previous = if event.tombstone {
                     self.current_kvs.remove(&event.key)
                 } else {
-                    self.current_kvs.insert(event.key.clone(), event.key_value.clone())
+                    self.current_kvs
+                        .insert(event.key.clone(), event.key_value.clone())
                 };
                 bytes += 500 + event.key_value.0.len();
                 bytes += previous.as_ref().map_or(0, |pair| pair.0.len());
@@ -339,7 +347,8 @@ impl Simulation {
                     }
                 }
                 2 => {
-                    // Only one interruption gets the unpublished events, because revisions must be published in order.
+                    // Only one interruption gets the unpublished events, because revisions must be
+                    // published in order.
                     if !self.store.unpublished.is_empty() {
                         let events = std::mem::take(&mut self.store.unpublished);
                         let revision = self.store.revision();
@@ -360,7 +369,11 @@ impl Simulation {
                 }
             }
         }
-        self.interruptions.during_scan.lock().unwrap().extend(interruptions);
+        self.interruptions
+            .during_scan
+            .lock()
+            .unwrap()
+            .extend(interruptions);
         self.store.hub.catch_up_step().unwrap();
         // If there was no scan, run the interruptions now.
         self.interruptions.run_during_scan(true);
@@ -392,13 +405,18 @@ impl Simulation {
         request.fragment = self.random.chance(30);
         request.progress_notify = self.random.chance(50);
         request.watch_id = self.random.pick(&[0, 0, 0, 3, 7]);
-        request.filters = self.random.pick(&[&[][..], &[], &[0], &[1], &[0, 1]]).to_vec();
+        request.filters = self
+            .random
+            .pick(&[&[][..], &[], &[0], &[1], &[0, 1]])
+            .to_vec();
         let start = request.start_revision;
         let compact_revision = self.store.reader.compact_revision();
         let is_start_compacted = start != 0 && start < compact_revision;
         let client = &mut self.clients[client];
         client.client.stream.create(&request);
-        client.pending_creates.push_back((request, is_start_compacted));
+        client
+            .pending_creates
+            .push_back((request, is_start_compacted));
     }
 
     fn cancel(&mut self) {
@@ -445,8 +463,10 @@ impl Simulation {
         let client = &mut self.clients[client];
         assert!(revision <= self.store.revision());
         if response.created {
-            let (request, is_start_compacted) =
-                client.pending_creates.pop_front().expect("a create request is pending");
+            let (request, is_start_compacted) = client
+                .pending_creates
+                .pop_front()
+                .expect("a create request is pending");
             if response.canceled {
                 let range = KeyRange::new(request.key.clone(), request.range_end.clone());
                 assert_eq!(response.watch_id, -1);
@@ -454,7 +474,11 @@ impl Simulation {
                 return;
             }
             let range = KeyRange::new(
-                if request.key.is_empty() { "\0".into() } else { request.key.clone() },
+                if request.key.is_empty() {
+                    "\0".into()
+                } else {
+                    request.key.clone()
+                },
                 request.range_end.clone(),
             );
             let cursor = match request.start_revision {
@@ -516,7 +540,10 @@ impl Simulation {
         for event in &events {
             let expected = &expected.next().expect("no event is duplicated").event;
             assert_eq!(event.r#type, expected.r#type);
-            assert_eq!(event.kv, expected.kv, "an event is missing or has the wrong key-value");
+            assert_eq!(
+                event.kv, expected.kv,
+                "an event is missing or has the wrong key-value"
+            );
             if !watcher.request.prev_kv {
                 assert_eq!(event.prev_kv, None);
             } else if event.prev_kv.is_some() || mod_revision(event) > compact_revision {
@@ -550,8 +577,10 @@ impl Simulation {
         let statistics = self.store.hub.statistics();
         assert_eq!(statistics.slow_watchers, 0, "{statistics:?}");
         for client in &mut self.clients {
-            let all_caught_up =
-                client.watchers.values().all(|watcher| watcher.request.start_revision <= revision);
+            let all_caught_up = client
+                .watchers
+                .values()
+                .all(|watcher| watcher.request.start_revision <= revision);
             let expects_progress = all_caught_up && !client.watchers.is_empty();
             let responses: Vec<String> = client.client.drain();
             let progress = format!("-1 @{revision}: progress");
@@ -628,9 +657,15 @@ fn previous_values_are_loaded_without_the_lock() {
         if !is_live {
             store.run_until_idle();
         }
-        let request =
-            |key: &str| WatchCreateRequest { prev_kv: true, start_revision: 3, ..watch(key) };
-        early.create(&WatchCreateRequest { range_end: "b".into(), ..request("a") });
+        let request = |key: &str| WatchCreateRequest {
+            prev_kv: true,
+            start_revision: 3,
+            ..watch(key)
+        };
+        early.create(&WatchCreateRequest {
+            range_end: "b".into(),
+            ..request("a")
+        });
         let (control, reader) = (late.stream.control(), store.reader.clone());
         let interruption: Interruption = Box::new(move |hub| {
             control.create(&request("b"));
@@ -640,7 +675,10 @@ fn previous_values_are_loaded_without_the_lock() {
         });
         *interruptions.during_load.lock().unwrap() = Some(interruption);
         store.run_until_idle();
-        let events: Vec<_> = keys.iter().map(|key| format!("DELETE {key} (3) prev 1")).collect();
+        let events: Vec<_> = keys
+            .iter()
+            .map(|key| format!("DELETE {key} (3) prev 1"))
+            .collect();
         assert_eq!(early.drain(), [format!("1 @3: {}", events.join(" "))]);
         assert_eq!(late.drain(), ["0 @3: created", "0 @3: DELETE b (3) prev 2"]);
     }

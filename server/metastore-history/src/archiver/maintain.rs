@@ -1,5 +1,6 @@
-//! Periodic maintenance of an archive: takes snapshots, merges small files, and applies the retention. An archive
-//! consists of timelines: runs of revisions without a gap. A small file is a change file that has not been merged yet.
+//! Periodic maintenance of an archive: takes snapshots, merges small files, and applies the
+//! retention. An archive consists of timelines: runs of revisions without a gap. A small file is a
+//! change file that has not been merged yet.
 
 use std::io::Seek as _;
 use std::path::Path;
@@ -22,11 +23,13 @@ use crate::timeline::Timeline;
 
 /// Maximum size of a merged file, before compression.
 const MERGED_BYTES_MAX: usize = 64 << 20;
-/// A snapshot is due early once the changes since the last snapshot reach this multiple of that snapshot's size.
+/// A snapshot is due early once the changes since the last snapshot reach this multiple of that
+/// snapshot's size.
 const SNAPSHOT_SIZE_RATIO: u64 = 4;
 /// If anything has changed, a snapshot is due after this many merge intervals: a day by default.
 const MERGES_PER_SNAPSHOT: u32 = 24;
-/// A standby archiver takes a snapshot only when it is overdue by this many upload intervals: ten minutes by default.
+/// A standby archiver takes a snapshot only when it is overdue by this many upload intervals: ten
+/// minutes by default.
 const STANDBY_SNAPSHOT_DELAY_INTERVALS: u32 = 120;
 const DEFAULT_RETENTION_MS: i64 = 30 * DAY_MS;
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,9 +49,15 @@ pub async fn run(archiver: &Archiver) {
         sleep(TICK_INTERVAL).await;
         let (archived, is_standby, timelines_started) = {
             let progress = archiver.progress.lock();
-            (progress.archived, progress.is_standby, progress.timelines_started)
+            (
+                progress.archived,
+                progress.is_standby,
+                progress.timelines_started,
+            )
         };
-        let Some((number, end)) = archived else { continue };
+        let Some((number, end)) = archived else {
+            continue;
+        };
         let is_new_timeline = std::mem::replace(&mut last_timeline, (number, timelines_started))
             != (number, timelines_started);
         if now_ms() < next_check_ms && !is_new_timeline {
@@ -82,7 +91,9 @@ pub async fn run(archiver: &Archiver) {
                 || now_ms() - *due_since_ms.get_or_insert(now_ms())
                     > intervals_ms(STANDBY_SNAPSHOT_DELAY_INTERVALS)
             {
-                let oldest = listing.as_ref().map_or(0, |(timeline, _)| timeline.oldest_revision());
+                let oldest = listing
+                    .as_ref()
+                    .map_or(0, |(timeline, _)| timeline.oldest_revision());
                 take_snapshot(archiver, number, oldest, &access_version).await?;
                 listing = Some(list(archiver, number).await?);
             }
@@ -92,7 +103,11 @@ pub async fn run(archiver: &Archiver) {
         archiver.report(SNAPSHOT_TASK, error.as_ref());
         // Exponential backoff: a failed snapshot can cost the cluster as much as a successful one.
         failures = if error.is_some() { failures + 1 } else { 0 };
-        let intervals = if failures > 0 { 1 << failures.min(7) } else { HEARTBEAT_INTERVALS };
+        let intervals = if failures > 0 {
+            1 << failures.min(7)
+        } else {
+            HEARTBEAT_INTERVALS
+        };
         next_check_ms = now_ms() + intervals_ms(intervals);
 
         if now_ms() >= next_cleanup_ms {
@@ -117,19 +132,23 @@ pub async fn run(archiver: &Archiver) {
     }
 }
 
-/// Lists the bucket. Returns timeline `number` and the total bytes that this archiver has uploaded so far.
+/// Lists the bucket. Returns timeline `number` and the total bytes that this archiver has uploaded
+/// so far.
 async fn list(archiver: &Archiver, number: u32) -> anyhow::Result<(Timeline, u64)> {
     let timelines = Timeline::open_all(&archiver.bucket).await?;
     let mut progress = archiver.progress.lock();
     progress.listed_status = Status::from_timelines(&timelines);
-    let timeline = timelines.into_iter().find(|timeline| timeline.number == number);
+    let timeline = timelines
+        .into_iter()
+        .find(|timeline| timeline.number == number);
     Ok((
         timeline.with_context(|| format!("timeline {number} is missing from the bucket"))?,
         progress.uploaded_bytes,
     ))
 }
 
-/// Whether a snapshot is due. `newer_bytes` is the size of the changes that were uploaded after the timeline was listed.
+/// Whether a snapshot is due. `newer_bytes` is the size of the changes that were uploaded after the
+/// timeline was listed.
 fn is_snapshot_due(
     archiver: &Archiver,
     timeline: &Timeline,
@@ -137,13 +156,21 @@ fn is_snapshot_due(
     newer_bytes: u64,
     access_version: &str,
 ) -> bool {
-    let Some(last) = timeline.snapshots.last() else { return true };
-    let later_files = timeline.changes.iter().filter(|file| file.first_revision > last.revision);
+    let Some(last) = timeline.snapshots.last() else {
+        return true;
+    };
+    let later_files = timeline
+        .changes
+        .iter()
+        .filter(|file| file.first_revision > last.revision);
     let bytes = later_files.map(|file| file.bytes).sum::<u64>() + newer_bytes;
-    let merge_intervals =
-        if bytes >= last.bytes * SNAPSHOT_SIZE_RATIO { 1 } else { MERGES_PER_SNAPSHOT };
-    // An auth change requires a snapshot, because change files contain no auth data. Rotating the encryption keys also
-    // requires a snapshot, so that the old keys can be retired.
+    let merge_intervals = if bytes >= last.bytes * SNAPSHOT_SIZE_RATIO {
+        1
+    } else {
+        MERGES_PER_SNAPSHOT
+    };
+    // An auth change requires a snapshot, because change files contain no auth data. Rotating the
+    // encryption keys also requires a snapshot, so that the old keys can be retired.
     last.access_version != access_version
         || revision > last.revision
             // Clock skew can put the last snapshot's timestamp in the future.
@@ -156,26 +183,40 @@ async fn take_snapshot(
     oldest_revision: i64,
     access_version: &str,
 ) -> anyhow::Result<()> {
-    let Archiver { bucket, cluster, spool, .. } = archiver;
+    let Archiver {
+        bucket,
+        cluster,
+        spool,
+        ..
+    } = archiver;
     let mut file = scratch_file(&spool.directory)?;
     cluster.save_snapshot(&file).await?;
     let time_ms = now_ms();
     archiver.check_not_fenced().await?;
-    // The cluster's revision can advance before the snapshot begins, so the revision is read from the file.
+    // The cluster's revision can advance before the snapshot begins, so the revision is read from
+    // the file.
     let read = || Snapshot::from_file(file.try_clone()?, Path::new("the snapshot"));
     let revision = tokio::task::block_in_place(read)?.revision;
     ensure!(
         revision >= oldest_revision,
         "the member's snapshot is older than the start of the timeline"
     );
-    // If the cluster was restored meanwhile, the snapshot does not belong to this timeline. This check also fails if
-    // the bucket was unreachable for so long that the cluster has compacted the last archived revision.
-    let archived = archiver.progress.lock().archived.filter(|(number, _)| *number == timeline);
+    // If the cluster was restored meanwhile, the snapshot does not belong to this timeline. This
+    // check also fails if the bucket was unreachable for so long that the cluster has compacted
+    // the last archived revision.
+    let archived = archiver
+        .progress
+        .lock()
+        .archived
+        .filter(|(number, _)| *number == timeline);
     let is_same_history = match archived {
         Some((_, end)) => cluster.has_position(end.position).await?,
         None => false,
     };
-    ensure!(is_same_history, "the cluster lacks the last revision of timeline {timeline}");
+    ensure!(
+        is_same_history,
+        "the cluster lacks the last revision of timeline {timeline}"
+    );
     let name = bucket.snapshot_name(timeline, revision, time_ms, access_version)?;
     file.rewind()?;
     let (bytes, _) =
@@ -184,12 +225,15 @@ async fn take_snapshot(
     Ok(())
 }
 
-/// Returns the effective retention, and stores it with the archive. A rejected `--retention` is reported, but does not
-/// stop the archiver, because stopping would lose changes.
+/// Returns the effective retention, and stores it with the archive. A rejected `--retention` is
+/// reported, but does not stop the archiver, because stopping would lose changes.
 async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
     let stored_ms = archiver.bucket.retention_ms().await?;
-    let requested_ms =
-        archiver.retention.map(milliseconds).or(stored_ms).unwrap_or(DEFAULT_RETENTION_MS);
+    let requested_ms = archiver
+        .retention
+        .map(milliseconds)
+        .or(stored_ms)
+        .unwrap_or(DEFAULT_RETENTION_MS);
     let longer_stored_ms =
         stored_ms.filter(|stored_ms| *stored_ms > requested_ms && !archiver.may_shorten_retention);
     let rejection = longer_stored_ms.map(|stored_ms| {
@@ -221,7 +265,10 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     // A wall clock that jumps ahead must not expire the archive.
     let now = now_ms().min(archiver.started_ms + milliseconds(archiver.started.elapsed()));
     let timelines = Timeline::open_all(&archiver.bucket).await?;
-    let times = timelines.iter().flat_map(|timeline| &timeline.snapshots).map(|file| file.time_ms);
+    let times = timelines
+        .iter()
+        .flat_map(|timeline| &timeline.snapshots)
+        .map(|file| file.time_ms);
     let gap_max_ms = milliseconds(archiver.merge_interval * (MERGES_PER_SNAPSHOT + 1));
     let cutoff_ms = cutoff_ms(times.collect(), now, retention_ms, gap_max_ms);
     // The times of snapshots are rounded up to seconds.
@@ -246,7 +293,8 @@ async fn delete(bucket: &Bucket, names: Vec<String>, log: impl Fn(&str)) -> anyh
     deletions.buffered(MAX_CONCURRENT_CALLS).try_collect().await
 }
 
-/// Merges the small files written before `before_ms`. A corrupt file is kept, and a new merged file starts after it.
+/// Merges the small files written before `before_ms`. A corrupt file is kept, and a new merged file
+/// starts after it.
 async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
     let bucket = &timeline.bucket;
     let small_files: Vec<_> = timeline
@@ -257,16 +305,21 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         .collect();
     // Merged files cover the revisions in `(start, end]` without a gap.
     let (mut start, mut end) = (0, 0);
-    if let Some(last) =
-        timeline.changes.iter().rfind(|file| file.is_merged && !small_files.is_empty())
+    if let Some(last) = timeline
+        .changes
+        .iter()
+        .rfind(|file| file.is_merged && !small_files.is_empty())
         && let Some(last) = read_if_intact(bucket, &last.name).await?
     {
         (start, end) = (last.base.revision, last.last_revision());
     }
     let (mut merged, mut bytes, mut names): (Option<History>, _, _) = (None, 0, Vec::new());
     for file in small_files {
-        let Some(mut history) = read_if_intact(bucket, &file.name).await? else { continue };
-        // A file that begins before `start` may fill a gap between merged files, so it is kept until it expires.
+        let Some(mut history) = read_if_intact(bucket, &file.name).await? else {
+            continue;
+        };
+        // A file that begins before `start` may fill a gap between merged files, so it is kept
+        // until it expires.
         let is_covered = history.base.revision >= start;
         if history.last_revision() > end {
             if history.base.revision > end {
@@ -312,7 +365,10 @@ async fn replace_small_files(
     if let Some(merged) = merged {
         let name = bucket.change_file_name(timeline.number, true, merged.base.revision + 1);
         bucket.create(&name, bucket.encode(&merged)?).await?;
-        ensure!(bucket.read(&name).await? == Some(merged), "another archiver has written {name}");
+        ensure!(
+            bucket.read(&name).await? == Some(merged),
+            "another archiver has written {name}"
+        );
     }
     let (files, first, last) = (names.len(), names.first().cloned(), names.last().cloned());
     delete(bucket, names, |_| {}).await?;
@@ -327,9 +383,9 @@ async fn replace_small_files(
     Ok(())
 }
 
-/// Returns the start of the retention period. When counting back from `now_ms`, each interval between consecutive
-/// snapshots is capped at `gap_max_ms`. A longer interval may mean that the archiver started with its clock far ahead,
-/// which must not make the older files expire.
+/// Returns the start of the retention period. When counting back from `now_ms`, each interval
+/// between consecutive snapshots is capped at `gap_max_ms`. A longer interval may mean that the
+/// archiver started with its clock far ahead, which must not make the older files expire.
 fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max_ms: i64) -> i64 {
     snapshots_ms.retain(|time_ms| *time_ms <= now_ms);
     snapshots_ms.sort_unstable();
@@ -344,17 +400,24 @@ fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max
     later_ms.saturating_sub(remaining_ms)
 }
 
-/// Returns batches of files that no restore point after `cutoff_ms` needs. Deleting them in order keeps the archive valid.
+/// Returns batches of files that no restore point after `cutoff_ms` needs. Deleting them in order
+/// keeps the archive valid.
 fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<String>> {
     let mut batches = Vec::new();
     for (position, timeline) in timelines.iter().enumerate() {
-        let Timeline { number, changes, snapshots, .. } = timeline;
+        let Timeline {
+            number,
+            changes,
+            snapshots,
+            ..
+        } = timeline;
         let supersedes =
             |later: &Timeline| later.start.time_ms <= cutoff_ms && !later.snapshots.is_empty();
-        // If a snapshot has an expired timestamp but a higher revision than an unexpired snapshot, the clock was wrong.
-        // Such a snapshot must not make earlier files expire.
-        let first_unexpired =
-            snapshots.iter().position(|file| cutoff_ms < file.time_ms && file.time_ms <= now_ms);
+        // If a snapshot has an expired timestamp but a higher revision than an unexpired snapshot,
+        // the clock was wrong. Such a snapshot must not make earlier files expire.
+        let first_unexpired = snapshots
+            .iter()
+            .position(|file| cutoff_ms < file.time_ms && file.time_ms <= now_ms);
         let is_expired =
             first_unexpired.is_none() && timelines[position + 1..].iter().any(supersedes);
         let base = (0..first_unexpired.unwrap_or(snapshots.len()))
@@ -362,18 +425,37 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             .max_by_key(|index| snapshots[*index].time_ms);
         let (old_snapshots, old_changes) = match base {
             _ if is_expired => (snapshots.len(), changes.len()),
-            // The retained change files must begin with a merged file. A small file may duplicate only a part of the
-            // merged file before it, so deleting all files before a small file could lose revisions.
+            // The retained change files must begin with a merged file. A small file may duplicate
+            // only a part of the merged file before it, so deleting all files before a
+            // small file could lose revisions.
             Some(base) => {
                 let first_needed = snapshots[base].revision + 1;
-                let count =
-                    changes.iter().take_while(|file| file.first_revision <= first_needed).count();
-                (base, changes[..count].iter().rposition(|file| file.is_merged).unwrap_or(0))
+                let count = changes
+                    .iter()
+                    .take_while(|file| file.first_revision <= first_needed)
+                    .count();
+                (
+                    base,
+                    changes[..count]
+                        .iter()
+                        .rposition(|file| file.is_merged)
+                        .unwrap_or(0),
+                )
             }
             None => (0, 0),
         };
-        batches.push(snapshots[..old_snapshots].iter().map(|file| file.name.clone()).collect());
-        batches.push(changes[..old_changes].iter().map(|file| file.name.clone()).collect());
+        batches.push(
+            snapshots[..old_snapshots]
+                .iter()
+                .map(|file| file.name.clone())
+                .collect(),
+        );
+        batches.push(
+            changes[..old_changes]
+                .iter()
+                .map(|file| file.name.clone())
+                .collect(),
+        );
         if is_expired {
             batches.extend(
                 ["heartbeat.json", "timeline.json"].map(|name| vec![format!("{number:06}/{name}")]),

@@ -1,5 +1,5 @@
-//! Watches the cluster and writes its changes to the spool (the local upload queue), even while the bucket is
-//! unreachable.
+//! Watches the cluster and writes its changes to the spool (the local upload queue), even while the
+//! bucket is unreachable.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
@@ -20,12 +20,15 @@ use crate::format::{Changes, History, Lease};
 use crate::text::{later_valid_time, milliseconds, now_ms};
 use crate::timeline::TimelineEnd;
 
-/// A change file that reaches this size is spooled without waiting for the end of the upload interval.
+/// A change file that reaches this size is spooled without waiting for the end of the upload
+/// interval.
 const FLUSH_THRESHOLD_BYTES: usize = 16 << 20;
-/// How often the archiver polls the current revision, and how many poll results it queues while its watch lags.
+/// How often the archiver polls the current revision, and how many poll results it queues while its
+/// watch lags.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: usize = 3600;
-/// Initial timeout for a lagging watch that receives nothing. It doubles on expiry, since large revisions take longer.
+/// Initial timeout for a lagging watch that receives nothing. It doubles on expiry, since large
+/// revisions take longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for looking up the TTLs of a file's leases, and the maximum number of cached TTLs.
@@ -35,7 +38,8 @@ const LEASES_MAX: usize = 100_000;
 const WATCH_TASK: &str = "watch the cluster";
 const SPOOL_TASK: &str = "write to the spool";
 
-/// Records the changes after `start` (default: now) until `stop` is cancelled, and flushes before returning.
+/// Records the changes after `start` (default: now) until `stop` is cancelled, and flushes before
+/// returning.
 pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &CancellationToken) {
     let (file_sender, queue) = mpsc::channel(1);
     let file = start.map(|end| History {
@@ -43,8 +47,13 @@ pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &Cancell
         complete_ms: end.complete_ms,
         ..History::default()
     });
-    let mut recorder =
-        Recorder { archiver, file_sender, file, bytes: 0, idle_timeout: IDLE_TIMEOUT };
+    let mut recorder = Recorder {
+        archiver,
+        file_sender,
+        file,
+        bytes: 0,
+        idle_timeout: IDLE_TIMEOUT,
+    };
     let record = async move {
         while let Some(Err(error)) = stop.run_until_cancelled(recorder.watch()).await {
             recorder.flush_if_not_empty().await;
@@ -66,11 +75,15 @@ struct Recorder<'a> {
 }
 
 impl Recorder<'_> {
-    /// Passes the file to the spool, and starts the next one. Blocks while the spool is full, which applies backpressure to the watch.
+    /// Passes the file to the spool, and starts the next one. Blocks while the spool is full, which
+    /// applies backpressure to the watch.
     async fn flush_file(&mut self) {
         if let (Ok(permit), Some(file)) = (self.file_sender.reserve().await, &mut self.file) {
-            let next =
-                History { base: file.end(), complete_ms: file.complete_ms, ..History::default() };
+            let next = History {
+                base: file.end(),
+                complete_ms: file.complete_ms,
+                ..History::default()
+            };
             permit.send(std::mem::replace(file, next));
             self.bytes = 0;
         }
@@ -85,7 +98,9 @@ impl Recorder<'_> {
     /// Runs one watch until it fails.
     async fn watch(&mut self) -> anyhow::Result<()> {
         let archiver = self.archiver;
-        let Archiver { cluster, interval, .. } = archiver;
+        let Archiver {
+            cluster, interval, ..
+        } = archiver;
         let all_keys = KeyRange::all();
         let can_resume = match &self.file {
             Some(file) => cluster.has_position(file.base).await?,
@@ -94,10 +109,16 @@ impl Recorder<'_> {
         if !can_resume {
             let complete_ms = now_ms();
             self.archiver.check_not_fenced().await?;
-            let base = cluster.position(cluster.header(&all_keys).await?.revision).await?;
+            let base = cluster
+                .position(cluster.header(&all_keys).await?.revision)
+                .await?;
             let base = base.context("the newest revision was compacted before it could be read")?;
-            self.file =
-                Some(History { base, complete_ms, is_fresh_start: true, ..History::default() });
+            self.file = Some(History {
+                base,
+                complete_ms,
+                is_fresh_start: true,
+                ..History::default()
+            });
         }
         let start = self.file.get_or_insert_default().base;
         let mut watch = PrevKvWatch::start_after(self.archiver, start.revision).await?;
@@ -106,9 +127,14 @@ impl Recorder<'_> {
 
         let mut polls = pin!(stream::repeat(()).then(|()| async {
             sleep(POLL_INTERVAL.min(*interval)).await;
-            (now_ms(), cluster.header(&all_keys).await, archiver.check_not_fenced().await)
+            (
+                now_ms(),
+                cluster.header(&all_keys).await,
+                archiver.check_not_fenced().await,
+            )
         }));
-        // Polls that the watch has not caught up with, each `(request time, cluster revision, response time)`.
+        // Polls that the watch has not caught up with, each `(request time, cluster revision,
+        // response time)`.
         let mut pending_polls: VecDeque<(i64, i64, Instant)> = VecDeque::new();
         let mut polled_revision = start.revision;
         let mut ticks = tokio::time::interval_at(Instant::now() + *interval, *interval);
@@ -186,29 +212,47 @@ async fn write_files(archiver: &Archiver, mut queue: mpsc::Receiver<History>) {
     }
 }
 
-/// Returns the leases of a file's events, without those whose lookup fails or times out. `ttls` caches the TTLs between
-/// files.
+/// Returns the leases of a file's events, without those whose lookup fails or times out. `ttls`
+/// caches the TTLs between files.
 async fn fetch_leases(
     archiver: &Archiver,
     file: &History,
     ttls: &mut HashMap<i64, (i64, i64)>,
 ) -> Vec<Lease> {
-    let ids: BTreeSet<_> =
-        file.events().map(|event| event.pair.lease).filter(|id| *id != 0).collect();
-    // Evict the TTLs of leases that may have expired, because a client can reuse their ids with another TTL.
+    let ids: BTreeSet<_> = file
+        .events()
+        .map(|event| event.pair.lease)
+        .filter(|id| *id != 0)
+        .collect();
+    // Evict the TTLs of leases that may have expired, because a client can reuse their ids with
+    // another TTL.
     let now = now_ms();
     let lifetime_ms = |ttl: i64| milliseconds(Duration::from_secs(ttl.unsigned_abs()));
     ttls.retain(|_, (ttl, requested_ms)| now - *requested_ms < lifetime_ms(*ttl));
     if ttls.len() > LEASES_MAX {
         ttls.clear();
     }
-    let uncached_ids: Vec<i64> = ids.iter().copied().filter(|id| !ttls.contains_key(id)).collect();
+    let uncached_ids: Vec<i64> = ids
+        .iter()
+        .copied()
+        .filter(|id| !ttls.contains_key(id))
+        .collect();
     let requests = stream::iter(uncached_ids)
         .map(|id| async move { (id, archiver.cluster.lease_ttl(id).await) });
-    let mut responses =
-        pin!(requests.buffer_unordered(MAX_CONCURRENT_CALLS).take_until(sleep(LEASES_TIMEOUT)));
+    let mut responses = pin!(
+        requests
+            .buffer_unordered(MAX_CONCURRENT_CALLS)
+            .take_until(sleep(LEASES_TIMEOUT))
+    );
     while let Some((id, ttl)) = responses.next().await {
         ttls.extend(ttl.map(|ttl| (id, (ttl.unwrap_or(0), now))));
     }
-    ids.into_iter().filter_map(|id| Some(Lease { id, ttl: ttls.get(&id)?.0 })).collect()
+    ids.into_iter()
+        .filter_map(|id| {
+            Some(Lease {
+                id,
+                ttl: ttls.get(&id)?.0,
+            })
+        })
+        .collect()
 }

@@ -1,5 +1,5 @@
-//! Backend for the web UI: reports the archive's lag to each MetaStore member and serves key lookups. It is read-only;
-//! the browser performs any writes, with the user's permissions.
+//! Backend for the web UI: reports the archive's lag to each MetaStore member and serves key
+//! lookups. It is read-only; the browser performs any writes, with the user's permissions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,8 @@ use crate::timeline::Timeline;
 use crate::{text, undo};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval for refreshing the member list, and for retrying etcd endpoints in case they now run MetaStore.
+/// Interval for refreshing the member list, and for retrying etcd endpoints in case they now run
+/// MetaStore.
 const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout of a lookup in the bucket. It is short, because a user of the web UI is waiting.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,14 +35,21 @@ const VERSIONS_BYTES_MAX: usize = 1 << 20;
 /// Serves the configured endpoints and every member in the member list. Never returns.
 pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOptions) {
     let member_urls = async || {
-        let list: MemberListResponse =
-            archiver.cluster.call(&rpc::MEMBER_LIST, &MemberListRequest::default()).await.ok()?;
-        // Without TLS, credentials must not go to a member's `localhost` URL, which may be another server on this
-        // machine. If the user chose TLS, plain-text URLs are skipped.
+        let list: MemberListResponse = archiver
+            .cluster
+            .call(&rpc::MEMBER_LIST, &MemberListRequest::default())
+            .await
+            .ok()?;
+        // Without TLS, credentials must not go to a member's `localhost` URL, which may be another
+        // server on this machine. If the user chose TLS, plain-text URLs are skipped.
         let has_tls = options.tls.is_some()
-            || endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
+            || endpoints
+                .iter()
+                .any(|endpoint| endpoint.starts_with("https://"));
         let is_local = |url: &str| {
-            ["//localhost", "//127.", "//0.0.0.0", "//[::"].iter().any(|host| url.contains(host))
+            ["//localhost", "//127.", "//0.0.0.0", "//[::"]
+                .iter()
+                .any(|host| url.contains(host))
         };
         let is_safe = |url: &String| {
             url.starts_with("https://")
@@ -51,7 +59,10 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             .members
             .into_iter()
             .filter_map(|member| member.client_ur_ls.into_iter().find(is_safe));
-        Some(urls.chain(endpoints.iter().cloned()).collect::<BTreeSet<_>>())
+        Some(
+            urls.chain(endpoints.iter().cloned())
+                .collect::<BTreeSet<_>>(),
+        )
     };
     loop {
         let Some(known_urls) = member_urls().await else {
@@ -60,7 +71,10 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
         };
         let members_changed = async {
             sleep(MEMBER_REFRESH_INTERVAL).await;
-            while member_urls().await.is_none_or(|current| current == known_urls) {
+            while member_urls()
+                .await
+                .is_none_or(|current| current == known_urls)
+            {
                 sleep(MEMBER_REFRESH_INTERVAL).await;
             }
         };
@@ -68,7 +82,9 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             while let Ok(member) =
                 metastore_client::Cluster::new(std::slice::from_ref(endpoint), options.clone())
             {
-                let Err(error) = serve(archiver, &Cluster(member)).await else { continue };
+                let Err(error) = serve(archiver, &Cluster(member)).await else {
+                    continue;
+                };
                 tracing::debug!(
                     endpoint,
                     error = text::error_chain(&error),
@@ -96,7 +112,9 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
 /// Serves one member until a call fails or the member ends the stream of lookups.
 async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
     let send = async |report: ReportRequest| {
-        member.call::<ReportResponse>(&rpc::ARCHIVER_REPORT, &report).await
+        member
+            .call::<ReportResponse>(&rpc::ARCHIVER_REPORT, &report)
+            .await
     };
     let report_status = async || {
         let status = archiver.status();
@@ -107,8 +125,13 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         })
         .await
     };
-    // Check that the member belongs to the archived cluster, so that other clusters' clients cannot read the archive.
-    let (_, end) = archiver.progress.lock().archived.context("nothing has been archived yet")?;
+    // Check that the member belongs to the archived cluster, so that other clusters' clients cannot
+    // read the archive.
+    let (_, end) = archiver
+        .progress
+        .lock()
+        .archived
+        .context("nothing has been archived yet")?;
     anyhow::ensure!(
         member.has_position(end.position).await?,
         "the member's history does not include the last archived revision"
@@ -121,16 +144,24 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         }
     };
     let serve_lookups = async {
-        let mut lookups =
-            ArchiverClient::new(member.0.clone()).lookups(LookupsRequest {}).await?.into_inner();
+        let mut lookups = ArchiverClient::new(member.0.clone())
+            .lookups(LookupsRequest {})
+            .await?
+            .into_inner();
         loop {
-            let Some(lookup) = lookups.message().await? else { return Ok(()) };
+            let Some(lookup) = lookups.message().await? else {
+                return Ok(());
+            };
             let result = lookup_key(archiver, &lookup).await;
             let result = result.unwrap_or_else(|error| ReportRequest {
                 error: text::error_chain(&error),
                 ..ReportRequest::default()
             });
-            send(ReportRequest { id: lookup.id, ..result }).await?;
+            send(ReportRequest {
+                id: lookup.id,
+                ..result
+            })
+            .await?;
         }
     };
     tokio::select! {
@@ -142,8 +173,11 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
 async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<ReportRequest> {
     let mut report = ReportRequest::default();
     let search = async {
-        let (number, end) =
-            archiver.progress.lock().archived.context("nothing has been archived yet")?;
+        let (number, end) = archiver
+            .progress
+            .lock()
+            .archived
+            .context("nothing has been archived yet")?;
         let timeline = Timeline::open(&archiver.bucket, number)
             .await?
             .context("the timeline is missing from the bucket")?;
@@ -178,8 +212,8 @@ async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<Repo
     Ok(report)
 }
 
-/// Appends a key's versions before `lookup.before_revision`. It walks backwards: each event contains the
-/// previous version, whose mod revision locates the event before it.
+/// Appends a key's versions before `lookup.before_revision`. It walks backwards: each event
+/// contains the previous version, whose mod revision locates the event before it.
 async fn collect_versions(
     timeline: &Timeline,
     lookup: &Lookup,
@@ -190,8 +224,10 @@ async fn collect_versions(
         let mut previous = None;
         let collect = |history: History| {
             for changes in history.changes {
-                if let Some(event) =
-                    changes.events.into_iter().find(|event| event.pair.key == lookup.key)
+                if let Some(event) = changes
+                    .events
+                    .into_iter()
+                    .find(|event| event.pair.key == lookup.key)
                 {
                     if let Some(version) = versions.last_mut() {
                         version.time_ms = changes.until_ms;
@@ -207,7 +243,10 @@ async fn collect_versions(
         if versions.len() == VERSIONS_MAX || bytes > VERSIONS_BYTES_MAX && !versions.is_empty() {
             break;
         }
-        versions.push(ArchivedVersion { pair: Some((&previous).into()), time_ms: 0 });
+        versions.push(ArchivedVersion {
+            pair: Some((&previous).into()),
+            time_ms: 0,
+        });
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
-//! The spool: a directory that buffers change files until they are uploaded. They are compressed and encrypted as in the bucket.
+//! The spool: a directory that buffers change files until they are uploaded. They are compressed
+//! and encrypted as in the bucket.
 //!
-//! Files are not fsynced. If a crash corrupts one, the archiver rereads its changes from the cluster or reports a gap.
+//! Files are not fsynced. If a crash corrupts one, the archiver rereads its changes from the
+//! cluster or reports a gap.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, File};
@@ -37,18 +39,29 @@ pub struct Spool {
 impl Spool {
     /// Opens the directory, with the files that an earlier process has left.
     pub fn open(directory: &Path, bytes_max: u64) -> anyhow::Result<Self> {
-        let error_context =
-            || format!("cannot use the directory {}; use another --spool-dir", directory.display());
+        let error_context = || {
+            format!(
+                "cannot use the directory {}; use another --spool-dir",
+                directory.display()
+            )
+        };
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(directory)
             .with_context(error_context)?;
         let path = directory.join("lock");
-        let lock =
-            File::options().create(true).append(true).open(&path).with_context(error_context)?;
-        lock.try_lock().context("another archiver is using it").with_context(error_context)?;
-        let id = fs::read_to_string(&path)?.parse().unwrap_or_else(|_| rand::random::<u32>());
+        let lock = File::options()
+            .create(true)
+            .append(true)
+            .open(&path)
+            .with_context(error_context)?;
+        lock.try_lock()
+            .context("another archiver is using it")
+            .with_context(error_context)?;
+        let id = fs::read_to_string(&path)?
+            .parse()
+            .unwrap_or_else(|_| rand::random::<u32>());
         fs::write(&path, id.to_string()).with_context(error_context)?;
         let mut files = Vec::new();
         for entry in fs::read_dir(directory).with_context(error_context)? {
@@ -116,7 +129,8 @@ impl Spool {
         }
     }
 
-    /// Returns the content of a file. An unreadable file is returned as empty, which the caller treats as damage.
+    /// Returns the content of a file. An unreadable file is returned as empty, which the caller
+    /// treats as damage.
     pub fn read(&self, file: &SpooledFile) -> Vec<u8> {
         fs::read(self.directory.join(&file.name)).unwrap_or_default()
     }
@@ -125,6 +139,9 @@ impl Spool {
     pub fn pop(&self) -> bool {
         let mut files = self.files.lock();
         // If the removal fails, the file is uploaded again after a restart, which does no harm.
-        files.pop_front().map(|file| fs::remove_file(self.directory.join(file.name))).is_some()
+        files
+            .pop_front()
+            .map(|file| fs::remove_file(self.directory.join(file.name)))
+            .is_some()
     }
 }

@@ -25,7 +25,8 @@ pub struct Archiver {
     pub spool: Spool,
     /// The upload interval.
     pub interval: Duration,
-    /// Interval between merges of small files, and minimum interval between snapshots triggered by write volume.
+    /// Interval between merges of small files, and minimum interval between snapshots triggered by
+    /// write volume.
     pub merge_interval: Duration,
     /// `None` means the retention that is stored with the archive.
     pub retention: Option<Duration>,
@@ -39,20 +40,25 @@ pub struct Archiver {
 
 #[derive(Default)]
 pub struct Progress {
-    /// The number and end of the newest timeline (a run of archived revisions without a gap). `None` until that
-    /// timeline contains this cluster's changes.
+    /// The number and end of the newest timeline (a run of archived revisions without a gap).
+    /// `None` until that timeline contains this cluster's changes.
     pub archived: Option<(u32, TimelineEnd)>,
-    /// The uploaded files are complete up to this time. Unlike `archived`, it is not advanced by polls of an idle cluster.
+    /// The uploaded files are complete up to this time. Unlike `archived`, it is not advanced by
+    /// polls of an idle cluster.
     pub uploaded_ms: i64,
-    /// Where the latest watch started. Cleared once the archive, up to this position, is known to match the cluster.
+    /// Where the latest watch started. Cleared once the archive, up to this position, is known to
+    /// match the cluster.
     pub unchecked_start: Option<Position>,
     /// Whether this archiver is on standby, because another archiver wrote the newest change file.
     pub is_standby: bool,
-    /// Total size of the change files that this process has written, or found written by another archiver.
+    /// Total size of the change files that this process has written, or found written by another
+    /// archiver.
     pub uploaded_bytes: u64,
-    /// Lets maintenance detect a new timeline even if its number is reused, which happens after the bucket is emptied.
+    /// Lets maintenance detect a new timeline even if its number is reused, which happens after
+    /// the bucket is emptied.
     pub timelines_started: u32,
-    /// Whether the cache of previous values exceeded its limit. If so, later watches do not use the cache.
+    /// Whether the cache of previous values exceeded its limit. If so, later watches do not use
+    /// the cache.
     pub has_cache_overflowed: bool,
     /// The status from the last listing of the bucket.
     pub listed_status: Status,
@@ -65,8 +71,10 @@ impl Archiver {
     /// Such a cluster still serves reads and looks idle, while the changes happen elsewhere.
     pub async fn check_not_fenced(&self) -> anyhow::Result<()> {
         // Unlike a list of the alarms, the status costs etcd no log entry.
-        let status: StatusResponse =
-            self.cluster.call(&rpc::STATUS, &StatusRequest::default()).await?;
+        let status: StatusResponse = self
+            .cluster
+            .call(&rpc::STATUS, &StatusRequest::default())
+            .await?;
         let alarm = format!("alarm:{}", AlarmType::Corrupt.as_str_name());
         ensure!(
             !status.errors.iter().any(|error| error.contains(&alarm)),
@@ -85,13 +93,17 @@ impl Archiver {
         }
     }
 
-    /// Records a task's result, and logs it if it changed. `task` is a verb phrase, such as "watch the cluster".
+    /// Records a task's result, and logs it if it changed. `task` is a verb phrase, such as "watch
+    /// the cluster".
     pub fn report(&self, task: &'static str, error: Option<&anyhow::Error>) {
         let errors = &mut self.progress.lock().errors;
         match error {
             Some(error) => {
                 let cause = crate::text::error_chain(error);
-                if errors.insert(task, cause.clone()).is_none_or(|before| before != cause) {
+                if errors
+                    .insert(task, cause.clone())
+                    .is_none_or(|before| before != cause)
+                {
                     tracing::error!(error = cause, "cannot {task}; retrying");
                 }
             }
@@ -102,7 +114,10 @@ impl Archiver {
 
     pub fn status(&self) -> Status {
         let progress = self.progress.lock();
-        let errors = progress.errors.iter().map(|(task, cause)| format!("cannot {task}: {cause}"));
+        let errors = progress
+            .errors
+            .iter()
+            .map(|(task, cause)| format!("cannot {task}: {cause}"));
         let mut status = Status {
             lag_seconds: seconds_since(self.started_ms),
             error: errors.collect::<Vec<_>>().join("; "),

@@ -1,8 +1,9 @@
-//! Moves the spooled files into the bucket in order, and decides whether they continue the archive's newest timeline (a
-//! run of archived revisions without a gap).
+//! Moves the spooled files into the bucket in order, and decides whether they continue the
+//! archive's newest timeline (a run of archived revisions without a gap).
 //!
-//! A file is named after its first revision, and is written with a conditional create. So two archivers need no leader
-//! election: the one whose create fails becomes the standby, and waits before it writes.
+//! A file is named after its first revision, and is written with a conditional create. So two
+//! archivers need no leader election: the one whose create fails becomes the standby, and waits
+//! before it writes.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::format::{History, Position};
 use crate::text::{later_valid_time, milliseconds, now_ms};
 use crate::timeline::{Damage, Timeline, TimelineEnd};
 
-/// A standby archiver uploads a file only after the file has been in the spool for this many upload intervals.
+/// A standby archiver uploads a file only after the file has been in the spool for this many upload
+/// intervals.
 const STANDBY_DELAY_INTERVALS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -58,7 +60,8 @@ pub struct Uploader<'a> {
     cached_file: Option<History>,
     /// `None` if the bucket must be listed.
     newest: Option<NewestTimeline>,
-    /// When the last file was processed. A long pause invalidates `newest`, since another archiver may have changed the bucket.
+    /// When the last file was processed. A long pause invalidates `newest`, since another archiver
+    /// may have changed the bucket.
     last_processed_ms: i64,
     heartbeat_ms: i64,
     has_conditional_create: Option<bool>,
@@ -88,11 +91,16 @@ impl<'a> Uploader<'a> {
     async fn list(&mut self) -> anyhow::Result<NewestTimeline> {
         let bucket = &self.archiver.bucket;
         let mut numbers = bucket.timeline_numbers().await?;
-        // On a file system, the directory of another archiver's new timeline exists before its first file does.
+        // On a file system, the directory of another archiver's new timeline exists before its
+        // first file does.
         let (number, timeline) = loop {
-            let Some(number) = numbers.pop() else { break (0, None) };
-            let has_start_file =
-                bucket.fetch(&format!("{number:06}/timeline.json")).await?.is_some();
+            let Some(number) = numbers.pop() else {
+                break (0, None);
+            };
+            let has_start_file = bucket
+                .fetch(&format!("{number:06}/timeline.json"))
+                .await?
+                .is_some();
             let timeline = Timeline::open(bucket, number).await?;
             if has_start_file || timeline.is_some() {
                 break (number, timeline);
@@ -100,7 +108,8 @@ impl<'a> Uploader<'a> {
         };
         let end = match (bucket.timeline_start(number).await?, timeline) {
             (Some(_), Some(timeline)) => match timeline.end().await? {
-                // A damaged file cannot be replaced, because its name is taken. A missing file can be written again.
+                // A damaged file cannot be replaced, because its name is taken. A missing file can
+                // be written again.
                 (_, Some(damage @ Damage::Unreadable { .. })) => Err(StartReason::Damaged(damage)),
                 (end, _) => Ok(end),
             },
@@ -111,10 +120,16 @@ impl<'a> Uploader<'a> {
         Ok(self.newest.insert(NewestTimeline { number, end }).clone())
     }
 
-    /// Uploads spooled files. Returns only if revisions are missing between the archive and the next file, and the
-    /// cluster still has them. The result is the archive's end, from which the caller must restart recording.
+    /// Uploads spooled files. Returns only if revisions are missing between the archive and the
+    /// next file, and the cluster still has them. The result is the archive's end, from which
+    /// the caller must restart recording.
     pub async fn run(&mut self) -> TimelineEnd {
-        let Archiver { spool, bucket, interval, .. } = self.archiver;
+        let Archiver {
+            spool,
+            bucket,
+            interval,
+            ..
+        } = self.archiver;
         let mut backoff = RETRY_DELAY;
         loop {
             let spooled = spool.oldest().await;
@@ -122,10 +137,14 @@ impl<'a> Uploader<'a> {
             let encoded = Bytes::from(spool.read(&spooled));
             let outcome = match bucket.decode(&spooled.name, &encoded) {
                 Ok(file) => {
-                    let encoded = spooled.name.ends_with(&bucket.extension()).then_some(encoded);
+                    let encoded = spooled
+                        .name
+                        .ends_with(&bucket.extension())
+                        .then_some(encoded);
                     self.upload(file, encoded, spooled.spooled_at).await
                 }
-                // Skips a damaged file, but not one that is encrypted with another key: the right key can still read it.
+                // Skips a damaged file, but not one that is encrypted with another key: the right
+                // key can still read it.
                 Err(error)
                     if error
                         .downcast_ref()
@@ -146,29 +165,33 @@ impl<'a> Uploader<'a> {
                 Err(_) => {
                     self.newest = None;
                     sleep(backoff).await;
-                    backoff =
-                        (backoff * 2).min(MAX_RETRY_DELAY).min(*interval * HEARTBEAT_INTERVALS / 2);
+                    backoff = (backoff * 2)
+                        .min(MAX_RETRY_DELAY)
+                        .min(*interval * HEARTBEAT_INTERVALS / 2);
                 }
             }
         }
     }
 
-    /// If this archiver is the standby, waits so that the active archiver can first upload the changes that were
-    /// spooled at `spooled_at`.
+    /// If this archiver is the standby, waits so that the active archiver can first upload the
+    /// changes that were spooled at `spooled_at`.
     async fn wait_if_standby(&self, spooled_at: Instant) {
         if self.archiver.progress.lock().is_standby {
             sleep_until(spooled_at + self.archiver.interval * STANDBY_DELAY_INTERVALS).await;
         }
     }
 
-    /// Archives the changes in `file`. Returns the end of the archive if recording must restart there to fill a gap.
+    /// Archives the changes in `file`. Returns the end of the archive if recording must restart
+    /// there to fill a gap.
     async fn upload(
         &mut self,
         mut file: History,
         mut encoded: Option<Bytes>,
         spooled_at: Instant,
     ) -> anyhow::Result<Option<TimelineEnd>> {
-        let Archiver { bucket, cluster, .. } = self.archiver;
+        let Archiver {
+            bucket, cluster, ..
+        } = self.archiver;
         if now_ms() - self.last_processed_ms > self.intervals_ms(HEARTBEAT_TTL_INTERVALS) {
             self.newest = None;
         }
@@ -204,9 +227,12 @@ impl<'a> Uploader<'a> {
                     }
                     let encoded = encoded.take().map_or_else(|| bucket.encode(&file), Ok)?;
                     let end = self.write(number, &file, encoded).await?;
-                    self.newest = Some(NewestTimeline { number, end: Ok(end) });
-                    // If the other archiver created this file first, that archiver's next file will have the remaining
-                    // changes.
+                    self.newest = Some(NewestTimeline {
+                        number,
+                        end: Ok(end),
+                    });
+                    // If the other archiver created this file first, that archiver's next file will
+                    // have the remaining changes.
                     self.wait_if_standby(spooled_at).await;
                     continue;
                 }
@@ -215,7 +241,8 @@ impl<'a> Uploader<'a> {
                         complete_ms: later_valid_time(end.complete_ms, file.complete_ms),
                         ..end
                     };
-                    self.record_archived(number, end, file.changes.is_empty()).await?;
+                    self.record_archived(number, end, file.changes.is_empty())
+                        .await?;
                     return Ok(None);
                 }
             }
@@ -233,8 +260,15 @@ impl<'a> Uploader<'a> {
                 "{reason}; if that archiver is still running, give each cluster its own --to"
             );
             self.ensure_single_writer(number, &problem).await?;
-            let time_ms = file.changes.first().map_or(file.complete_ms, |first| first.after_ms);
-            let start = TimelineStart { position: file.base, time_ms, reason: reason.to_string() };
+            let time_ms = file
+                .changes
+                .first()
+                .map_or(file.complete_ms, |first| first.after_ms);
+            let start = TimelineStart {
+                position: file.base,
+                time_ms,
+                reason: reason.to_string(),
+            };
             let is_created = bucket.create_timeline(number + 1, &start).await?;
             if is_created && matches!(reason, StartReason::EmptyArchive) {
                 tracing::info!(revision = file.base.revision, "starting the archive");
@@ -248,15 +282,21 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// Whether the cluster was restored even though `file` begins exactly at the end of the timeline. The positions can
-    /// match by coincidence, so for the first file of each watch, earlier revisions are compared as well.
+    /// Whether the cluster was restored even though `file` begins exactly at the end of the
+    /// timeline. The positions can match by coincidence, so for the first file of each watch,
+    /// earlier revisions are compared as well.
     async fn was_restored(
         &self,
         number: u32,
         end: TimelineEnd,
         file: &History,
     ) -> anyhow::Result<bool> {
-        let Archiver { bucket, cluster, progress, .. } = self.archiver;
+        let Archiver {
+            bucket,
+            cluster,
+            progress,
+            ..
+        } = self.archiver;
         let start = file.base;
         if start != end.position || progress.lock().unchecked_start != Some(start) {
             return Ok(false);
@@ -266,11 +306,15 @@ impl<'a> Uploader<'a> {
         {
             return Ok(true);
         }
-        progress.lock().unchecked_start.take_if(|unchecked| *unchecked == start);
+        progress
+            .lock()
+            .unchecked_start
+            .take_if(|unchecked| *unchecked == start);
         Ok(false)
     }
 
-    /// Whether a timeline contains `position`. Compares digests, since two clusters can share an id and revisions.
+    /// Whether a timeline contains `position`. Compares digests, since two clusters can share an id
+    /// and revisions.
     async fn timeline_contains(
         &mut self,
         timeline: u32,
@@ -285,20 +329,30 @@ impl<'a> Uploader<'a> {
         Ok(position_in(&self.cached_file) == Some(position))
     }
 
-    /// Appends a file to a timeline, unless another archiver has already written one with that name. Returns the new end.
+    /// Appends a file to a timeline, unless another archiver has already written one with that
+    /// name. Returns the new end.
     async fn write(
         &mut self,
         timeline: u32,
         file: &History,
         encoded: Bytes,
     ) -> anyhow::Result<TimelineEnd> {
-        let Archiver { bucket, progress, .. } = self.archiver;
+        let Archiver {
+            bucket, progress, ..
+        } = self.archiver;
         let name = bucket.change_file_name(timeline, false, file.base.revision + 1);
         let is_standby = progress.lock().is_standby;
-        let mut existing = if is_standby { bucket.fetch(&name).await? } else { None };
+        let mut existing = if is_standby {
+            bucket.fetch(&name).await?
+        } else {
+            None
+        };
         if existing.is_none() && !bucket.create(&name, encoded.clone()).await? {
             existing = Some(
-                bucket.fetch(&name).await?.with_context(|| format!("{name} is being written"))?,
+                bucket
+                    .fetch(&name)
+                    .await?
+                    .with_context(|| format!("{name} is being written"))?,
             );
         }
         // An identical file is this archiver's own: the response to its upload was lost.
@@ -321,7 +375,10 @@ impl<'a> Uploader<'a> {
             stored_file.last_revision() > file.base.revision,
             "{name} contains revisions that do not match its name"
         );
-        let end = TimelineEnd { position: stored_file.end(), complete_ms: stored_file.complete_ms };
+        let end = TimelineEnd {
+            position: stored_file.end(),
+            complete_ms: stored_file.complete_ms,
+        };
         self.cached_file = other_archivers_file;
         Ok(end)
     }
@@ -341,7 +398,8 @@ impl<'a> Uploader<'a> {
                 is_newest,
                 "timeline {timeline} is missing, or another archiver has started the next one"
             );
-            // An archiver that uploads old files must not move the heartbeat's revision and time backwards.
+            // An archiver that uploads old files must not move the heartbeat's revision and time
+            // backwards.
             let is_newer = |heartbeat: &Heartbeat| {
                 later_valid_time(heartbeat.time_ms, end.complete_ms) != end.complete_ms
             };
@@ -354,18 +412,33 @@ impl<'a> Uploader<'a> {
             bucket
                 .write_heartbeat(
                     timeline,
-                    Heartbeat { revision, time_ms, archiver: spool.id, expires_ms },
+                    Heartbeat {
+                        revision,
+                        time_ms,
+                        archiver: spool.id,
+                        expires_ms,
+                    },
                 )
                 .await?;
             self.heartbeat_ms = now_ms();
         }
-        self.newest = Some(NewestTimeline { number: timeline, end: Ok(end) });
-        let Progress { archived, uploaded_ms, .. } = &mut *self.archiver.progress.lock();
+        self.newest = Some(NewestTimeline {
+            number: timeline,
+            end: Ok(end),
+        });
+        let Progress {
+            archived,
+            uploaded_ms,
+            ..
+        } = &mut *self.archiver.progress.lock();
         *uploaded_ms = later_valid_time(*uploaded_ms, end.complete_ms);
         let confirmed_ms = archived.map_or(0, |(_, previous_end)| previous_end.complete_ms);
         *archived = Some((
             timeline,
-            TimelineEnd { complete_ms: later_valid_time(end.complete_ms, confirmed_ms), ..end },
+            TimelineEnd {
+                complete_ms: later_valid_time(end.complete_ms, confirmed_ms),
+                ..end
+            },
         ));
         Ok(())
     }

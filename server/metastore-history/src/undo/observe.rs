@@ -46,7 +46,14 @@ impl<'a> Observer<'a> {
             may_be_other_cluster: past.may_be_other_cluster,
         };
         let (volume_history, live_volumes) = Default::default();
-        Self { reader, past, options, restore_point, volume_history, live_volumes }
+        Self {
+            reader,
+            past,
+            options,
+            restore_point,
+            volume_history,
+            live_volumes,
+        }
     }
 
     pub fn plan(&self, cluster: &Observation, is_confirmed: &dyn Fn(&Write) -> bool) -> Plan {
@@ -70,7 +77,12 @@ impl<'a> Observer<'a> {
 
     /// Returns the resources in the user's flags that match no object.
     pub fn unknown_resources(&self, cluster: &Observation) -> impl Iterator<Item = &String> {
-        let Options { with, without, only, .. } = self.options;
+        let Options {
+            with,
+            without,
+            only,
+            ..
+        } = self.options;
         with.iter().chain(without).chain(only).filter(|word| {
             let pairs = self.past.state.values().chain(cluster.state.values());
             let mut objects = pairs.filter_map(|pair| self.past.selection.registry.object(pair));
@@ -81,11 +93,18 @@ impl<'a> Observer<'a> {
     /// Reads the cluster's newest revision.
     pub async fn observe(&mut self) -> anyhow::Result<Observation> {
         for _ in 0..MAX_READS {
-            let header = self.reader.cluster.header(&self.past.selection.probe_key()).await?;
+            let header = self
+                .reader
+                .cluster
+                .header(&self.past.selection.probe_key())
+                .await?;
             if let Some(cluster) = self.observe_at(header.revision).await? {
                 self.check_root(&cluster.state)?;
                 self.track_volumes(&cluster.state).await?;
-                return Ok(Observation { cluster_id: header.cluster_id, ..cluster });
+                return Ok(Observation {
+                    cluster_id: header.cluster_id,
+                    ..cluster
+                });
             }
         }
         bail!("the cluster is compacted faster than the undo can read it")
@@ -105,7 +124,12 @@ impl<'a> Observer<'a> {
                 live_leases.insert(lease);
             }
         }
-        Ok(Some(Observation { cluster_id: 0, revision, state, live_leases }))
+        Ok(Some(Observation {
+            cluster_id: 0,
+            revision,
+            state,
+            live_leases,
+        }))
     }
 
     /// Reads the selected keys and, if they include Kubernetes objects, the other objects.
@@ -145,10 +169,17 @@ impl<'a> Observer<'a> {
     /// Rejects a restore point at which the named Namespace or CRD cannot be restored.
     fn check_root(&self, current: &State) -> anyhow::Result<()> {
         let selection = &self.past.selection;
-        let root = selection.root().filter(|root| selection.roots.contains(*root));
-        let Some(root) = root.filter(|_| !self.options.exact) else { return Ok(()) };
-        let [old, live] = [&self.past.state, current]
-            .map(|state| state.get(root).and_then(|pair| selection.registry.object(pair)));
+        let root = selection
+            .root()
+            .filter(|root| selection.roots.contains(*root));
+        let Some(root) = root.filter(|_| !self.options.exact) else {
+            return Ok(());
+        };
+        let [old, live] = [&self.past.state, current].map(|state| {
+            state
+                .get(root)
+                .and_then(|pair| selection.registry.object(pair))
+        });
 
         let what = &selection.text;
         let Some(old) = old else {
@@ -180,20 +211,31 @@ impl<'a> Observer<'a> {
         }
 
         if let Some(previous) = self.live_volumes.replace(live) {
-            for pair in previous.iter().filter(|pair| !current.contains_key(&pair.key)) {
+            for pair in previous
+                .iter()
+                .filter(|pair| !current.contains_key(&pair.key))
+            {
                 history.observe_disappearance(registry, pair);
             }
         } else if !past.may_be_other_cluster {
             let mut is_complete = true;
             for resource in resources {
                 let observe = |events: &[Event]| {
-                    for Event { is_deletion, pair, previous } in events {
+                    for Event {
+                        is_deletion,
+                        pair,
+                        previous,
+                    } in events
+                    {
                         let pair = previous.as_ref().filter(|_| *is_deletion).unwrap_or(pair);
                         history.observe(registry, pair, *is_deletion);
                     }
                 };
                 let range = prefix_range(&registry.key(resource, ""));
-                is_complete &= self.reader.replay_since(&range, past.revision + 1, observe).await?;
+                is_complete &= self
+                    .reader
+                    .replay_since(&range, past.revision + 1, observe)
+                    .await?;
             }
             history.is_complete = is_complete;
         }

@@ -49,12 +49,19 @@ impl Lease {
     fn decode(registry: &Registry, pair: &KeyValue) -> Option<Self> {
         let object = registry.object(pair)?;
         let spec = &object.json()["spec"];
-        let seconds = spec["leaseDurationSeconds"].as_u64().filter(|seconds| *seconds > 0)?;
+        let seconds = spec["leaseDurationSeconds"]
+            .as_u64()
+            .filter(|seconds| *seconds > 0)?;
         Some(Self {
             pair: pair.clone(),
-            holder: spec["holderIdentity"].as_str().unwrap_or_default().to_owned(),
+            holder: spec["holderIdentity"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
             duration: Duration::from_secs(u32::try_from(seconds).ok()?.into()),
-            renewed: spec["renewTime"].as_str().and_then(|time| time.parse().ok()),
+            renewed: spec["renewTime"]
+                .as_str()
+                .and_then(|time| time.parse().ok()),
         })
     }
 
@@ -76,7 +83,9 @@ struct Lock {
 
 impl Lock {
     async fn read(&self) -> anyhow::Result<Option<Lease>> {
-        let Some(pair) = self.cluster.get(self.key.clone(), 0).await? else { return Ok(None) };
+        let Some(pair) = self.cluster.get(self.key.clone(), 0).await? else {
+            return Ok(None);
+        };
         let lease = Lease::decode(&self.registry, &pair).with_context(|| {
             format!(
                 "kube-controller-manager's leader Lease is encrypted or unreadable. {STOP_THEM}"
@@ -114,7 +123,9 @@ impl Lock {
     /// Sets the holder of a Lease that this undo holds. Returns false if it does not hold it.
     async fn hand_to(&self, holder: &str) -> anyhow::Result<bool> {
         for _ in 0..MAX_ATTEMPTS {
-            let Some(lease) = self.read_own().await? else { return Ok(false) };
+            let Some(lease) = self.read_own().await? else {
+                return Ok(false);
+            };
             if self.write(&lease, lease.pair.mod_revision, holder).await? {
                 return Ok(true);
             }
@@ -138,7 +149,10 @@ impl Pause {
             identity: format!("{HOLDER_PREFIX}{:016x}", rand::random::<u64>()),
             revision: Mutex::new(-1),
         };
-        Self { lock: Arc::new(lock), renewals: OnceLock::new() }
+        Self {
+            lock: Arc::new(lock),
+            renewals: OnceLock::new(),
+        }
     }
 
     /// Takes the Lease, and waits until its previous holder has exited.
@@ -155,7 +169,8 @@ impl Pause {
                 }
             }
         });
-        self.renewals.get_or_init(|| AbortOnDropHandle::new(renewals));
+        self.renewals
+            .get_or_init(|| AbortOnDropHandle::new(renewals));
 
         // A leader exits at most one retry period and one renew deadline after its last renewal.
         // client-go requires each of the two to be shorter than the lease duration.
@@ -205,11 +220,19 @@ impl Pause {
     /// Returns the lease duration of the previous holder.
     async fn take(&self, mut lease: Lease, mut expected: i64) -> anyhow::Result<Duration> {
         for _ in 0..MAX_ATTEMPTS {
-            if self.lock.write(&lease, expected, &self.lock.identity).await? {
+            if self
+                .lock
+                .write(&lease, expected, &self.lock.identity)
+                .await?
+            {
                 return Ok(lease.duration);
             }
 
-            lease = self.lock.read().await?.context("the leader Lease was just deleted")?;
+            lease = self
+                .lock
+                .read()
+                .await?
+                .context("the leader Lease was just deleted")?;
             expected = lease.pair.mod_revision;
             // It is this undo's own if a response was lost.
             ensure!(
@@ -223,7 +246,13 @@ impl Pause {
     /// Checks the user's claim that the controllers are stopped, as far as the Lease shows it. The
     /// Lease is not taken, but still fences the writes.
     pub async fn verify_stopped(&self) -> anyhow::Result<()> {
-        let Lock { cluster, registry, key, revision, .. } = &*self.lock;
+        let Lock {
+            cluster,
+            registry,
+            key,
+            revision,
+            ..
+        } = &*self.lock;
         let first = cluster.get(key.clone(), 0).await?;
         *revision.lock().await = first.as_ref().map_or(0, |pair| pair.mod_revision);
         let Some(first) = first else { return Ok(()) };
@@ -243,22 +272,34 @@ impl Pause {
 
     /// Like [`Cluster::txn`], but fails without writing if the controllers may have started.
     pub async fn txn(&self, request: &TxnRequest) -> anyhow::Result<(TxnResponse, bool)> {
-        let Lock { cluster, key, revision, .. } = &*self.lock;
+        let Lock {
+            cluster,
+            key,
+            revision,
+            ..
+        } = &*self.lock;
         let (mut revision, mut was_resent) = (revision.lock().await, false);
         for _ in 0..MAX_ATTEMPTS {
             let mut fenced = request.clone();
-            fenced.compare.push(mod_revision_equals(key.clone(), *revision));
+            fenced
+                .compare
+                .push(mod_revision_equals(key.clone(), *revision));
             let (response, is_resent) = cluster.txn(&fenced).await?;
             was_resent |= is_resent;
             if response.succeeded
-                || cluster.get(key.clone(), 0).await?.map_or(0, |pair| pair.mod_revision)
+                || cluster
+                    .get(key.clone(), 0)
+                    .await?
+                    .map_or(0, |pair| pair.mod_revision)
                     == *revision
             {
                 return Ok((response, was_resent));
             }
 
             // The response to a renewal may have been lost.
-            let Some(lease) = self.lock.read_own().await? else { break };
+            let Some(lease) = self.lock.read_own().await? else {
+                break;
+            };
             *revision = lease.pair.mod_revision;
         }
         bail!(
@@ -280,9 +321,14 @@ fn lease_in_use(registry: &Registry, leases: &State) -> Option<Lease> {
     let key = registry.leader_lease_key();
     let leader = Lease::decode(registry, leases.get(&key)?)?;
     let others = leases.values().filter(|pair| pair.key != key);
-    let now = others.filter_map(|pair| Lease::decode(registry, pair)?.renewed).max()?;
+    let now = others
+        .filter_map(|pair| Lease::decode(registry, pair)?.renewed)
+        .max()?;
 
-    let expiry = leader.renewed?.checked_add(leader.duration + CLOCK_SKEW).ok()?;
+    let expiry = leader
+        .renewed?
+        .checked_add(leader.duration + CLOCK_SKEW)
+        .ok()?;
     let is_recent = Timestamp::now() <= leader.renewed?.checked_add(EVIDENCE_LIFETIME).ok()?;
     (!leader.holder.is_empty() && now <= expiry && is_recent).then_some(leader)
 }

@@ -34,7 +34,8 @@ pub struct Report {
     delete: usize,
     leave: usize,
     written: usize,
-    /// The number of requested keys that were not restored: the plan omitted them, or their writes failed.
+    /// The number of requested keys that were not restored: the plan omitted them, or their writes
+    /// failed.
     pub not_written: usize,
     /// The revisions that the undo has written.
     pub(super) revisions: BTreeSet<i64>,
@@ -60,8 +61,11 @@ pub struct Printer<'a> {
 
 impl<'a> Printer<'a> {
     pub fn new(past: &'a PastState, is_verbose: bool, shows_diff: bool, print: fn(&str)) -> Self {
-        let report =
-            Report { revision: past.revision, timeline: past.timeline, ..Report::default() };
+        let report = Report {
+            revision: past.revision,
+            timeline: past.timeline,
+            ..Report::default()
+        };
         let (deleted, unwritten, dropped, failures, policy_commands) = Default::default();
         Self {
             past,
@@ -141,8 +145,10 @@ impl<'a> Printer<'a> {
     fn writes(&mut self, plan: &Plan, is_shown: &dyn Fn(&Bytes) -> bool) {
         let writes = || plan.writes.iter().filter(|write| is_shown(write.key()));
         for (action, verb) in VERBS {
-            let items: Vec<_> =
-                writes().filter(|write| write.action == action).map(|write| &write.item).collect();
+            let items: Vec<_> = writes()
+                .filter(|write| write.action == action)
+                .map(|write| &write.item)
+                .collect();
             *match action {
                 Action::Create => &mut self.report.create,
                 Action::Change | Action::Replace => &mut self.report.change,
@@ -161,7 +167,12 @@ impl<'a> Printer<'a> {
 
         let retained = writes().filter(|write| write.replaced_policy.is_some());
         let text = "the policy becomes Retain, so that the data cannot be deleted";
-        self.row("retain", retained.map(|write| &write.item).collect(), true, text);
+        self.row(
+            "retain",
+            retained.map(|write| &write.item).collect(),
+            true,
+            text,
+        );
         for (text, items) in &plan.warnings {
             self.row(
                 "check",
@@ -174,9 +185,17 @@ impl<'a> Printer<'a> {
 
     fn diff(&mut self, plan: &Plan, is_shown: &dyn Fn(&Bytes) -> bool) {
         let (registry, shows_diff) = (&self.past.selection.registry, self.shows_diff);
-        for write in plan.writes.iter().filter(|write| shows_diff && is_shown(write.key())) {
+        for write in plan
+            .writes
+            .iter()
+            .filter(|write| shows_diff && is_shown(write.key()))
+        {
             let verb = VERBS.iter().find(|(action, _)| *action == write.action);
-            self.line(&format!("{} {}", verb.map_or("", |(_, verb)| verb), write.item));
+            self.line(&format!(
+                "{} {}",
+                verb.map_or("", |(_, verb)| verb),
+                write.item
+            ));
             for line in diff::lines(registry, write.current.as_ref(), write.target.as_ref()) {
                 self.line(&format!("  {line}"));
             }
@@ -196,20 +215,35 @@ impl<'a> Printer<'a> {
         let are_objects = items.iter().all(|item| !item.kind.is_empty());
         if !lists_names && are_objects && items.len() > MAX_SHOWN / 2 {
             let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
-            items.iter().for_each(|item| *kinds.entry(&item.kind).or_default() += 1);
+            items
+                .iter()
+                .for_each(|item| *kinds.entry(&item.kind).or_default() += 1);
             let mut kinds: Vec<_> = kinds.into_iter().collect();
             kinds.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-            parts = kinds.into_iter().map(|(kind, count)| format!("{kind} {count}")).collect();
+            parts = kinds
+                .into_iter()
+                .map(|(kind, count)| format!("{kind} {count}"))
+                .collect();
         }
         if parts.len() > MAX_SHOWN {
             parts.splice(MAX_SHOWN.., ["… (--verbose lists all)".to_owned()]);
         }
         parts.splice(..0, always_shown.iter().map(ToString::to_string));
 
-        let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-        self.line(&format!("  {verb:<7}{:>6}  {}{reason}", items.len(), parts.join(", ")));
+        let reason = if reason.is_empty() {
+            String::new()
+        } else {
+            format!(": {reason}")
+        };
+        self.line(&format!(
+            "  {verb:<7}{:>6}  {}{reason}",
+            items.len(),
+            parts.join(", ")
+        ));
         if self.is_verbose {
-            items.iter().for_each(|item| self.line(&format!("{:19}{item}", "")));
+            items
+                .iter()
+                .for_each(|item| self.line(&format!("{:19}{item}", "")));
         }
     }
 
@@ -222,7 +256,10 @@ impl<'a> Printer<'a> {
 
     pub fn fail(&mut self, item: &Item, reason: &str) {
         if self.count_unwritten(item) {
-            self.failures.entry(reason.to_owned()).or_default().push(item.clone());
+            self.failures
+                .entry(reason.to_owned())
+                .or_default()
+                .push(item.clone());
         }
     }
 
@@ -230,7 +267,8 @@ impl<'a> Printer<'a> {
         self.report.written += 1;
         self.report.revisions.extend(revision);
         self.deleted += usize::from(write.target.is_none());
-        self.policy_commands.extend(plan.policy_commands.get(write.key()).cloned());
+        self.policy_commands
+            .extend(plan.policy_commands.get(write.key()).cloned());
 
         // An earlier plan may have omitted this key because it raced with a deletion.
         if write.action == Action::Create && self.unwritten.remove(write.key()) {
@@ -241,8 +279,10 @@ impl<'a> Printer<'a> {
     pub fn summary(&mut self, duration: Duration) {
         let mut has_failures = false;
         for (reason, items) in std::mem::take(&mut self.failures) {
-            let items: Vec<_> =
-                items.iter().filter(|item| self.unwritten.contains(&item.key)).collect();
+            let items: Vec<_> = items
+                .iter()
+                .filter(|item| self.unwritten.contains(&item.key))
+                .collect();
             has_failures |= !items.is_empty();
             self.row("failed", items, true, &reason);
         }
@@ -269,7 +309,9 @@ impl<'a> Printer<'a> {
         let commands = std::mem::take(&mut self.policy_commands);
         if !commands.is_empty() {
             self.line(heading);
-            commands.iter().for_each(|command| self.line(&format!("  {command}")));
+            commands
+                .iter()
+                .for_each(|command| self.line(&format!("  {command}")));
         }
     }
 }

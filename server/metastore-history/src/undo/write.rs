@@ -52,7 +52,9 @@ impl Writer<'_> {
                 None => self.cluster.txn(&request).await?,
             };
 
-            let outcome = self.outcome(write, response.succeeded, &response, was_resent).await?;
+            let outcome = self
+                .outcome(write, response.succeeded, &response, was_resent)
+                .await?;
             let voids_plan = write.is_prerequisite && !matches!(outcome, Outcome::Written(_));
             record(write, outcome);
             if voids_plan {
@@ -106,17 +108,21 @@ impl Writer<'_> {
         was_resent: bool,
     ) -> anyhow::Result<Outcome> {
         if has_succeeded {
-            return Ok(Outcome::Written(response.header.map(|header| header.revision)));
+            return Ok(Outcome::Written(
+                response.header.map(|header| header.revision),
+            ));
         }
 
         // A transaction whose response was lost may have been executed.
         let live = self.cluster.get(write.key().clone(), 0).await?;
         let content = |pair: &KeyValue| (pair.value.clone(), pair.lease);
-        Ok(if live.as_ref().map(content) == write.target.as_ref().map(content) {
-            Outcome::Written(live.filter(|_| was_resent).map(|pair| pair.mod_revision))
-        } else {
-            Outcome::Conflict
-        })
+        Ok(
+            if live.as_ref().map(content) == write.target.as_ref().map(content) {
+                Outcome::Written(live.filter(|_| was_resent).map(|pair| pair.mod_revision))
+            } else {
+                Outcome::Conflict
+            },
+        )
     }
 }
 
@@ -124,17 +130,28 @@ impl Writer<'_> {
 fn conditional_txn(write: &Write) -> TxnRequest {
     let key = write.key().clone();
     let revision = write.current.as_ref().map_or(0, |pair| pair.mod_revision);
-    let conditions = write.guards.iter().cloned().chain([(key.clone(), revision)]);
+    let conditions = write
+        .guards
+        .iter()
+        .cloned()
+        .chain([(key.clone(), revision)]);
     let operation = match &write.target {
         Some(pair) => put(key, pair.value.clone(), pair.lease),
         None => {
-            let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-            RequestOp { request: Some(Request::RequestDeleteRange(request)) }
+            let request = DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            };
+            RequestOp {
+                request: Some(Request::RequestDeleteRange(request)),
+            }
         }
     };
 
     TxnRequest {
-        compare: conditions.map(|(key, revision)| mod_revision_equals(key, revision)).collect(),
+        compare: conditions
+            .map(|(key, revision)| mod_revision_equals(key, revision))
+            .collect(),
         success: vec![operation],
         failure: Vec::new(),
     }
@@ -142,7 +159,9 @@ fn conditional_txn(write: &Write) -> TxnRequest {
 
 fn batch_txn(batch: &[Write]) -> TxnRequest {
     let nest = |transactions: Vec<TxnRequest>| {
-        let operation = |request| RequestOp { request: Some(Request::RequestTxn(request)) };
+        let operation = |request| RequestOp {
+            request: Some(Request::RequestTxn(request)),
+        };
         TxnRequest {
             success: transactions.into_iter().map(operation).collect(),
             ..Default::default()
@@ -158,10 +177,13 @@ fn batch_txn(batch: &[Write]) -> TxnRequest {
 }
 
 fn nested_txns(response: &TxnResponse) -> impl Iterator<Item = &TxnResponse> {
-    response.responses.iter().filter_map(|operation| match &operation.response {
-        Some(Response::ResponseTxn(response)) => Some(response),
-        _ => None,
-    })
+    response
+        .responses
+        .iter()
+        .filter_map(|operation| match &operation.response {
+            Some(Response::ResponseTxn(response)) => Some(response),
+            _ => None,
+        })
 }
 
 fn batches(mut writes: &[Write]) -> Vec<&[Write]> {
@@ -173,7 +195,12 @@ fn batches(mut writes: &[Write]) -> Vec<&[Write]> {
             bytes += 2 * write.key().len() + value_bytes + OVERHEAD_BYTES;
             bytes <= BATCH_BYTES
         };
-        let length = writes.iter().take(BATCH_KEYS).take_while(fits).count().max(1);
+        let length = writes
+            .iter()
+            .take(BATCH_KEYS)
+            .take_while(fits)
+            .count()
+            .max(1);
 
         let (batch, rest) = writes.split_at(length);
         batches.push(batch);
@@ -188,5 +215,7 @@ fn may_succeed_if_split(error: &anyhow::Error) -> bool {
     [TooManyOps, RequestTooLarge, LeaseNotFound, PermissionDenied]
         .into_iter()
         .any(|expected| is_etcd_error(error, expected))
-        || error.downcast_ref().is_some_and(|RpcError(status)| is_message_too_large(status))
+        || error
+            .downcast_ref()
+            .is_some_and(|RpcError(status)| is_message_too_large(status))
 }

@@ -9,11 +9,12 @@ use metastore_options::Config;
 
 use super::DiscoveryError;
 
-/// Finds the members: `_etcd-server-ssl._tcp.<domain>` for `https`, `_etcd-server._tcp.<domain>` for
-/// `http`. `--discovery-srv-name` appends `-<name>` to the service.
+/// Finds the members: `_etcd-server-ssl._tcp.<domain>` for `https`, `_etcd-server._tcp.<domain>`
+/// for `http`. `--discovery-srv-name` appends `-<name>` to the service.
 ///
 /// # Errors
-/// [`DiscoveryError::Dns`] if there are no records or none of them is this member. Fix the SRV records, and start again.
+/// [`DiscoveryError::Dns`] if there are no records or none of them is this member. Fix the SRV
+/// records, and start again.
 pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryError> {
     let local_urls = advertised_addresses(&config.initial_advertise_peer_urls).await?;
     let mut members = Vec::new();
@@ -21,13 +22,19 @@ pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryErro
     for (scheme, base) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
         let service = service(base, &config.discovery_srv_name);
         let discovered = lookup(&service, domain).await.map_err(|error| {
-            DiscoveryError::Dns(format!("error querying DNS SRV records for _{service} {error}"))
+            DiscoveryError::Dns(format!(
+                "error querying DNS SRV records for _{service} {error}"
+            ))
         });
         let discovered = match discovered {
             Ok(targets) => name_members(&config.name, scheme, &resolve(targets).await, &local_urls),
             Err(error) => Err(error),
         };
-        let error = discovered.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let error = discovered
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         let discovered = discovered.unwrap_or_default();
         tracing::info!(
             "service-scheme" = scheme,
@@ -61,7 +68,9 @@ async fn resolve_host(host: &str, port: u16) -> Result<SocketAddr, DiscoveryErro
     let mut addresses = tokio::net::lookup_host((host, port))
         .await
         .map_err(|error| DiscoveryError::Dns(format!("lookup {host}: {error}")))?;
-    addresses.next().ok_or_else(|| DiscoveryError::Dns(format!("lookup {host}: no address")))
+    addresses
+        .next()
+        .ok_or_else(|| DiscoveryError::Dns(format!("lookup {host}: no address")))
 }
 
 /// The advertised URLs, keyed by resolved address.
@@ -88,8 +97,8 @@ async fn resolve(targets: Vec<SrvRecord>) -> Vec<(SrvRecord, SocketAddr)> {
     resolved
 }
 
-/// Names the targets as etcd does: this member gets its own name and the others get numbers. The others' names are
-/// irrelevant, because member ids are derived from URLs.
+/// Names the targets as etcd does: this member gets its own name and the others get numbers. The
+/// others' names are irrelevant, because member ids are derived from URLs.
 fn name_members(
     local_name: &str,
     scheme: &str,
@@ -128,7 +137,11 @@ mod tests {
 
     fn target(host: &str, address: &str) -> (SrvRecord, SocketAddr) {
         let address: SocketAddr = address.parse().expect("an address");
-        let target = SrvRecord { priority: 0, host: host.to_owned(), port: address.port() };
+        let target = SrvRecord {
+            priority: 0,
+            host: host.to_owned(),
+            port: address.port(),
+        };
         (target, address)
     }
 
@@ -144,12 +157,18 @@ mod tests {
         ];
         assert_eq!(
             name_members("b", "https", &targets, &local_urls).expect("members"),
-            ["0=https://a.example:2380", "b=https://b.example:2380", "1=https://c.example:2380",]
+            [
+                "0=https://a.example:2380",
+                "b=https://b.example:2380",
+                "1=https://c.example:2380",
+            ]
         );
         // A record with this member's address but a different scheme is rejected.
         let error = name_members("b", "http", &targets[1..2], &local_urls).expect_err("a mismatch");
         assert!(
-            error.to_string().contains("scheme mismatch with expected peer https://b.example:2380")
+            error
+                .to_string()
+                .contains("scheme mismatch with expected peer https://b.example:2380")
         );
     }
 }

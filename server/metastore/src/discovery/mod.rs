@@ -1,5 +1,5 @@
-//! Discovers the members of a new cluster through another etcd ([`registry`]) or DNS ([`dns`]). Both return a value
-//! for `--initial-cluster`.
+//! Discovers the members of a new cluster through another etcd ([`registry`]) or DNS ([`dns`]).
+//! Both return a value for `--initial-cluster`.
 
 pub mod dns;
 pub mod registry;

@@ -5,7 +5,8 @@
 //! /_etcd/registry/<token>/members/<id>        name=url[,name=url], written by each member
 //! ```
 //!
-//! The first members to register form the cluster. The key layout is etcd's, so the same tooling works.
+//! The first members to register form the cluster. The key layout is etcd's, so the same tooling
+//! works.
 
 use std::time::Duration;
 
@@ -26,11 +27,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Caps the exponential backoff, as in etcd.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 
-/// Registers this member (`name=url[,name=url]`), waits for the others, and returns a value for `--initial-cluster`.
-/// As in etcd, an unresponsive registry is retried forever.
+/// Registers this member (`name=url[,name=url]`), waits for the others, and returns a value for
+/// `--initial-cluster`. As in etcd, an unresponsive registry is retried forever.
 ///
 /// # Errors
-/// [`DiscoveryError::Join`] if the token is unknown or the cluster is already full. Treat it as fatal.
+/// [`DiscoveryError::Join`] if the token is unknown or the cluster is already full. Treat it as
+/// fatal.
 pub async fn join(
     settings: &DiscoverySettings,
     member_id: MemberId,
@@ -89,7 +91,11 @@ impl<'a> Registry<'a> {
         };
         let etcd = Cluster::new(&settings.endpoints, options);
         let etcd = etcd.map_err(|error| DiscoveryError::Join(format!("discovery: {error}")))?;
-        Ok(Self { settings, etcd, member_id })
+        Ok(Self {
+            settings,
+            etcd,
+            member_id,
+        })
     }
 
     fn prefix(&self) -> String {
@@ -125,14 +131,17 @@ impl<'a> Registry<'a> {
         initial_cluster(&entries, size)
     }
 
-    /// Returns the cluster size and the registered members. Fails if other members have taken all slots.
+    /// Returns the cluster size and the registered members. Fails if other members have taken all
+    /// slots.
     async fn check_cluster(&self) -> Result<(usize, Vec<Entry>), RegistryError> {
         let mut failures = 0;
         loop {
             let read = async { Ok((self.size().await?, self.entries().await?)) };
             match read.await {
                 Ok((size, entries)) => {
-                    let position = entries.iter().position(|entry| entry.key == self.member_key());
+                    let position = entries
+                        .iter()
+                        .position(|entry| entry.key == self.member_key());
                     if position.unwrap_or(entries.len()) >= size {
                         return Err(RegistryError::FullCluster);
                     }
@@ -210,7 +219,11 @@ impl<'a> Registry<'a> {
     }
 
     async fn range(&self, key: Bytes, range_end: Bytes) -> Result<RangeResponse, RegistryError> {
-        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+        let request = RangeRequest {
+            key,
+            range_end,
+            ..RangeRequest::default()
+        };
         self.invoke(&rpc::RANGE, &request).await
     }
 
@@ -225,7 +238,9 @@ impl<'a> Registry<'a> {
             Ok(response) => {
                 response.map_err(|status| RegistryError::Transient(status.message().to_owned()))
             }
-            Err(_) => Err(RegistryError::Transient("context deadline exceeded".to_owned())),
+            Err(_) => Err(RegistryError::Transient(
+                "context deadline exceeded".to_owned(),
+            )),
         }
     }
 }
@@ -239,7 +254,11 @@ async fn back_off(step: &str, error: &RegistryError, failures: &mut u32) {
 
 /// Builds `--initial-cluster` from the first `size` entries.
 fn initial_cluster(entries: &[Entry], size: usize) -> Result<String, RegistryError> {
-    let urls: Vec<&str> = entries.iter().take(size).map(|entry| entry.urls.as_str()).collect();
+    let urls: Vec<&str> = entries
+        .iter()
+        .take(size)
+        .map(|entry| entry.urls.as_str())
+        .collect();
     let text = urls.join(",");
     InitialCluster::parse(&text).map_err(|_| RegistryError::InvalidUrl)?;
     Ok(text)
@@ -265,6 +284,9 @@ mod tests {
             initial_cluster(&entries, 2).as_deref(),
             Ok("a=http://10.0.0.1:1,a=http://10.0.0.1:2,b=http://10.0.0.2:1")
         );
-        assert_eq!(initial_cluster(&[entry("a=b", 1)], 1), Err(RegistryError::InvalidUrl));
+        assert_eq!(
+            initial_cluster(&[entry("a=b", 1)], 1),
+            Err(RegistryError::InvalidUrl)
+        );
     }
 }

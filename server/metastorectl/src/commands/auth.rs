@@ -15,8 +15,10 @@ use crate::keys;
 use crate::terminal::{print_line, prompt_new_password, read_word, write_stdout};
 
 const PREFIX_FLAG: FlagSpec = boolean_flag("prefix", "Apply to all keys with the prefix <key>");
-const FROM_KEY_FLAG: FlagSpec =
-    boolean_flag("from-key", "Apply to all keys greater than or equal to <key>");
+const FROM_KEY_FLAG: FlagSpec = boolean_flag(
+    "from-key",
+    "Apply to all keys greater than or equal to <key>",
+);
 const INTERACTIVE_FLAG: FlagSpec = flag(
     "interactive",
     Kind::Boolean,
@@ -25,15 +27,27 @@ const INTERACTIVE_FLAG: FlagSpec = flag(
 );
 
 pub(super) const COMMANDS: &[Command] = &[
-    command(&["auth", "enable"], "", "Enable authentication", &[], |context| {
-        Box::pin(enable(context))
-    }),
-    command(&["auth", "disable"], "", "Disable authentication", &[], |context| {
-        Box::pin(disable(context))
-    }),
-    command(&["auth", "status"], "", "Show whether authentication is enabled", &[], |context| {
-        Box::pin(status(context))
-    }),
+    command(
+        &["auth", "enable"],
+        "",
+        "Enable authentication",
+        &[],
+        |context| Box::pin(enable(context)),
+    ),
+    command(
+        &["auth", "disable"],
+        "",
+        "Disable authentication",
+        &[],
+        |context| Box::pin(disable(context)),
+    ),
+    command(
+        &["auth", "status"],
+        "",
+        "Show whether authentication is enabled",
+        &[],
+        |context| Box::pin(status(context)),
+    ),
     command(
         &["user", "add"],
         "<user name or user:password> [options]",
@@ -51,17 +65,26 @@ pub(super) const COMMANDS: &[Command] = &[
         ],
         |context| Box::pin(user_add(context)),
     ),
-    command(&["user", "delete"], "<user name>", "Delete a user", &[], |context| {
-        Box::pin(user_delete(context))
-    }),
+    command(
+        &["user", "delete"],
+        "<user name>",
+        "Delete a user",
+        &[],
+        |context| Box::pin(user_delete(context)),
+    ),
     command(
         &["user", "get"],
         "<user name> [options]",
         "Show the roles of a user",
-        &[boolean_flag("detail", "Also show the permissions of these roles")],
+        &[boolean_flag(
+            "detail",
+            "Also show the permissions of these roles",
+        )],
         |context| Box::pin(user_get(context)),
     ),
-    command(&["user", "list"], "", "List the users", &[], |context| Box::pin(user_list(context))),
+    command(&["user", "list"], "", "List the users", &[], |context| {
+        Box::pin(user_list(context))
+    }),
     command(
         &["user", "passwd"],
         "<user name> [options]",
@@ -83,9 +106,13 @@ pub(super) const COMMANDS: &[Command] = &[
         &[],
         |context| Box::pin(user_revoke_role(context)),
     ),
-    command(&["role", "add"], "<role name>", "Add a role, without permissions", &[], |context| {
-        Box::pin(role_add(context))
-    }),
+    command(
+        &["role", "add"],
+        "<role name>",
+        "Add a role, without permissions",
+        &[],
+        |context| Box::pin(role_add(context)),
+    ),
     command(
         &["role", "delete"],
         "<role name>",
@@ -93,10 +120,16 @@ pub(super) const COMMANDS: &[Command] = &[
         &[],
         |context| Box::pin(role_delete(context)),
     ),
-    command(&["role", "get"], "<role name>", "Show the permissions of a role", &[], |context| {
-        Box::pin(role_get(context))
+    command(
+        &["role", "get"],
+        "<role name>",
+        "Show the permissions of a role",
+        &[],
+        |context| Box::pin(role_get(context)),
+    ),
+    command(&["role", "list"], "", "List the roles", &[], |context| {
+        Box::pin(role_list(context))
     }),
-    command(&["role", "list"], "", "List the roles", &[], |context| Box::pin(role_list(context))),
     command(
         &["role", "grant-permission"],
         "[options] <role name> <permission type> <key> [endkey]",
@@ -118,7 +151,9 @@ fn exact_args<'a, const N: usize>(
     usage_error: &str,
 ) -> Result<[&'a str; N], Failure> {
     let arguments = context.arguments.positional.iter();
-    let texts: Vec<_> = arguments.map(|argument| text(argument)).collect::<Result<_, _>>()?;
+    let texts: Vec<_> = arguments
+        .map(|argument| text(argument))
+        .collect::<Result<_, _>>()?;
     texts.try_into().map_err(|_| Failure::bad_args(usage_error))
 }
 
@@ -127,15 +162,21 @@ async fn enable(context: Context) -> Result<(), Failure> {
     const ROOT: &str = "root";
     let client = context.client().await?;
     loop {
-        let response =
-            client.with_timeout(client.auth().auth_enable(pb::AuthEnableRequest {})).await;
+        let response = client
+            .with_timeout(client.auth().auth_enable(pb::AuthEnableRequest {}))
+            .await;
         match response {
             Ok(_) => break,
             Err(failure) if failure.is(EtcdError::RootRoleNotExist) => {
                 let request = pb::AuthRoleAddRequest { name: ROOT.into() };
                 client.with_timeout(client.auth().role_add(request)).await?;
-                let request = pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };
-                client.with_timeout(client.auth().user_grant_role(request)).await?;
+                let request = pb::AuthUserGrantRoleRequest {
+                    user: ROOT.into(),
+                    role: ROOT.into(),
+                };
+                client
+                    .with_timeout(client.auth().user_grant_role(request))
+                    .await?;
             }
             Err(failure) => return Err(failure),
         }
@@ -147,7 +188,9 @@ async fn enable(context: Context) -> Result<(), Failure> {
 async fn disable(context: Context) -> Result<(), Failure> {
     exact_args::<0>(&context, "auth disable takes no arguments")?;
     let client = context.client().await?;
-    client.with_timeout(client.auth().auth_disable(pb::AuthDisableRequest {})).await?;
+    client
+        .with_timeout(client.auth().auth_disable(pb::AuthDisableRequest {}))
+        .await?;
     print_line("Authentication Disabled");
     Ok(())
 }
@@ -155,22 +198,30 @@ async fn disable(context: Context) -> Result<(), Failure> {
 async fn status(context: Context) -> Result<(), Failure> {
     exact_args::<0>(&context, "auth status takes no arguments")?;
     let client = context.client().await?;
-    let response = client.with_timeout(client.auth().auth_status(pb::AuthStatusRequest {})).await?;
+    let response = client
+        .with_timeout(client.auth().auth_status(pb::AuthStatusRequest {}))
+        .await?;
     context.printer.auth_status(&response)
 }
 
 async fn new_password(user: &str, interactive: bool) -> Result<String, Failure> {
     let user = user.to_owned();
     tokio::task::spawn_blocking(move || {
-        if interactive { prompt_new_password(&user) } else { Ok(read_word()) }
+        if interactive {
+            prompt_new_password(&user)
+        } else {
+            Ok(read_word())
+        }
     })
     .await
     .map_err(Failure::error)?
 }
 
 async fn user_add(context: Context) -> Result<(), Failure> {
-    let [argument] =
-        exact_args(&context, "user add needs one argument: the name, or name:password")?;
+    let [argument] = exact_args(
+        &context,
+        "user add needs one argument: the name, or name:password",
+    )?;
     let no_password = context.arguments.boolean("no-password");
     let flag_password = context.arguments.text("new-user-password");
     let interactive = context.arguments.boolean("interactive");
@@ -195,7 +246,9 @@ async fn user_add(context: Context) -> Result<(), Failure> {
         ..Default::default()
     };
     let response = client.auth().user_add(request).await?.into_inner();
-    context.printer.summary(format!("User {name} created"), response.header, &response)
+    context
+        .printer
+        .summary(format!("User {name} created"), response.header, &response)
 }
 
 async fn user_delete(context: Context) -> Result<(), Failure> {
@@ -203,7 +256,9 @@ async fn user_delete(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthUserDeleteRequest { name: name.into() };
     let response = client.auth().user_delete(request).await?.into_inner();
-    context.printer.summary(format!("User {name} deleted"), response.header, &response)
+    context
+        .printer
+        .summary(format!("User {name} deleted"), response.header, &response)
 }
 
 async fn user_get(context: Context) -> Result<(), Failure> {
@@ -227,24 +282,48 @@ async fn user_get(context: Context) -> Result<(), Failure> {
 async fn user_list(context: Context) -> Result<(), Failure> {
     exact_args::<0>(&context, "user list takes no arguments")?;
     let client = context.client().await?;
-    let response = client.auth().user_list(pb::AuthUserListRequest {}).await?.into_inner();
-    context.printer.names("users", &response.users, response.header.as_ref(), &response)
+    let response = client
+        .auth()
+        .user_list(pb::AuthUserListRequest {})
+        .await?
+        .into_inner();
+    context.printer.names(
+        "users",
+        &response.users,
+        response.header.as_ref(),
+        &response,
+    )
 }
 
 async fn user_password(context: Context) -> Result<(), Failure> {
     let [name] = exact_args(&context, "user passwd needs one argument: the name")?;
     let password = new_password(name, context.arguments.boolean("interactive")).await?;
     let client = context.client().await?;
-    let request =
-        pb::AuthUserChangePasswordRequest { name: name.into(), password, ..Default::default() };
-    let response = client.auth().user_change_password(request).await?.into_inner();
-    context.printer.summary("Password updated", response.header, &response)
+    let request = pb::AuthUserChangePasswordRequest {
+        name: name.into(),
+        password,
+        ..Default::default()
+    };
+    let response = client
+        .auth()
+        .user_change_password(request)
+        .await?
+        .into_inner();
+    context
+        .printer
+        .summary("Password updated", response.header, &response)
 }
 
 async fn user_grant_role(context: Context) -> Result<(), Failure> {
-    let [user, role] = exact_args(&context, "user grant-role needs two arguments: user and role")?;
+    let [user, role] = exact_args(
+        &context,
+        "user grant-role needs two arguments: user and role",
+    )?;
     let client = context.client().await?;
-    let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
+    let request = pb::AuthUserGrantRoleRequest {
+        user: user.into(),
+        role: role.into(),
+    };
     let response = client.auth().user_grant_role(request).await?.into_inner();
     context.printer.summary(
         format!("Role {role} is granted to user {user}"),
@@ -254,9 +333,15 @@ async fn user_grant_role(context: Context) -> Result<(), Failure> {
 }
 
 async fn user_revoke_role(context: Context) -> Result<(), Failure> {
-    let [user, role] = exact_args(&context, "user revoke-role needs two arguments: user and role")?;
+    let [user, role] = exact_args(
+        &context,
+        "user revoke-role needs two arguments: user and role",
+    )?;
     let client = context.client().await?;
-    let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
+    let request = pb::AuthUserRevokeRoleRequest {
+        name: user.into(),
+        role: role.into(),
+    };
     let response = client.auth().user_revoke_role(request).await?.into_inner();
     context.printer.summary(
         format!("Role {role} is revoked from user {user}"),
@@ -270,7 +355,9 @@ async fn role_add(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleAddRequest { name: name.into() };
     let response = client.auth().role_add(request).await?.into_inner();
-    context.printer.summary(format!("Role {name} created"), response.header, &response)
+    context
+        .printer
+        .summary(format!("Role {name} created"), response.header, &response)
 }
 
 async fn role_delete(context: Context) -> Result<(), Failure> {
@@ -278,7 +365,9 @@ async fn role_delete(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleDeleteRequest { role: name.into() };
     let response = client.auth().role_delete(request).await?.into_inner();
-    context.printer.summary(format!("Role {name} deleted"), response.header, &response)
+    context
+        .printer
+        .summary(format!("Role {name} deleted"), response.header, &response)
 }
 
 async fn role_get(context: Context) -> Result<(), Failure> {
@@ -292,8 +381,17 @@ async fn role_get(context: Context) -> Result<(), Failure> {
 async fn role_list(context: Context) -> Result<(), Failure> {
     exact_args::<0>(&context, "role list takes no arguments")?;
     let client = context.client().await?;
-    let response = client.auth().role_list(pb::AuthRoleListRequest {}).await?.into_inner();
-    context.printer.names("roles", &response.roles, response.header.as_ref(), &response)
+    let response = client
+        .auth()
+        .role_list(pb::AuthRoleListRequest {})
+        .await?
+        .into_inner();
+    context.printer.names(
+        "roles",
+        &response.roles,
+        response.header.as_ref(),
+        &response,
+    )
 }
 
 async fn role_grant_permission(context: Context) -> Result<(), Failure> {
@@ -310,15 +408,27 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleGrantPermissionRequest {
         name: name.into(),
-        perm: Some(Permission { perm_type: perm_type as i32, key, range_end }),
+        perm: Some(Permission {
+            perm_type: perm_type as i32,
+            key,
+            range_end,
+        }),
     };
-    let response = client.auth().role_grant_permission(request).await?.into_inner();
-    context.printer.summary(format!("Role {name} updated"), response.header, &response)
+    let response = client
+        .auth()
+        .role_grant_permission(request)
+        .await?
+        .into_inner();
+    context
+        .printer
+        .summary(format!("Role {name} updated"), response.header, &response)
 }
 
 async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
     let [name, start, rest @ ..] = context.arguments.positional.as_slice() else {
-        return Err(Failure::bad_args("usage: role revoke-permission <role name> <key> [endkey]"));
+        return Err(Failure::bad_args(
+            "usage: role revoke-permission <role name> <key> [endkey]",
+        ));
     };
     let name = text(name)?;
     let (key, range_end) = permission_range(&context, start.as_bytes(), rest.first())?;
@@ -328,7 +438,11 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
         key,
         range_end: range_end.clone(),
     };
-    let response = client.auth().role_revoke_permission(request).await?.into_inner();
+    let response = client
+        .auth()
+        .role_revoke_permission(request)
+        .await?
+        .into_inner();
     let start = start.as_bytes();
     let scope = match &*range_end {
         b"" => [b"key ", start].concat(),
@@ -349,7 +463,9 @@ fn permission_range(
     let prefix = context.arguments.boolean("prefix");
     let from_key = context.arguments.boolean("from-key");
     if prefix && from_key && end.is_none() {
-        return Err(Failure::bad_args("--prefix and --from-key are mutually exclusive"));
+        return Err(Failure::bad_args(
+            "--prefix and --from-key are mutually exclusive",
+        ));
     }
     if key.is_empty() {
         // An empty key becomes "\0", the smallest key. A range end of "\0" means no upper bound.
@@ -358,7 +474,9 @@ fn permission_range(
     }
     if end.is_some() && (prefix || from_key) {
         let name = if prefix { "prefix" } else { "from-key" };
-        return Err(Failure::bad_args(format!("--{name} takes one key and no range end")));
+        return Err(Failure::bad_args(format!(
+            "--{name} takes one key and no range end"
+        )));
     }
     Ok(keys::range(key, end, prefix, from_key))
 }

@@ -78,7 +78,10 @@ fn workload_index(load: &str) -> Result<usize, Failure> {
         "m" | "medium" => Ok(1),
         "l" | "large" => Ok(2),
         "xl" | "xLarge" => Ok(3),
-        other => Err(Failure::new(ExitCode::BadFeature, format!("unknown load option {other}"))),
+        other => Err(Failure::new(
+            ExitCode::BadFeature,
+            format!("unknown load option {other}"),
+        )),
     }
 }
 
@@ -96,7 +99,11 @@ impl Report {
     fn stddev(&self) -> f64 {
         let count = self.latencies.len().max(1) as f64;
         let mean = self.latencies.iter().sum::<f64>() / count;
-        let squares: f64 = self.latencies.iter().map(|seconds| (seconds - mean).powi(2)).sum();
+        let squares: f64 = self
+            .latencies
+            .iter()
+            .map(|seconds| (seconds - mean).powi(2))
+            .sum();
         (squares / count).sqrt()
     }
 
@@ -165,13 +172,19 @@ async fn write_all(clients: &[Client], value_bytes: usize, queue: mpsc::Receiver
                 // The inner block releases the lock before the write.
                 while let Some(key) = async { queue.lock().await.recv().await }.await {
                     let started = Instant::now();
-                    let request =
-                        pb::PutRequest { key, value: value.clone(), ..Default::default() };
+                    let request = pb::PutRequest {
+                        key,
+                        value: value.clone(),
+                        ..Default::default()
+                    };
                     let result = client.kv().put(request).await;
                     let mut report = report.lock();
                     report.latencies.push(started.elapsed().as_secs_f64());
                     if let Err(status) = result {
-                        *report.errors.entry(status.message().to_owned()).or_default() += 1;
+                        *report
+                            .errors
+                            .entry(status.message().to_owned())
+                            .or_default() += 1;
                     }
                 }
             })
@@ -244,10 +257,15 @@ fn evaluate(report: &Report, rate: f64, target_rate: f64) -> Result<(), Failure>
         format!("Stddev too high: {stddev:.6}s"),
     );
     print_line(if passed { "PASS" } else { "FAIL" });
-    if passed { Ok(()) } else { Err(Failure::silent(1)) }
+    if passed {
+        Ok(())
+    } else {
+        Err(Failure::silent(1))
+    }
 }
 
-/// Deletes the written keys, then compacts and defragments if `--auto-compact` and `--auto-defrag` are set.
+/// Deletes the written keys, then compacts and defragments if `--auto-compact` and `--auto-defrag`
+/// are set.
 async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<(), Failure> {
     let client = client.clone().with_command_timeout(CLEAN_UP_TIMEOUT);
     let request = pb::DeleteRangeRequest {
@@ -268,16 +286,26 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
     if context.arguments.boolean("auto-compact") {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         print_line(format!("Compacting with revision {revision}"));
-        let request = pb::CompactionRequest { revision, physical: true };
+        let request = pb::CompactionRequest {
+            revision,
+            physical: true,
+        };
         client.with_timeout(client.kv().compact(request)).await?;
         print_line(format!("Compacted with revision {revision}"));
     }
     if context.arguments.boolean("auto-defrag") {
         for endpoint in &context.options.endpoints {
             print_line(format!("Defragmenting {}", quote(endpoint.as_bytes())));
-            let member = context.client_for(endpoint).await?.with_command_timeout(CLEAN_UP_TIMEOUT);
+            let member = context
+                .client_for(endpoint)
+                .await?
+                .with_command_timeout(CLEAN_UP_TIMEOUT);
             member
-                .with_timeout(member.maintenance().defragment(pb::DefragmentRequest::default()))
+                .with_timeout(
+                    member
+                        .maintenance()
+                        .defragment(pb::DefragmentRequest::default()),
+                )
                 .await?;
             print_line(format!("Defragmented {}", quote(endpoint.as_bytes())));
         }
@@ -286,8 +314,12 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
 }
 
 async fn datascale(context: Context) -> Result<(), Failure> {
-    const LOADS: [(usize, usize); 4] =
-        [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
+    const LOADS: [(usize, usize); 4] = [
+        (10_000, 50),
+        (100_000, 200),
+        (1_000_000, 500),
+        (3_000_000, 1000),
+    ];
     const PAIR_BYTES: usize = 1024;
     const HALF_PAIR_BYTES: usize = 512;
     let (key_count, client_count) = LOADS[workload_index(context.arguments.text("load"))?];
@@ -302,7 +334,11 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     let key_prefix = prefix.clone();
     tokio::spawn(async move {
         for _ in 0..key_count {
-            if key_sender.send(random_key(&key_prefix, HALF_PAIR_BYTES)).await.is_err() {
+            if key_sender
+                .send(random_key(&key_prefix, HALF_PAIR_BYTES))
+                .await
+                .is_err()
+            {
                 return;
             }
         }
@@ -326,16 +362,25 @@ async fn resident_bytes(options: &ClientOptions, when: &str) -> Result<f64, Fail
     const NAME: &str = "process_resident_memory_bytes";
     let metrics = tokio::time::timeout(options.command_timeout, fetch_metrics(options)).await;
     let text = metrics.ok().flatten().unwrap_or_default();
-    let value = text.lines().find_map(|line| line.strip_prefix(NAME)?.strip_prefix(' '));
-    value.and_then(|value| value.trim().parse().ok()).ok_or_else(|| {
-        print_line(format!("FAIL: Could not read {NAME} {when} the put operations."));
-        Failure::silent(1)
-    })
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(NAME)?.strip_prefix(' '));
+    value
+        .and_then(|value| value.trim().parse().ok())
+        .ok_or_else(|| {
+            print_line(format!(
+                "FAIL: Could not read {NAME} {when} the put operations."
+            ));
+            Failure::silent(1)
+        })
 }
 
 /// Fetches `/metrics` from the first endpoint.
 async fn fetch_metrics(options: &ClientOptions) -> Option<String> {
-    let member = options.with_endpoint(options.endpoints.first()?).cluster().ok()?;
+    let member = options
+        .with_endpoint(options.endpoints.first()?)
+        .cluster()
+        .ok()?;
     let (mut stream, address) = member.connect_http().await.ok()?;
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;

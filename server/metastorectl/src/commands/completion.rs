@@ -21,10 +21,14 @@ pub(super) const COMMANDS: &[Command] = &[command(
 fn completion(context: &Context) -> Result<(), Failure> {
     let [shell] = context.arguments.positional.as_slice() else {
         let count = context.argument_count();
-        return Err(Failure::error(format!("accepts 1 arg(s), received {count}")));
+        return Err(Failure::error(format!(
+            "accepts 1 arg(s), received {count}"
+        )));
     };
     let shell: Shell = shell.to_string_lossy().parse().map_err(|_| {
-        Failure::error(format!("invalid argument {shell:?} for \"{PROGRAM} completion\""))
+        Failure::error(format!(
+            "invalid argument {shell:?} for \"{PROGRAM} completion\""
+        ))
     })?;
     let program = clap::Command::new(PROGRAM)
         .disable_help_flag(true)
@@ -39,7 +43,9 @@ fn completion(context: &Context) -> Result<(), Failure> {
 /// Adds `command` below `parent`, the clap command for `command.path[..depth]`.
 fn add(parent: clap::Command, command: &Command, depth: usize) -> clap::Command {
     let Some(word) = command.path.get(depth) else {
-        return parent.about(command.help).args(command.flags.iter().map(argument));
+        return parent
+            .about(command.help)
+            .args(command.flags.iter().map(argument));
     };
     match parent.find_subcommand(word) {
         Some(_) => parent.mut_subcommand(word, |group| add(group, command, depth + 1)),
@@ -48,6 +54,14 @@ fn add(parent: clap::Command, command: &Command, depth: usize) -> clap::Command 
 }
 
 fn argument(flag: &FlagSpec) -> Arg {
-    let action = if flag.kind == Kind::Boolean { ArgAction::SetTrue } else { ArgAction::Set };
-    Arg::new(flag.name).long(flag.name).short(flag.short).help(flag.help).action(action)
+    let action = if flag.kind == Kind::Boolean {
+        ArgAction::SetTrue
+    } else {
+        ArgAction::Set
+    };
+    Arg::new(flag.name)
+        .long(flag.name)
+        .short(flag.short)
+        .help(flag.help)
+        .action(action)
 }

@@ -71,7 +71,11 @@ impl Session {
             // The callback cannot fail.
             let _ = renew_until_expired(&client, lease.id, sent_at, granted_ttl, |_| Ok(())).await;
         });
-        Ok(Self { lease: lease.id, keep_alive_task, expiry_error })
+        Ok(Self {
+            lease: lease.id,
+            keep_alive_task,
+            expiry_error,
+        })
     }
 
     /// Runs `work`, and fails if the lease is lost first.
@@ -95,7 +99,8 @@ impl Drop for Session {
     }
 }
 
-/// This client's key under a lock or election prefix. The key with the lowest create revision is the holder or leader.
+/// This client's key under a lock or election prefix. The key with the lowest create revision is
+/// the holder or leader.
 struct Candidate {
     key: Bytes,
     create_revision: i64,
@@ -135,10 +140,20 @@ async fn enqueue(
     lease: i64,
 ) -> Result<Candidate, Failure> {
     let key = Bytes::from([&**prefix, format!("{lease:x}").as_bytes()].concat());
-    let operation = |request| pb::RequestOp { request: Some(request) };
+    let operation = |request| pb::RequestOp {
+        request: Some(request),
+    };
     let value = Bytes::copy_from_slice(value);
-    let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
-    let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
+    let put = pb::PutRequest {
+        key: key.clone(),
+        value,
+        lease,
+        ..Default::default()
+    };
+    let get = pb::RangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    };
     let get_owner = operation(Request::RequestRange(oldest_key_request(prefix)));
     let request = pb::TxnRequest {
         compare: vec![compare_create_revision(&key, 0)],
@@ -147,13 +162,21 @@ async fn enqueue(
     };
     let response = client.kv().txn(request).await?.into_inner();
     let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
-    let create_revision = match response.responses.first().and_then(|op| op.response.as_ref()) {
-        Some(pb::response_op::Response::ResponseRange(range)) => {
-            range.kvs.first().map_or(header_revision, |pair| decode_pair(pair).create_revision)
-        }
+    let create_revision = match response
+        .responses
+        .first()
+        .and_then(|op| op.response.as_ref())
+    {
+        Some(pb::response_op::Response::ResponseRange(range)) => range
+            .kvs
+            .first()
+            .map_or(header_revision, |pair| decode_pair(pair).create_revision),
         _ => header_revision,
     };
-    Ok(Candidate { key, create_revision })
+    Ok(Candidate {
+        key,
+        create_revision,
+    })
 }
 
 /// Waits until all keys under the prefix that are older than `revision` are gone.
@@ -173,20 +196,34 @@ async fn wait_for_predecessors(
             return Ok(());
         };
         let start_revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let watch = watch_key(client, decode_pair(predecessor).key, Bytes::new(), start_revision);
+        let watch = watch_key(
+            client,
+            decode_pair(predecessor).key,
+            Bytes::new(),
+            start_revision,
+        );
         wait_for_event(watch, EventType::Delete).await?;
     }
 }
 
 fn watch_key(client: &Client, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
-    let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let create = pb::WatchCreateRequest {
+        key,
+        range_end,
+        start_revision,
+        ..Default::default()
+    };
     Watch::new(client, create)
 }
 
 /// Waits for an event of this type, or until the watch is canceled, e.g. by a compaction.
 async fn wait_for_event(mut watch: Watch, event_type: EventType) -> Result<(), Failure> {
     while let Some(response) = watch.next().await? {
-        if response.events.iter().any(|event| event.r#type == event_type as i32) {
+        if response
+            .events
+            .iter()
+            .any(|event| event.r#type == event_type as i32)
+        {
             break;
         }
     }
@@ -194,7 +231,10 @@ async fn wait_for_event(mut watch: Watch, event_type: EventType) -> Result<(), F
 }
 
 async fn delete(client: &Client, key: &Bytes) -> Result<(), Failure> {
-    let request = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
+    let request = pb::DeleteRangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    };
     client.kv().delete_range(request).await?;
     Ok(())
 }
@@ -228,7 +268,10 @@ async fn acquire(
         let _ = delete(client, &candidate.key).await;
         return Err(failure);
     }
-    let request = pb::RangeRequest { key: candidate.key, ..Default::default() };
+    let request = pb::RangeRequest {
+        key: candidate.key,
+        ..Default::default()
+    };
     let response = client.kv().range(request).await?.into_inner();
     if response.kvs.is_empty() {
         Err(Failure::error("mutex: session is expired"))
@@ -245,10 +288,14 @@ async fn hold(
     name: &OsStr,
     value: &OsStr,
 ) -> Result<(), Failure> {
-    let key_response = session.run_while_alive(acquire(client, name, value, session.lease)).await?;
+    let key_response = session
+        .run_while_alive(acquire(client, name, value, session.lease))
+        .await?;
     context.printer.range(&key_response)?;
     session.run_while_alive(wait_for_interrupt()).await?;
-    session.run_while_alive(delete(client, &acquired_key(&key_response))).await
+    session
+        .run_while_alive(delete(client, &acquired_key(&key_response)))
+        .await
 }
 
 fn acquired_key(key_response: &pb::RangeResponse) -> Bytes {
@@ -258,7 +305,9 @@ fn acquired_key(key_response: &pb::RangeResponse) -> Bytes {
 
 async fn lock(context: Context) -> Result<(), Failure> {
     let [name, exec @ ..] = context.arguments.positional.as_slice() else {
-        return Err(Failure::bad_args("usage: lock <lockname> [exec-command arg1 arg2 ...]"));
+        return Err(Failure::bad_args(
+            "usage: lock <lockname> [exec-command arg1 arg2 ...]",
+        ));
     };
     let client = context.client().await?;
     let ttl = context.arguments.number("ttl");
@@ -269,28 +318,37 @@ async fn lock(context: Context) -> Result<(), Failure> {
     let acquisition = acquire(&client, name, OsStr::new(""), session.lease);
     let key_response = session.run_while_alive(acquisition).await?;
     let outcome = run_locked(program, arguments, &key_response, &mut session).await;
-    let unlock_result =
-        session.run_while_alive(delete(&client, &acquired_key(&key_response))).await;
+    let unlock_result = session
+        .run_while_alive(delete(&client, &acquired_key(&key_response)))
+        .await;
     outcome.and(unlock_result)
 }
 
-/// Runs a command with the key of the lock in its environment; metastorectl exits with the command's exit code. When
-/// the lock is lost, the command gets SIGTERM.
+/// Runs a command with the key of the lock in its environment; metastorectl exits with the
+/// command's exit code. When the lock is lost, the command gets SIGTERM.
 async fn run_locked(
     program: &OsStr,
     arguments: &[OsString],
     key_response: &pb::RangeResponse,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let revision = key_response.header.as_ref().map_or(0, |header| header.revision);
+    let revision = key_response
+        .header
+        .as_ref()
+        .map_or(0, |header| header.revision);
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
-        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&acquired_key(key_response)))
+        .env(
+            "ETCD_LOCK_KEY",
+            OsStr::from_bytes(&acquired_key(key_response)),
+        )
         .env("ETCD_LOCK_REV", revision.to_string())
         .stdin(Stdio::null())
         .spawn()
         .map_err(|error| Failure::error(format!("exec: {program:?}: {error}")))?;
-    let outcome = session.run_while_alive(async { Ok(child.wait().await?) }).await;
+    let outcome = session
+        .run_while_alive(async { Ok(child.wait().await?) })
+        .await;
     let status = match outcome {
         Ok(status) => status,
         Err(failure) => {
@@ -339,7 +397,11 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     let client = context.client().await?;
     let prefix = queue_prefix(name);
     loop {
-        let response = client.kv().range(oldest_key_request(&prefix)).await?.into_inner();
+        let response = client
+            .kv()
+            .range(oldest_key_request(&prefix))
+            .await?
+            .into_inner();
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let Some(leader) = response.kvs.first().map(decode_pair) else {
             // Wait for a candidate, then look up the leader again.

@@ -28,17 +28,29 @@ pub(super) const GET_FLAGS: &[FlagSpec] = &[
         "l for linearizable, or s for serializable, which is faster but may be stale",
     ),
     text_flag("order", "Sort order: ASCEND (default) or DESCEND"),
-    text_flag("sort-by", "Sort target: KEY (default), VALUE, VERSION, CREATE or MODIFY"),
+    text_flag(
+        "sort-by",
+        "Sort target: KEY (default), VALUE, VERSION, CREATE or MODIFY",
+    ),
     number_flag("limit", "Maximum number of keys. 0 means no limit"),
     boolean_flag("prefix", "Read all keys with the prefix <key>"),
     boolean_flag("from-key", "Read all keys greater than or equal to <key>"),
     number_flag("rev", "Revision to read at. 0 means the latest"),
     boolean_flag("keys-only", "Show keys without values"),
-    boolean_flag("count-only", "Show only the number of keys. Requires -w fields"),
-    boolean_flag("print-value-only", "Show values without keys. Requires -w simple"),
+    boolean_flag(
+        "count-only",
+        "Show only the number of keys. Requires -w fields",
+    ),
+    boolean_flag(
+        "print-value-only",
+        "Show values without keys. Requires -w simple",
+    ),
     number_flag("min-create-rev", "Skip keys created before this revision"),
     number_flag("max-create-rev", "Skip keys created after this revision"),
-    number_flag("min-mod-rev", "Skip keys last modified before this revision"),
+    number_flag(
+        "min-mod-rev",
+        "Skip keys last modified before this revision",
+    ),
     number_flag("max-mod-rev", "Skip keys last modified after this revision"),
     boolean_flag(
         "stream",
@@ -47,7 +59,12 @@ pub(super) const GET_FLAGS: &[FlagSpec] = &[
 ];
 
 pub(super) const PUT_FLAGS: &[FlagSpec] = &[
-    flag("lease", Kind::Text, "0", "ID of the lease to attach, in hexadecimal"),
+    flag(
+        "lease",
+        Kind::Text,
+        "0",
+        "ID of the lease to attach, in hexadecimal",
+    ),
     boolean_flag("prev-kv", "Show the previous value"),
     boolean_flag("ignore-value", "Keep the value, to change only the lease"),
     boolean_flag("ignore-lease", "Keep the lease, to change only the value"),
@@ -86,7 +103,10 @@ pub(super) const COMMANDS: &[Command] = &[
         &["compaction"],
         "[options] <revision>",
         "Compact the history up to a revision",
-        &[boolean_flag("physical", "Wait until the old versions are deleted from the disk")],
+        &[boolean_flag(
+            "physical",
+            "Wait until the old versions are deleted from the disk",
+        )],
         |context| Box::pin(compaction(context)),
     ),
 ];
@@ -99,9 +119,10 @@ pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "s" => Ok(true),
         "l" => Ok(false),
-        other => {
-            Err(Failure::new(ExitCode::BadFeature, format!("unknown consistency flag {other:?}")))
-        }
+        other => Err(Failure::new(
+            ExitCode::BadFeature,
+            format!("unknown consistency flag {other:?}"),
+        )),
     }
 }
 
@@ -118,7 +139,9 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
         return Err(Failure::bad_args(PREFIX_WITH_FROM_KEY_ERROR));
     }
     if arguments.boolean("keys-only") && arguments.boolean("count-only") {
-        return Err(Failure::bad_args("--keys-only and --count-only are mutually exclusive"));
+        return Err(Failure::bad_args(
+            "--keys-only and --count-only are mutually exclusive",
+        ));
     }
     let serializable = is_serializable(arguments.text("consistency"))?;
     let end = arguments.positional.get(1);
@@ -128,11 +151,18 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
     let (key, range_end) = keys::range(key.as_bytes(), end, prefix, from_key);
     let (sort_target, sort_order) = parse_sort(arguments.text("sort-by"), arguments.text("order"))?;
     let revision_flag = |name: &str| arguments.number(name).max(0);
-    for (low, high) in [("min-create-rev", "max-create-rev"), ("min-mod-rev", "max-mod-rev")] {
+    for (low, high) in [
+        ("min-create-rev", "max-create-rev"),
+        ("min-mod-rev", "max-mod-rev"),
+    ] {
         if revision_flag(high) > 0 && revision_flag(low) > revision_flag(high) {
             return Err(Failure::new(
                 ExitCode::BadFeature,
-                format!("{low}(={}) > {high}(={})", revision_flag(low), revision_flag(high)),
+                format!(
+                    "{low}(={}) > {high}(={})",
+                    revision_flag(low),
+                    revision_flag(high)
+                ),
             ));
         }
     }
@@ -160,7 +190,10 @@ fn parse_sort(target: &str, order: &str) -> Result<(i32, i32), Failure> {
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
         _ => {
-            return Err(Failure::new(ExitCode::BadFeature, format!("bad sort order {order}")));
+            return Err(Failure::new(
+                ExitCode::BadFeature,
+                format!("bad sort order {order}"),
+            ));
         }
     };
     let sort_target = match target.to_uppercase().as_str() {
@@ -170,10 +203,14 @@ fn parse_sort(target: &str, order: &str) -> Result<(i32, i32), Failure> {
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
         _ => {
-            return Err(Failure::new(ExitCode::BadFeature, format!("bad sort target {target}")));
+            return Err(Failure::new(
+                ExitCode::BadFeature,
+                format!("bad sort target {target}"),
+            ));
         }
     };
-    // The server returns keys in ascending order by default, so, like clientv3, do not request a sort.
+    // The server returns keys in ascending order by default, so, like clientv3, do not request a
+    // sort.
     if sort_target == SortTarget::Key && sort_order == SortOrder::Ascend {
         sort_order = SortOrder::None;
     }
@@ -193,7 +230,9 @@ async fn get(mut context: Context) -> Result<(), Failure> {
     }
     if context.arguments.boolean("print-value-only") {
         if context.printer.format != Format::Simple {
-            return Err(Failure::bad_args("--print-value-only needs --write-out=simple"));
+            return Err(Failure::bad_args(
+                "--print-value-only needs --write-out=simple",
+            ));
         }
         context.printer.value_only = true;
     }
@@ -230,7 +269,9 @@ pub(super) fn put_request(arguments: &Arguments) -> Result<pb::PutRequest, Failu
     };
     let ignore_value = arguments.boolean("ignore-value");
     if ignore_value && arguments.positional.len() > 1 {
-        return Err(Failure::bad_args("--ignore-value takes a key without a value"));
+        return Err(Failure::bad_args(
+            "--ignore-value takes a key without a value",
+        ));
     }
     let value = if ignore_value {
         Vec::new()
@@ -275,7 +316,11 @@ pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeReques
         return Err(Failure::bad_args(UNEXPECTED_RANGE_END_ERROR));
     }
     let (key, range_end) = keys::range(key.as_bytes(), end, prefix, from_key);
-    Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: arguments.boolean("prev-kv") })
+    Ok(pb::DeleteRangeRequest {
+        key,
+        range_end,
+        prev_kv: arguments.boolean("prev-kv"),
+    })
 }
 
 async fn del(context: Context) -> Result<(), Failure> {
@@ -291,18 +336,23 @@ async fn del(context: Context) -> Result<(), Failure> {
         tokio::time::sleep(RANGE_DELETION_DELAY).await;
     }
     let client = context.client().await?;
-    let response = client.with_timeout(client.kv().delete_range(request)).await?;
+    let response = client
+        .with_timeout(client.kv().delete_range(request))
+        .await?;
     context.printer.delete_range(&response)
 }
 
 async fn compaction(context: Context) -> Result<(), Failure> {
     let revision = context.single_argument("compaction needs one argument: the revision")?;
     let revision = revision.to_string_lossy();
-    let revision: i64 =
-        revision.parse().map_err(|error| Failure::error(format!("{revision:?}: {error}")))?;
+    let revision: i64 = revision
+        .parse()
+        .map_err(|error| Failure::error(format!("{revision:?}: {error}")))?;
     let client = context.client().await?;
-    let request =
-        pb::CompactionRequest { revision, physical: context.arguments.boolean("physical") };
+    let request = pb::CompactionRequest {
+        revision,
+        physical: context.arguments.boolean("physical"),
+    };
     let spinner = progress::spinner("Compacting");
     client.with_timeout(client.kv().compact(request)).await?;
     drop(spinner);

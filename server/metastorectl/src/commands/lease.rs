@@ -38,7 +38,9 @@ pub(super) const COMMANDS: &[Command] = &[
         &[boolean_flag("keys", "Also show the keys of the lease")],
         |context| Box::pin(time_to_live(context)),
     ),
-    command(&["lease", "list"], "", "List the leases", &[], |context| Box::pin(list(context))),
+    command(&["lease", "list"], "", "List the leases", &[], |context| {
+        Box::pin(list(context))
+    }),
     command(
         &["lease", "keep-alive"],
         "[options] <leaseID>",
@@ -68,8 +70,10 @@ async fn grant(context: Context) -> Result<(), Failure> {
         .map_err(|error| Failure::bad_args(format!("bad TTL ({error})")))?;
     let client = context.client().await?;
     let request = pb::LeaseGrantRequest { ttl, id: 0 };
-    let response =
-        client.with_timeout(client.lease().lease_grant(request)).await.map_err(|failure| {
+    let response = client
+        .with_timeout(client.lease().lease_grant(request))
+        .await
+        .map_err(|failure| {
             Failure::error(format!("failed to grant lease ({})", failure.message))
         })?;
     context.printer.lease_grant(&response)
@@ -79,11 +83,15 @@ async fn revoke(context: Context) -> Result<(), Failure> {
     let id = lease_id(&context, "revoke")?;
     let client = context.client().await?;
     let request = pb::LeaseRevokeRequest { id };
-    let response =
-        client.with_timeout(client.lease().lease_revoke(request)).await.map_err(|failure| {
+    let response = client
+        .with_timeout(client.lease().lease_revoke(request))
+        .await
+        .map_err(|failure| {
             Failure::error(format!("failed to revoke lease ({})", failure.message))
         })?;
-    context.printer.lease_revoke(&format!("lease {id:016x} revoked"), &response)
+    context
+        .printer
+        .lease_revoke(&format!("lease {id:016x} revoked"), &response)
 }
 
 async fn time_to_live(context: Context) -> Result<(), Failure> {
@@ -91,8 +99,12 @@ async fn time_to_live(context: Context) -> Result<(), Failure> {
     let keys = context.arguments.boolean("keys");
     let client = context.client().await?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
-    let response =
-        client.lease().lease_time_to_live(request).await.map_err(bad_connection)?.into_inner();
+    let response = client
+        .lease()
+        .lease_time_to_live(request)
+        .await
+        .map_err(bad_connection)?
+        .into_inner();
     context.printer.lease_time_to_live(&response, keys)
 }
 
@@ -111,7 +123,9 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
     let id = lease_id(&context, "keep-alive")?;
     let client = context.client().await?;
     if context.arguments.boolean("once") {
-        let response = client.channel.renew_lease(LeaseId(id), client.command_timeout);
+        let response = client
+            .channel
+            .renew_lease(LeaseId(id), client.command_timeout);
         let response = response.await.map_err(bad_connection)?;
         if response.ttl <= 0 {
             return Err(Failure::new(
@@ -121,7 +135,8 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
         }
         return context.printer.lease_keep_alive(&response);
     }
-    // The lease's TTL is unknown until the first response, so assume that it equals clientv3's first-keepalive timeout.
+    // The lease's TTL is unknown until the first response, so assume that it equals clientv3's
+    // first-keepalive timeout.
     let ttl = context.options.dial.dial_timeout + Duration::from_secs(1);
     let print_renewal = |response: &_| context.printer.lease_keep_alive(response);
     renew_until_expired(&client, id, Instant::now(), ttl, print_renewal).await?;
@@ -131,8 +146,8 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Renews a lease until it expires or is revoked. The lease is also considered expired if no renewal succeeds for a
-/// full TTL, initially measured from `since`.
+/// Renews a lease until it expires or is revoked. The lease is also considered expired if no
+/// renewal succeeds for a full TTL, initially measured from `since`.
 ///
 /// # Errors
 /// The first error of `on_renewal`, which is called with each response. Propagate it to `main`.
@@ -148,7 +163,8 @@ pub(super) async fn renew_until_expired(
         let renewal = async {
             loop {
                 let sent_at = Instant::now();
-                // Time out after half the TTL, so that if one member hangs, there is still time to try another.
+                // Time out after half the TTL, so that if one member hangs, there is still time to
+                // try another.
                 match client.channel.renew_lease(LeaseId(id), ttl / 2).await {
                     Ok(response) => return (sent_at, response),
                     Err(_) => sleep(RETRY_INTERVAL).await,

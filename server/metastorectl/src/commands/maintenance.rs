@@ -83,9 +83,13 @@ pub(super) const COMMANDS: &[Command] = &[
         &[],
         |context| Box::pin(downgrade(context, DowngradeAction::Enable)),
     ),
-    command(&["downgrade", "cancel"], "", "Cancel a downgrade", &[], |context| {
-        Box::pin(downgrade(context, DowngradeAction::Cancel))
-    }),
+    command(
+        &["downgrade", "cancel"],
+        "",
+        "Cancel a downgrade",
+        &[],
+        |context| Box::pin(downgrade(context, DowngradeAction::Cancel)),
+    ),
 ];
 
 async fn alarms(context: Context, action: AlarmAction) -> Result<(), Failure> {
@@ -94,12 +98,20 @@ async fn alarms(context: Context, action: AlarmAction) -> Result<(), Failure> {
         _ => "disarm",
     };
     if context.argument_count() != 0 {
-        return Err(Failure::bad_args(format!("alarm {name} takes no arguments")));
+        return Err(Failure::bad_args(format!(
+            "alarm {name} takes no arguments"
+        )));
     }
     let client = context.client().await?;
     let call = async |action: AlarmAction, member_id, alarm| {
-        let request = pb::AlarmRequest { action: action as i32, member_id, alarm };
-        client.with_timeout(client.maintenance().alarm(request)).await
+        let request = pb::AlarmRequest {
+            action: action as i32,
+            member_id,
+            alarm,
+        };
+        client
+            .with_timeout(client.maintenance().alarm(request))
+            .await
     };
     let list_response = call(AlarmAction::Get, 0, 0).await?;
     if action == AlarmAction::Get {
@@ -122,15 +134,19 @@ async fn defrag(context: Context) -> Result<(), Failure> {
             let client = context.client_for(&endpoint).await?;
             let _spinner = progress::spinner(format!("Defragmenting {endpoint}"));
             client
-                .with_timeout(client.maintenance().defragment(pb::DefragmentRequest::default()))
+                .with_timeout(
+                    client
+                        .maintenance()
+                        .defragment(pb::DefragmentRequest::default()),
+                )
                 .await
         };
         let response = defragment.await;
         let took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
         match response {
-            Ok(_) => {
-                print_line(format!("Finished defragmenting etcd member[{endpoint}]. took {took}"))
-            }
+            Ok(_) => print_line(format!(
+                "Finished defragmenting etcd member[{endpoint}]. took {took}"
+            )),
             Err(failure) => {
                 failed = true;
                 eprintln!(
@@ -140,10 +156,15 @@ async fn defrag(context: Context) -> Result<(), Failure> {
             }
         }
     }
-    if failed { Err(Failure::silent(1)) } else { Ok(()) }
+    if failed {
+        Err(Failure::silent(1))
+    } else {
+        Ok(())
+    }
 }
 
-/// Scrubs each endpoint. `--command-timeout` does not limit a scrub, whose duration depends on the amount of data.
+/// Scrubs each endpoint. `--command-timeout` does not limit a scrub, whose duration depends on the
+/// amount of data.
 async fn scrub(context: Context) -> Result<(), Failure> {
     let mut result = Ok(());
     for endpoint in endpoints(&context).await? {
@@ -160,7 +181,10 @@ async fn scrub(context: Context) -> Result<(), Failure> {
                 continue;
             }
             Ok(response) => {
-                eprintln!("Found corruption on member[{endpoint}]: {}", response.corruption)
+                eprintln!(
+                    "Found corruption on member[{endpoint}]: {}",
+                    response.corruption
+                )
             }
             Err(failure) => eprintln!("Failed to scrub member[{endpoint}]: {}", failure.message),
         }
@@ -181,8 +205,13 @@ async fn move_leader(context: Context) -> Result<(), Failure> {
         if member_id != status.leader {
             continue;
         }
-        let request = pb::MoveLeaderRequest { target_id, ..Default::default() };
-        let response = client.with_timeout(client.maintenance().move_leader(request)).await?;
+        let request = pb::MoveLeaderRequest {
+            target_id,
+            ..Default::default()
+        };
+        let response = client
+            .with_timeout(client.maintenance().move_leader(request))
+            .await?;
         let json = json::response(response.header.as_ref()).end();
         let summary = format!("Leadership transferred from {member_id:x} to {target_id:x}");
         return context.printer.summary_or_json(&summary, &response, json);
@@ -221,7 +250,8 @@ async fn save_snapshot(context: Context) -> Result<(), Failure> {
     }
     let client = context.client().await?;
     let saving = save_stream(&client, Path::new(path));
-    // Apply `--command-timeout` only if the user has set it, because saving a large snapshot takes a long time.
+    // Apply `--command-timeout` only if the user has set it, because saving a large snapshot takes
+    // a long time.
     let version = if context.arguments.is_set("command-timeout") {
         tokio::time::timeout(client.command_timeout, saving)
             .await
@@ -237,16 +267,27 @@ async fn save_snapshot(context: Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Receives a snapshot into `<path>.part` and renames it once it is synced. Returns the server's version.
+/// Receives a snapshot into `<path>.part` and renames it once it is synced. Returns the server's
+/// version.
 async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
     let mut part_path = path.as_os_str().to_owned();
     part_path.push(".part");
-    let mut part = PartialFile { path: part_path.into(), is_persisted: false };
+    let mut part = PartialFile {
+        path: part_path.into(),
+        is_persisted: false,
+    };
     let open_error = |error: std::io::Error| {
-        Failure::new(ExitCode::Io, format!("could not open {} ({error})", part.path.display()))
+        Failure::new(
+            ExitCode::Io,
+            format!("could not open {} ({error})", part.path.display()),
+        )
     };
     let mut file = open_private(&part.path).map_err(open_error)?;
-    let mut blobs = client.maintenance().snapshot(pb::SnapshotRequest {}).await?.into_inner();
+    let mut blobs = client
+        .maintenance()
+        .snapshot(pb::SnapshotRequest {})
+        .await?
+        .into_inner();
     let mut version = String::new();
     let progress = progress::bytes();
     let mut bytes = 0;
@@ -259,7 +300,9 @@ async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
         version = blob.version;
     }
     if bytes % ALIGNMENT_BYTES != CHECKSUM_BYTES {
-        return Err(Failure::error(format!("sha256 checksum not found [bytes: {bytes}]")));
+        return Err(Failure::error(format!(
+            "sha256 checksum not found [bytes: {bytes}]"
+        )));
     }
     file.sync_all()?;
     std::fs::rename(&part.path, path)?;
@@ -270,7 +313,12 @@ async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
 /// Creates a file that only its owner can read, because a snapshot contains all values.
 fn open_private(path: &Path) -> std::io::Result<std::fs::File> {
     use std::os::unix::fs::OpenOptionsExt;
-    std::fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)
+    std::fs::OpenOptions::new()
+        .create(true)
+        .truncate(true)
+        .write(true)
+        .mode(0o600)
+        .open(path)
 }
 
 async fn downgrade(context: Context, action: DowngradeAction) -> Result<(), Failure> {
@@ -284,10 +332,20 @@ async fn downgrade(context: Context, action: DowngradeAction) -> Result<(), Fail
         _ => return Err(Failure::bad_args("too many arguments")),
     };
     let client = context.client().await?;
-    let request = pb::DowngradeRequest { action: action as i32, version };
-    let response = client.with_timeout(client.maintenance().downgrade(request)).await?;
+    let request = pb::DowngradeRequest {
+        action: action as i32,
+        version,
+    };
+    let response = client
+        .with_timeout(client.maintenance().downgrade(request))
+        .await?;
     let name = action.as_str_name().to_lowercase();
-    let json = json::response(response.header.as_ref()).text("version", &response.version).end();
-    let summary = format!("Downgrade {name} success, cluster version {}", response.version);
+    let json = json::response(response.header.as_ref())
+        .text("version", &response.version)
+        .end();
+    let summary = format!(
+        "Downgrade {name} success, cluster version {}",
+        response.version
+    );
     context.printer.summary_or_json(&summary, &response, json)
 }

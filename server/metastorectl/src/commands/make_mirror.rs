@@ -40,8 +40,14 @@ pub(super) const COMMANDS: &[Command] = &[command(
             "128",
             "Maximum operations per transaction. Must not exceed the destination's --max-txn-ops",
         ),
-        bytes_flag("dest-prefix", "Prefix in the destination, in place of --prefix"),
-        boolean_flag("no-dest-prefix", "Strip --prefix from the keys in the destination"),
+        bytes_flag(
+            "dest-prefix",
+            "Prefix in the destination, in place of --prefix",
+        ),
+        boolean_flag(
+            "no-dest-prefix",
+            "Strip --prefix from the keys in the destination",
+        ),
         bytes_flag("dest-cert", "Client certificate for the destination"),
         bytes_flag("dest-key", "Private key of --dest-cert"),
         bytes_flag(
@@ -58,7 +64,10 @@ pub(super) const COMMANDS: &[Command] = &[command(
             "dest-user",
             "User name at the destination, or name:password. Prompts for a missing password",
         ),
-        text_flag("dest-password", "Password for --dest-user, which must then be just the name"),
+        text_flag(
+            "dest-password",
+            "Password for --dest-user, which must then be just the name",
+        ),
     ],
     |context| Box::pin(make_mirror(context)),
 )];
@@ -79,9 +88,13 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
     let destination_prefix = context.arguments.key("dest-prefix");
     let no_prefix = context.arguments.boolean("no-dest-prefix");
     if no_prefix && !destination_prefix.is_empty() {
-        return Err(Failure::bad_args("--dest-prefix and --no-dest-prefix are mutually exclusive"));
+        return Err(Failure::bad_args(
+            "--dest-prefix and --no-dest-prefix are mutually exclusive",
+        ));
     }
-    let options = context.options.destination(destination, &context.arguments)?;
+    let options = context
+        .options
+        .destination(destination, &context.arguments)?;
     let source = context.client().await?;
     let prefix = context.arguments.key("prefix");
     let mirror = Mirror {
@@ -124,7 +137,8 @@ impl Mirror {
         }
     }
 
-    /// Copies all keys under the prefix as of the source cluster's current revision, and returns that revision.
+    /// Copies all keys under the prefix as of the source cluster's current revision, and returns
+    /// that revision.
     async fn copy_all(&self, source: &Client) -> Result<i64, Failure> {
         let (mut key, range_end) = self.range();
         let mut revision = 0;
@@ -166,8 +180,12 @@ impl Mirror {
     /// Replicates the changes starting at a revision, with one transaction per revision.
     async fn replicate(&self, source: &Client, start_revision: i64) -> Result<(), Failure> {
         let (key, range_end) = self.range();
-        let create =
-            pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+        let create = pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        };
         let mut responses = Watch::new(source, create);
         while let Some(response) = responses.next().await? {
             if response.compact_revision != 0 {
@@ -194,7 +212,9 @@ impl Mirror {
                         ..Default::default()
                     }),
                 };
-                operations.push(pb::RequestOp { request: Some(request) });
+                operations.push(pb::RequestOp {
+                    request: Some(request),
+                });
                 self.copied_key_count.fetch_add(1, Ordering::Relaxed);
             }
             self.commit(&mut operations).await?;
@@ -206,7 +226,10 @@ impl Mirror {
         if operations.is_empty() {
             return Ok(());
         }
-        let request = pb::TxnRequest { success: std::mem::take(operations), ..Default::default() };
+        let request = pb::TxnRequest {
+            success: std::mem::take(operations),
+            ..Default::default()
+        };
         self.destination.kv().txn(request).await?;
         Ok(())
     }

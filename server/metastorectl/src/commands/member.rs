@@ -24,9 +24,13 @@ pub(super) const COMMANDS: &[Command] = &[
         ],
         |context| Box::pin(add(context)),
     ),
-    command(&["member", "remove"], "<memberID>", "Remove a member permanently", &[], |context| {
-        Box::pin(remove(context))
-    }),
+    command(
+        &["member", "remove"],
+        "<memberID>",
+        "Remove a member permanently",
+        &[],
+        |context| Box::pin(remove(context)),
+    ),
     command(
         &["member", "update"],
         "<memberID> [options]",
@@ -89,11 +93,19 @@ async fn add(context: Context) -> Result<(), Failure> {
     };
     let peer_ur_ls = peer_urls(&context)?;
     let client = context.client().await?;
-    let request =
-        pb::MemberAddRequest { peer_ur_ls, is_learner: context.arguments.boolean("learner") };
-    let response = client.with_timeout(client.cluster().member_add(request)).await?;
+    let request = pb::MemberAddRequest {
+        peer_ur_ls,
+        is_learner: context.arguments.boolean("learner"),
+    };
+    let response = client
+        .with_timeout(client.cluster().member_add(request))
+        .await?;
     let new_member = response.member.clone().unwrap_or_default();
-    let role = if new_member.is_learner { " as learner " } else { " " };
+    let role = if new_member.is_learner {
+        " as learner "
+    } else {
+        " "
+    };
     let summary = format!(
         "Member {:16x} added{role}to cluster {:16x}",
         new_member.id,
@@ -111,13 +123,23 @@ async fn add(context: Context) -> Result<(), Failure> {
             .members
             .iter()
             .flat_map(|member| {
-                let name = if member.id == new_member.id { name } else { &member.name };
-                member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
+                let name = if member.id == new_member.id {
+                    name
+                } else {
+                    &member.name
+                };
+                member
+                    .peer_ur_ls
+                    .iter()
+                    .map(move |url| format!("{name}={url}"))
             })
             .collect();
         let quoted = |text: &str| quote(text.as_bytes());
         print_line(format!("\nETCD_NAME={}", quoted(name)));
-        print_line(format!("ETCD_INITIAL_CLUSTER={}", quoted(&cluster.join(","))));
+        print_line(format!(
+            "ETCD_INITIAL_CLUSTER={}",
+            quoted(&cluster.join(","))
+        ));
         print_line(format!(
             "ETCD_INITIAL_ADVERTISE_PEER_URLS={}",
             quoted(context.arguments.text("peer-urls"))
@@ -131,11 +153,17 @@ async fn remove(context: Context) -> Result<(), Failure> {
     let id = member_id(&context)?;
     let client = context.client().await?;
     let request = pb::MemberRemoveRequest { id };
-    let response = client.with_timeout(client.cluster().member_remove(request)).await?;
+    let response = client
+        .with_timeout(client.cluster().member_remove(request))
+        .await?;
     let cluster = cluster_id(response.header.as_ref());
     let summary = format!("Member {id:16x} removed from cluster {cluster:16x}");
-    let json =
-        json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
+    let json = json::members(
+        response.header.as_ref(),
+        None,
+        &response.members,
+        context.printer.hex,
+    );
     context.printer.summary_or_json(&summary, &response, json)
 }
 
@@ -144,11 +172,17 @@ async fn update(context: Context) -> Result<(), Failure> {
     let peer_ur_ls = peer_urls(&context)?;
     let client = context.client().await?;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls };
-    let response = client.with_timeout(client.cluster().member_update(request)).await?;
+    let response = client
+        .with_timeout(client.cluster().member_update(request))
+        .await?;
     let cluster = cluster_id(response.header.as_ref());
     let summary = format!("Member {id:16x} updated in cluster {cluster:16x}");
-    let json =
-        json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
+    let json = json::members(
+        response.header.as_ref(),
+        None,
+        &response.members,
+        context.printer.hex,
+    );
     context.printer.summary_or_json(&summary, &response, json)
 }
 
@@ -156,11 +190,17 @@ async fn promote(context: Context) -> Result<(), Failure> {
     let id = member_id(&context)?;
     let client = context.client().await?;
     let request = pb::MemberPromoteRequest { id };
-    let response = client.with_timeout(client.cluster().member_promote(request)).await?;
+    let response = client
+        .with_timeout(client.cluster().member_promote(request))
+        .await?;
     let cluster = cluster_id(response.header.as_ref());
     let summary = format!("Member {id:16x} promoted in cluster {cluster:16x}");
-    let json =
-        json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
+    let json = json::members(
+        response.header.as_ref(),
+        None,
+        &response.members,
+        context.printer.hex,
+    );
     context.printer.summary_or_json(&summary, &response, json)
 }
 
@@ -168,6 +208,8 @@ async fn list(context: Context) -> Result<(), Failure> {
     let linearizable = !is_serializable(context.arguments.text("consistency"))?;
     let client = context.client().await?;
     let request = pb::MemberListRequest { linearizable };
-    let response = client.with_timeout(client.cluster().member_list(request)).await?;
+    let response = client
+        .with_timeout(client.cluster().member_list(request))
+        .await?;
     context.printer.member_list(&response)
 }

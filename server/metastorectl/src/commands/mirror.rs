@@ -15,15 +15,20 @@ use crate::failure::Failure;
 use crate::flags::{FlagSpec, Kind, boolean_flag, flag};
 use crate::output::json;
 
-/// How often to check whether a member can reach the etcd cluster to roll back to. The interval is well below etcd's
-/// minimum lease TTL of 2 s, so that leases do not expire in that cluster before the rollback.
+/// How often to check whether a member can reach the etcd cluster to roll back to. The interval is
+/// well below etcd's minimum lease TTL of 2 s, so that leases do not expire in that cluster before
+/// the rollback.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const NO_LEADER: &str =
     "the leader did not respond, so this is one member's status, which may be out of date";
 
-const MAX_PAUSE_FLAG: FlagSpec =
-    flag("max-pause", Kind::Duration, "2s", "Abort if writes are paused for longer than this");
+const MAX_PAUSE_FLAG: FlagSpec = flag(
+    "max-pause",
+    Kind::Duration,
+    "2s",
+    "Abort if writes are paused for longer than this",
+);
 
 pub(super) const COMMANDS: &[Command] = &[
     command(
@@ -67,8 +72,13 @@ async fn connect_to_leader(context: &Context) -> Result<Client, Failure> {
     if status.header.map(|header| header.member_id) == Some(status.leader) {
         return Ok(client);
     }
-    let members =
-        client.with_timeout(client.cluster().member_list(pb::MemberListRequest::default())).await?;
+    let members = client
+        .with_timeout(
+            client
+                .cluster()
+                .member_list(pb::MemberListRequest::default()),
+        )
+        .await?;
     let mut members = members.members.into_iter();
     let leader = members.find(|member| member.id == status.leader);
     match leader.and_then(|leader| leader.client_ur_ls.into_iter().next()) {
@@ -78,7 +88,13 @@ async fn connect_to_leader(context: &Context) -> Result<Client, Failure> {
 }
 
 async fn read_status(client: Client) -> Result<MirrorStatusResponse, Failure> {
-    client.with_timeout(client.mirror().mirror_status(MirrorStatusRequest::default())).await
+    client
+        .with_timeout(
+            client
+                .mirror()
+                .mirror_status(MirrorStatusRequest::default()),
+        )
+        .await
 }
 
 async fn status(context: Context) -> Result<(), Failure> {
@@ -103,7 +119,10 @@ async fn status(context: Context) -> Result<(), Failure> {
             "this cluster is not mirroring another one".to_owned()
         }
         mirror_stage::AUTHORITATIVE => {
-            format!("this cluster has cut over, after source revision {}", response.last_revision)
+            format!(
+                "this cluster has cut over, after source revision {}",
+                response.last_revision
+            )
         }
         stage if !response.source_error.is_empty() => format!(
             "{stage}: at revision {revision}, the source cluster's revision is unknown: {}",
@@ -154,21 +173,31 @@ async fn status(context: Context) -> Result<(), Failure> {
 }
 
 fn describe_source(status: &MirrorStatusResponse) -> String {
-    format!("cluster {:x} at {}", status.source_cluster_id, status.source_endpoints.join(","))
+    format!(
+        "cluster {:x} at {}",
+        status.source_cluster_id,
+        status.source_endpoints.join(",")
+    )
 }
 
 async fn cutover(context: Context) -> Result<(), Failure> {
     let client = connect_to_leader(&context).await?;
     let accept_direct_writers = context.arguments.boolean("accept-direct-writers");
     if context.arguments.boolean("dry-run") {
-        // `--command-timeout` does not apply, because comparing the two clusters' key histories can take a long time.
-        let request = MirrorStatusRequest { check: true, accept_direct_writers };
+        // `--command-timeout` does not apply, because comparing the two clusters' key histories can
+        // take a long time.
+        let request = MirrorStatusRequest {
+            check: true,
+            accept_direct_writers,
+        };
         let response = client.mirror().mirror_status(request).await?.into_inner();
         if !response.blockers.is_empty() {
             return Err(Failure::error(response.blockers.join("; ")));
         }
         let json = json::response(response.header.as_ref()).end();
-        return context.printer.summary_or_json("ready to cut over", &response, json);
+        return context
+            .printer
+            .summary_or_json("ready to cut over", &response, json);
     }
     let request = CutoverRequest {
         max_pause_milliseconds: max_pause_milliseconds(&context),
@@ -214,7 +243,9 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         )));
     }
 
-    let request = RollbackRequest { max_pause_milliseconds: max_pause_milliseconds(&context) };
+    let request = RollbackRequest {
+        max_pause_milliseconds: max_pause_milliseconds(&context),
+    };
     let response = client.mirror().rollback(request).await?.into_inner();
     let pause = format_pause(response.pause_microseconds);
     let json = json::response(response.header.as_ref())
@@ -228,22 +259,28 @@ async fn rollback(context: Context) -> Result<(), Failure> {
     context.printer.summary_or_json(&text, &response, json)
 }
 
-/// Waits until a member can reach the etcd cluster to roll back to. After the rollback, the member needs that cluster
-/// to serve clients. Waiting lets the user start etcd just before the rollback, so that no leases expire in etcd.
+/// Waits until a member can reach the etcd cluster to roll back to. After the rollback, the member
+/// needs that cluster to serve clients. Waiting lets the user start etcd just before the rollback,
+/// so that no leases expire in etcd.
 async fn wait_for_rollback_target(
     name: &str,
     member: &Client,
 ) -> Result<MirrorStatusResponse, Failure> {
     let mut has_warned = false;
     loop {
-        let request = MirrorStatusRequest { check: true, ..MirrorStatusRequest::default() };
+        let request = MirrorStatusRequest {
+            check: true,
+            ..MirrorStatusRequest::default()
+        };
         let response = member.mirror().mirror_status(request).await?.into_inner();
         if response.source_revision > 0 {
             return Ok(response);
         }
         // Of the problems that block a cutover, only `NO_MIRROR_SOURCE` also blocks a rollback.
-        if let Some(problem) =
-            response.blockers.iter().find(|text| text.as_str() == NO_MIRROR_SOURCE)
+        if let Some(problem) = response
+            .blockers
+            .iter()
+            .find(|text| text.as_str() == NO_MIRROR_SOURCE)
         {
             return Err(Failure::error(format!("{name}: {problem}")));
         }

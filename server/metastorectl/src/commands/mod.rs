@@ -48,8 +48,8 @@ pub struct Command {
 }
 
 impl Command {
-    /// Whether the command runs without a server. Only such commands allow a flag and its environment variable to both
-    /// be set.
+    /// Whether the command runs without a server. Only such commands allow a flag and its
+    /// environment variable to both be set.
     fn is_offline(&self) -> bool {
         ["version", "completion", "options"].contains(&self.path[0])
     }
@@ -62,12 +62,26 @@ const fn command(
     flags: &'static [FlagSpec],
     run: Handler,
 ) -> Command {
-    Command { path, usage, help, flags, run }
+    Command {
+        path,
+        usage,
+        help,
+        flags,
+        run,
+    }
 }
 
 /// Groups of commands, in the order of `--help`.
 const GROUPS: &[(&str, &[&[Command]])] = &[
-    ("Key-value commands", &[key_value::COMMANDS, txn::COMMANDS, lease::COMMANDS, watch::COMMANDS]),
+    (
+        "Key-value commands",
+        &[
+            key_value::COMMANDS,
+            txn::COMMANDS,
+            lease::COMMANDS,
+            watch::COMMANDS,
+        ],
+    ),
     (
         "Cluster maintenance commands",
         &[
@@ -83,15 +97,26 @@ const GROUPS: &[(&str, &[&[Command]])] = &[
     ("Authentication commands", &[auth::COMMANDS]),
     (
         "Utility commands",
-        &[make_mirror::COMMANDS, check::COMMANDS, completion::COMMANDS, UTILITY_COMMANDS],
+        &[
+            make_mirror::COMMANDS,
+            check::COMMANDS,
+            completion::COMMANDS,
+            UTILITY_COMMANDS,
+        ],
     ),
 ];
 
 const UTILITY_COMMANDS: &[Command] = &[
-    command(&["version"], "", "Print the version of metastorectl", &[], |_| {
-        Box::pin(async { version() })
+    command(
+        &["version"],
+        "",
+        "Print the version of metastorectl",
+        &[],
+        |_| Box::pin(async { version() }),
+    ),
+    command(&["options"], "", "Print the global flags", &[], |_| {
+        Box::pin(async { options() })
     }),
-    command(&["options"], "", "Print the global flags", &[], |_| Box::pin(async { options() })),
 ];
 
 /// etcdctl's global flags, with its defaults.
@@ -102,7 +127,10 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "127.0.0.1:2379",
         "Comma-separated endpoints, as host:port or URLs. The first one that responds is used",
     ),
-    boolean_flag("debug", "Accepted for compatibility with etcdctl; has no effect"),
+    boolean_flag(
+        "debug",
+        "Accepted for compatibility with etcdctl; has no effect",
+    ),
     flag(
         "write-out",
         Kind::Text,
@@ -111,7 +139,12 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
     )
     .short('w'),
     boolean_flag("hex", "Show keys, values and ids in hexadecimal"),
-    flag("dial-timeout", Kind::Duration, "2s", "Timeout for establishing a connection"),
+    flag(
+        "dial-timeout",
+        Kind::Duration,
+        "2s",
+        "Timeout for establishing a connection",
+    ),
     flag(
         "command-timeout",
         Kind::Duration,
@@ -134,7 +167,10 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "max-request-bytes",
         "Accepted for compatibility with etcdctl. The server's --max-request-bytes is the limit",
     ),
-    number_flag("max-recv-bytes", "Maximum response size in bytes. 0 means 2 GiB"),
+    number_flag(
+        "max-recv-bytes",
+        "Maximum response size in bytes. 0 means 2 GiB",
+    ),
     flag(
         "insecure-transport",
         Kind::Boolean,
@@ -157,11 +193,23 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "cacert",
         "CA bundle for verifying server certificates. Defaults to the system's CAs",
     ),
-    text_flag("auth-jwt-token", "JWT to authenticate with, instead of --user and --password"),
-    text_flag("user", "User name, or name:password. Prompts for a missing password"),
-    text_flag("password", "Password for --user, which must then be just the name"),
-    text_flag("discovery-srv", "Discover endpoints from the SRV records of this DNS domain")
-        .short('d'),
+    text_flag(
+        "auth-jwt-token",
+        "JWT to authenticate with, instead of --user and --password",
+    ),
+    text_flag(
+        "user",
+        "User name, or name:password. Prompts for a missing password",
+    ),
+    text_flag(
+        "password",
+        "Password for --user, which must then be just the name",
+    ),
+    text_flag(
+        "discovery-srv",
+        "Discover endpoints from the SRV records of this DNS domain",
+    )
+    .short('d'),
     text_flag(
         "discovery-srv-name",
         "Suffix of the SRV service name: `name` queries `_etcd-client-name`",
@@ -211,13 +259,17 @@ impl Context {
 }
 
 fn commands() -> impl Iterator<Item = &'static Command> {
-    GROUPS.iter().flat_map(|(_, tables)| *tables).flat_map(|table| *table)
+    GROUPS
+        .iter()
+        .flat_map(|(_, tables)| *tables)
+        .flat_map(|table| *table)
 }
 
 /// Runs the command that the arguments name.
 ///
 /// # Errors
-/// A [`Failure`] if the command line is invalid or the command fails. The caller prints the message and exits with the code.
+/// A [`Failure`] if the command line is invalid or the command fails. The caller prints the message
+/// and exits with the code.
 pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
     let (command, rest) = match find_command(arguments)? {
         ParsedCommand::Command(command, rest) => (command, rest),
@@ -243,8 +295,10 @@ pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
         options: ClientOptions::from_flags(&arguments)?,
         arguments,
     };
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     let result = runtime.block_on(async {
         context.options.discover(&context.arguments).await?;
         (command.run)(context).await
@@ -254,8 +308,8 @@ pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
     result
 }
 
-/// Global flags that were not given are taken from `ETCDCTL_…`. As in etcdctl, a flag that is set in both places
-/// is an error.
+/// Global flags that were not given are taken from `ETCDCTL_…`. As in etcdctl, a flag that is set
+/// in both places is an error.
 fn read_environment(arguments: &mut Arguments, is_offline: bool) -> Result<(), Failure> {
     for flag in GLOBAL_FLAGS {
         let variable = flag.environment_variable();
@@ -282,7 +336,8 @@ enum ParsedCommand {
     Help(Vec<&'static str>, Vec<OsString>),
 }
 
-/// Resolves the subcommand path. Flags may appear between subcommands, and a unique prefix may abbreviate each one.
+/// Resolves the subcommand path. Flags may appear between subcommands, and a unique prefix may
+/// abbreviate each one.
 fn find_command(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
     let mut path: Vec<&'static str> = Vec::new();
     let mut rest = Vec::new();
@@ -294,7 +349,8 @@ fn find_command(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
                 None => Ok(ParsedCommand::Help(path, rest)),
             };
         }
-        // The lossy UTF-8 conversion is only used to match names. The command receives the original bytes.
+        // The lossy UTF-8 conversion is only used to match names. The command receives the original
+        // bytes.
         let text = argument.to_string_lossy();
         if text.starts_with('-') && text.len() > 1 {
             rest.push(argument.clone());
@@ -326,7 +382,9 @@ fn find_command(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
 
 fn subcommands(path: &[&str]) -> BTreeSet<&'static str> {
     let descendants = commands().filter(|command| command.path.starts_with(path));
-    descendants.filter_map(|command| command.path.get(path.len()).copied()).collect()
+    descendants
+        .filter_map(|command| command.path.get(path.len()).copied())
+        .collect()
 }
 
 /// Returns the subcommand of `path` that an argument names or abbreviates.
@@ -357,7 +415,11 @@ fn takes_value(argument: &str) -> bool {
     if argument.contains('=') {
         return false;
     }
-    let all_flags = || GLOBAL_FLAGS.iter().chain(commands().flat_map(|command| command.flags));
+    let all_flags = || {
+        GLOBAL_FLAGS
+            .iter()
+            .chain(commands().flat_map(|command| command.flags))
+    };
     let found = match argument.strip_prefix("--") {
         Some(name) => all_flags().find(|flag| flag.name == name),
         None if argument.len() == 2 => {
@@ -373,7 +435,10 @@ fn version() -> Result<(), Failure> {
     // The first two lines match etcdctl's output, because scripts parse them.
     print_line(format!("etcdctl version: {ETCD_VERSION}"));
     print_line(format!("API version: {}", Version::local().major_minor()));
-    print_line(format!("metastorectl version: {}", env!("CARGO_PKG_VERSION")));
+    print_line(format!(
+        "metastorectl version: {}",
+        env!("CARGO_PKG_VERSION")
+    ));
     Ok(())
 }
 
@@ -389,8 +454,12 @@ fn flag_lines(flags: &[FlagSpec]) -> String {
     let names: Vec<String> = flags
         .iter()
         .map(|flag| {
-            let short = flag.short.map_or("    ".to_owned(), |letter| format!("-{letter}, "));
-            format!("  {short}--{} {}", flag.name, flag.kind.value_name()).trim_end().to_owned()
+            let short = flag
+                .short
+                .map_or("    ".to_owned(), |letter| format!("-{letter}, "));
+            format!("  {short}--{} {}", flag.name, flag.kind.value_name())
+                .trim_end()
+                .to_owned()
         })
         .collect();
     let width = names.iter().map(String::len).max().unwrap_or(0);
@@ -469,7 +538,11 @@ mod tests {
             command_path("--endpoints a:1 -w json endpoint --cluster status"),
             Some(vec!["endpoint", "status"])
         );
-        assert_eq!(command_path("comp 5"), None, "ambiguous: compaction or completion");
+        assert_eq!(
+            command_path("comp 5"),
+            None,
+            "ambiguous: compaction or completion"
+        );
         assert_eq!(command_path("compa 5"), Some(vec!["compaction"]));
         assert_eq!(command_path("le gr 5"), Some(vec!["lease", "grant"]));
         assert_eq!(command_path("nonsense"), None);
@@ -478,8 +551,12 @@ mod tests {
     #[test]
     fn no_command_has_a_flag_twice() {
         for command in commands() {
-            let names: Vec<_> =
-                command.flags.iter().chain(GLOBAL_FLAGS).map(|flag| flag.name).collect();
+            let names: Vec<_> = command
+                .flags
+                .iter()
+                .chain(GLOBAL_FLAGS)
+                .map(|flag| flag.name)
+                .collect();
             let mut unique = names.clone();
             unique.sort_unstable();
             unique.dedup();

@@ -24,7 +24,9 @@ pub(super) const COMMANDS: &[Command] = &[command(
 
 async fn txn(context: Context) -> Result<(), Failure> {
     if context.argument_count() != 0 {
-        return Err(Failure::bad_args("txn takes no arguments: it reads standard input"));
+        return Err(Failure::bad_args(
+            "txn takes no arguments: it reads standard input",
+        ));
     }
     let interactive = context.arguments.boolean("interactive");
     let client = context.client().await?;
@@ -44,13 +46,23 @@ fn read_txn(interactive: bool) -> Result<pb::TxnRequest, Failure> {
         read_section(&mut input)
     };
     let compares = section("compares:")?;
-    let compare = compares.iter().map(|line| parse_compare(line)).collect::<Result<_, _>>()?;
+    let compare = compares
+        .iter()
+        .map(|line| parse_compare(line))
+        .collect::<Result<_, _>>()?;
     let operations = |lines: Vec<Vec<u8>>| {
-        lines.iter().map(|line| parse_operation(line)).collect::<Result<Vec<_>, _>>()
+        lines
+            .iter()
+            .map(|line| parse_operation(line))
+            .collect::<Result<Vec<_>, _>>()
     };
     let success = operations(section("success requests (get, put, del):")?)?;
     let failure = operations(section("failure requests (get, put, del):")?)?;
-    Ok(pb::TxnRequest { compare, success, failure })
+    Ok(pb::TxnRequest {
+        compare,
+        success,
+        failure,
+    })
 }
 
 /// Reads lines up to an empty one.
@@ -58,7 +70,9 @@ fn read_section(input: &mut impl BufRead) -> Result<Vec<Vec<u8>>, Failure> {
     let mut lines = Vec::new();
     loop {
         let mut line = Vec::new();
-        input.read_until(b'\n', &mut line).map_err(|error| invalid(error.to_string()))?;
+        input
+            .read_until(b'\n', &mut line)
+            .map_err(|error| invalid(error.to_string()))?;
         if !line.ends_with(b"\n") {
             return Err(invalid("EOF"));
         }
@@ -88,7 +102,9 @@ fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
             let put = parse(PUT_FLAGS)?;
             // `put_request` would read a missing value from stdin, which `read_txn` has locked.
             if put.positional.len() < 2 && !put.boolean("ignore-value") {
-                return Err(Failure::bad_args(format!("put needs a key and a value: {line}")));
+                return Err(Failure::bad_args(format!(
+                    "put needs a key and a value: {line}"
+                )));
             }
             Request::RequestPut(put_request(&put)?)
         }
@@ -96,7 +112,9 @@ fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
         b"del" => Request::RequestDeleteRange(del_request(&parse(DEL_FLAGS)?)?),
         _ => return Err(invalid(format!("invalid txn request: {line}"))),
     };
-    Ok(pb::RequestOp { request: Some(request) })
+    Ok(pb::RequestOp {
+        request: Some(request),
+    })
 }
 
 /// Parses `target("key") operator "value"`.
@@ -116,10 +134,22 @@ fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
             .ok_or_else(|| invalid(format!("invalid txn compare request: {line}")))
     };
     let (target, union) = match target {
-        b"ver" | b"version" => (CompareTarget::Version, TargetUnion::Version(parse_integer()?)),
-        b"c" | b"create" => (CompareTarget::Create, TargetUnion::CreateRevision(parse_integer()?)),
-        b"m" | b"mod" => (CompareTarget::Mod, TargetUnion::ModRevision(parse_integer()?)),
-        b"val" | b"value" => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
+        b"ver" | b"version" => (
+            CompareTarget::Version,
+            TargetUnion::Version(parse_integer()?),
+        ),
+        b"c" | b"create" => (
+            CompareTarget::Create,
+            TargetUnion::CreateRevision(parse_integer()?),
+        ),
+        b"m" | b"mod" => (
+            CompareTarget::Mod,
+            TargetUnion::ModRevision(parse_integer()?),
+        ),
+        b"val" | b"value" => (
+            CompareTarget::Value,
+            TargetUnion::Value(value.clone().into()),
+        ),
         b"lease" => (CompareTarget::Lease, TargetUnion::Lease(parse_integer()?)),
         target => {
             return Err(invalid(format!(
@@ -163,7 +193,12 @@ mod tests {
             assert_eq!(compare.result, CompareResult::Greater as i32);
             assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(0)));
         }
-        for line in ["mod key > 0", "mod(\"k\") > 0", "what(\"k\") = \"1\"", "m(\"k\") = \"x\""] {
+        for line in [
+            "mod key > 0",
+            "mod(\"k\") > 0",
+            "what(\"k\") = \"1\"",
+            "m(\"k\") = \"x\"",
+        ] {
             assert!(parse_compare(line.as_bytes()).is_err(), "{line}");
         }
     }

@@ -11,7 +11,12 @@ pub(super) const COMMANDS: &[Command] = &[command(
     "[options]",
     "Open a member's web UI through a local proxy, until interrupted",
     &[
-        flag("port", Kind::Unsigned, "0", "Port of the proxy on 127.0.0.1. 0 picks a free port"),
+        flag(
+            "port",
+            Kind::Unsigned,
+            "0",
+            "Port of the proxy on 127.0.0.1. 0 picks a free port",
+        ),
         boolean_flag("no-browser", "Only print the URL"),
     ],
     |context| Box::pin(ui(context)),
@@ -19,11 +24,16 @@ pub(super) const COMMANDS: &[Command] = &[command(
 
 async fn ui(context: Context) -> Result<(), Failure> {
     if context.argument_count() > 0 {
-        return Err(Failure::bad_args("ui takes no arguments; choose a member with --endpoints"));
+        return Err(Failure::bad_args(
+            "ui takes no arguments; choose a member with --endpoints",
+        ));
     }
     let port = u16::try_from(context.arguments.number("port"))
         .map_err(|_| Failure::bad_args("--port must be between 0 and 65535"))?;
-    let options = Options { port, opens_browser: !context.arguments.boolean("no-browser") };
+    let options = Options {
+        port,
+        opens_browser: !context.arguments.boolean("no-browser"),
+    };
 
     let dial = context.options.dial_options()?;
     let result = metastore_ui_proxy::run(&context.options.endpoints, dial, options).await;

@@ -1,8 +1,8 @@
-//! The `usage` command: storage usage and write rate per group of keys. The keys of a group share a path prefix, a
-//! Kubernetes resource or a namespace.
+//! The `usage` command: storage usage and write rate per group of keys. The keys of a group share a
+//! path prefix, a Kubernetes resource or a namespace.
 //!
-//! It needs only `Range` and `Watch`, so it works against etcd, too. Memory use is bounded: reads are paginated, and
-//! the number of groups is capped.
+//! It needs only `Range` and `Watch`, so it works against etcd, too. Memory use is bounded: reads
+//! are paginated, and the number of groups is capped.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -23,12 +23,15 @@ use crate::terminal::print_line;
 use crate::watch::Watch;
 use crate::{keys, progress};
 
-/// The target size of one `Range` response (a page). The number of keys requested adapts to the size of the values.
+/// The target size of one `Range` response (a page). The number of keys requested adapts to the
+/// size of the values.
 const PAGE_BYTES: usize = 4 << 20;
-/// The client rejects a page above this size without decoding it, and repeats the request with a smaller key limit.
+/// The client rejects a page above this size without decoding it, and repeats the request with a
+/// smaller key limit.
 const PAGE_BYTES_MAX: usize = 32 << 20;
 const PAGE_KEYS_MAX: usize = 2000;
-/// The maximum number of key groups that are tracked. At this limit, half of the groups are evicted, smallest first.
+/// The maximum number of key groups that are tracked. At this limit, half of the groups are
+/// evicted, smallest first.
 const GROUPS_MAX: usize = 10_000;
 const GROUP_NAME_BYTES_MAX: usize = 256;
 /// The storage prefixes of Kubernetes and OpenShift.
@@ -41,7 +44,12 @@ pub(super) const COMMANDS: &[Command] = &[command(
     "[options] [prefix]",
     "Show size, keys and write rate by prefix, and by Kubernetes resource and namespace",
     &[
-        flag("depth", Kind::Unsigned, "2", "Group by this many path segments after the prefix"),
+        flag(
+            "depth",
+            Kind::Unsigned,
+            "2",
+            "Group by this many path segments after the prefix",
+        ),
         flag(
             "top",
             Kind::Unsigned,
@@ -91,10 +99,12 @@ impl GroupTotals {
         if self.groups.len() == GROUPS_MAX {
             self.evict();
         }
-        self.groups.insert(name.to_vec(), CountAndBytes { count: 1, bytes });
+        self.groups
+            .insert(name.to_vec(), CountAndBytes { count: 1, bytes });
     }
 
-    /// Evicts half of the groups, and keeps those with the largest share of the total count or bytes.
+    /// Evicts half of the groups, and keeps those with the largest share of the total count or
+    /// bytes.
     fn evict(&mut self) {
         let product = |a, b| u128::from(a) * u128::from(b);
         let mut groups: Vec<_> = self.groups.drain().collect();
@@ -112,11 +122,15 @@ impl GroupTotals {
     fn top(&self, count: usize, by: fn(&CountAndBytes) -> u64) -> impl Iterator<Item = &[u8]> {
         let mut groups: Vec<_> = self.groups.iter().collect();
         groups.sort_unstable_by_key(|(name, amount)| (Reverse(by(amount)), *name));
-        groups.into_iter().take(count).map(|(name, _)| name.as_slice())
+        groups
+            .into_iter()
+            .take(count)
+            .map(|(name, _)| name.as_slice())
     }
 }
 
-/// Statistics of either stored keys or observed writes, with separate totals for each entry of [`GROUPINGS`].
+/// Statistics of either stored keys or observed writes, with separate totals for each entry of
+/// [`GROUPINGS`].
 struct Usage {
     prefix_length: usize,
     depth: usize,
@@ -127,7 +141,10 @@ impl Usage {
     fn add(&mut self, pair: &KeyValue) {
         let bytes = (pair.key.len() + pair.value.len()) as u64;
         let [prefixes, resources, namespaces] = &mut self.totals_by_grouping;
-        prefixes.add(group_prefix(&pair.key, self.prefix_length, self.depth), bytes);
+        prefixes.add(
+            group_prefix(&pair.key, self.prefix_length, self.depth),
+            bytes,
+        );
         if let Some((resource, namespace)) = parse_registry_key(&pair.key) {
             resources.add(resource.as_bytes(), bytes);
             if let Some(namespace) = namespace {
@@ -137,17 +154,21 @@ impl Usage {
     }
 }
 
-/// Returns a key's first `start` bytes and up to `depth` path segments after them, but never the key's last segment.
+/// Returns a key's first `start` bytes and up to `depth` path segments after them, but never the
+/// key's last segment.
 fn group_prefix(key: &[u8], start: usize, depth: usize) -> &[u8] {
     let slashes = (start + 1..key.len()).filter(|index| key[*index] == b'/');
     let end = slashes.take(depth).last().map_or(start, |index| index + 1);
     key.get(..end).unwrap_or(key)
 }
 
-/// Returns the resource and the namespace in a key of kube-apiserver: `/registry/[GROUP/]RESOURCE/[NAMESPACE/]NAME`.
+/// Returns the resource and the namespace in a key of kube-apiserver:
+/// `/registry/[GROUP/]RESOURCE/[NAMESPACE/]NAME`.
 fn parse_registry_key(key: &[u8]) -> Option<(String, Option<&str>)> {
     let key = std::str::from_utf8(key).ok()?;
-    let path = KUBERNETES_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix))?;
+    let path = KUBERNETES_PREFIXES
+        .iter()
+        .find_map(|prefix| key.strip_prefix(prefix))?;
     let (first, rest) = path.split_once('/')?;
     let (resource, rest) = match (first, rest.split_once('/')) {
         ("minions", _) => ("nodes".to_owned(), rest),
@@ -158,7 +179,10 @@ fn parse_registry_key(key: &[u8]) -> Option<(String, Option<&str>)> {
         }
         _ => (first.to_owned(), rest),
     };
-    Some((resource, rest.split_once('/').map(|(namespace, _)| namespace)))
+    Some((
+        resource,
+        rest.split_once('/').map(|(namespace, _)| namespace),
+    ))
 }
 
 async fn usage(context: Context) -> Result<(), Failure> {
@@ -166,7 +190,11 @@ async fn usage(context: Context) -> Result<(), Failure> {
     let prefix = match arguments.positional.as_slice() {
         [] => &[],
         [prefix] => prefix.as_bytes(),
-        _ => return Err(Failure::bad_args("usage takes at most one argument: a prefix")),
+        _ => {
+            return Err(Failure::bad_args(
+                "usage takes at most one argument: a prefix",
+            ));
+        }
     };
     let format = context.printer.format;
     if matches!(format, Format::Fields | Format::Protobuf) {
@@ -204,8 +232,13 @@ async fn usage(context: Context) -> Result<(), Failure> {
              too low: rejected writes are not counted."
         );
     }
-    let report =
-        Report { stored, written, sample_duration, top: number("top"), status: status.ok() };
+    let report = Report {
+        stored,
+        written,
+        sample_duration,
+        top: number("top"),
+        status: status.ok(),
+    };
     if format == Format::Json {
         print_line(report.to_json());
     } else {
@@ -214,8 +247,8 @@ async fn usage(context: Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads all keys of a range. The reads are serializable and pin no revision, so neither a lost quorum nor a compaction
-/// makes them fail.
+/// Reads all keys of a range. The reads are serializable and pin no revision, so neither a lost
+/// quorum nor a compaction makes them fail.
 async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Result<(), Failure> {
     let spinner = progress::spinner("Reading keys");
     let (mut key, range_end) = range;
@@ -247,7 +280,9 @@ async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Resu
         for pair in &page.kvs {
             usage.add(&decode_pair(pair));
         }
-        let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
+        let Some(last) = page.kvs.last().filter(|_| page.more) else {
+            return Ok(());
+        };
         key = [&decode_pair(last).key[..], b"\0"].concat().into();
         let bytes: usize = page.kvs.iter().map(|pair| pair.0.len()).sum();
         limit = (PAGE_BYTES * page.kvs.len() / bytes.max(1)).clamp(1, PAGE_KEYS_MAX.min(2 * limit));
@@ -257,7 +292,10 @@ async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Resu
 }
 
 fn is_too_large(status: &tonic::Status) -> bool {
-    matches!(status.code(), tonic::Code::OutOfRange | tonic::Code::ResourceExhausted)
+    matches!(
+        status.code(),
+        tonic::Code::OutOfRange | tonic::Code::ResourceExhausted
+    )
 }
 
 /// Counts the puts and deletions in a key range during `duration`.
@@ -268,12 +306,20 @@ async fn sample_writes(
     usage: &mut Usage,
 ) -> Result<(), Failure> {
     let _spinner = progress::spinner("Watching for writes");
-    let request = pb::WatchCreateRequest { key, range_end, fragment: true, ..Default::default() };
+    let request = pb::WatchCreateRequest {
+        key,
+        range_end,
+        fragment: true,
+        ..Default::default()
+    };
     let mut watch = Watch::new(client, request);
     let mut receive = async || -> Result<(), Failure> {
         let response = watch.next().await?.unwrap_or_default();
         if response.canceled {
-            return Err(Failure::error(format!("watch was canceled ({})", response.cancel_reason)));
+            return Err(Failure::error(format!(
+                "watch was canceled ({})",
+                response.cancel_reason
+            )));
         }
         for pair in response.events.iter().filter_map(|event| event.kv.as_ref()) {
             usage.add(&decode_pair(pair));
@@ -309,8 +355,10 @@ struct Row {
 impl Report {
     /// Returns the top groups by size and by write count, sorted by descending size.
     fn rows(&self, grouping: usize) -> Vec<Row> {
-        let (stored, written) =
-            (&self.stored.totals_by_grouping[grouping], &self.written.totals_by_grouping[grouping]);
+        let (stored, written) = (
+            &self.stored.totals_by_grouping[grouping],
+            &self.written.totals_by_grouping[grouping],
+        );
         let names: BTreeSet<_> = (stored.top(self.top, |amount| amount.bytes))
             .chain(written.top(self.top, |amount| amount.count))
             .collect();
@@ -327,7 +375,11 @@ impl Report {
     fn total(&self) -> Row {
         let [stored, written] =
             [&self.stored, &self.written].map(|usage| usage.totals_by_grouping[0].total);
-        Row { name: "(total)".to_owned(), stored, written }
+        Row {
+            name: "(total)".to_owned(),
+            stored,
+            written,
+        }
     }
 
     fn rate(&self, amount: u64) -> Option<f64> {
@@ -356,13 +408,21 @@ impl Report {
         };
         let status = self.status.as_ref();
         let mut json = Object::new()
-            .number("dbSizeInUse", status.map_or(0, |status| status.db_size_in_use))
-            .number("dbSizeQuota", status.map_or(0, |status| status.db_size_quota))
+            .number(
+                "dbSizeInUse",
+                status.map_or(0, |status| status.db_size_in_use),
+            )
+            .number(
+                "dbSizeQuota",
+                status.map_or(0, |status| status.db_size_quota),
+            )
             .boolean("approximate", self.is_approximate())
             .raw("total", &object(&self.total()));
         for (grouping, name) in GROUPINGS.iter().enumerate() {
-            json =
-                json.raw(name, &array(&self.rows(grouping).iter().map(object).collect::<Vec<_>>()));
+            json = json.raw(
+                name,
+                &array(&self.rows(grouping).iter().map(object).collect::<Vec<_>>()),
+            );
         }
         json.end()
     }
@@ -394,7 +454,9 @@ impl Report {
             for [size, keys, writes, written, name] in
                 [header.map(str::to_uppercase)].into_iter().chain(rows)
             {
-                print_line(format!("{size:>8} {keys:>10} {writes:>10} {written:>10}  {name}"));
+                print_line(format!(
+                    "{size:>8} {keys:>10} {writes:>10} {written:>10}  {name}"
+                ));
             }
         }
         if self.is_approximate() {
@@ -404,13 +466,26 @@ impl Report {
         }
     }
 
-    fn cells(&self, Row { name, stored, written }: Row) -> [String; 5] {
+    fn cells(
+        &self,
+        Row {
+            name,
+            stored,
+            written,
+        }: Row,
+    ) -> [String; 5] {
         [
             human_bytes(stored.bytes),
             stored.count.to_string(),
-            self.rate(written.count).map_or("-".to_owned(), |rate| format!("{rate:.1}")),
-            self.rate(written.bytes).map_or("-".to_owned(), |rate| human_bytes(rate as u64)),
-            if name.is_empty() { "(top level)".to_owned() } else { name },
+            self.rate(written.count)
+                .map_or("-".to_owned(), |rate| format!("{rate:.1}")),
+            self.rate(written.bytes)
+                .map_or("-".to_owned(), |rate| human_bytes(rate as u64)),
+            if name.is_empty() {
+                "(top level)".to_owned()
+            } else {
+                name
+            },
         ]
     }
 }
@@ -423,8 +498,18 @@ mod tests {
     fn keys_are_grouped_by_path_segments_after_the_prefix() {
         for (key, prefix, depth, group) in [
             ("/registry/pods/shop/web", "", 2, "/registry/pods/"),
-            ("/registry/pods/shop/web", "/registry/pods", 1, "/registry/pods/shop/"),
-            ("/registry/pods/shop/web", "/registry/", 9, "/registry/pods/shop/"),
+            (
+                "/registry/pods/shop/web",
+                "/registry/pods",
+                1,
+                "/registry/pods/shop/",
+            ),
+            (
+                "/registry/pods/shop/web",
+                "/registry/",
+                9,
+                "/registry/pods/shop/",
+            ),
             ("a/b", "", 2, "a/"),
             ("a/b", "a/", 2, "a/"),
             ("a/b", "", 0, ""),
@@ -443,11 +528,26 @@ mod tests {
         for (key, resource, namespace) in [
             ("/registry/pods/shop/web", "pods", Some("shop")),
             ("/registry/minions/node-1", "nodes", None),
-            ("/registry/services/endpoints/shop/web", "endpoints", Some("shop")),
-            ("/registry/cert-manager.io/orders/shop/a", "orders.cert-manager.io", Some("shop")),
-            ("/kubernetes.io/cilium.io/ciliumnodes/a", "ciliumnodes.cilium.io", None),
+            (
+                "/registry/services/endpoints/shop/web",
+                "endpoints",
+                Some("shop"),
+            ),
+            (
+                "/registry/cert-manager.io/orders/shop/a",
+                "orders.cert-manager.io",
+                Some("shop"),
+            ),
+            (
+                "/kubernetes.io/cilium.io/ciliumnodes/a",
+                "ciliumnodes.cilium.io",
+                None,
+            ),
         ] {
-            assert_eq!(parse_registry_key(key.as_bytes()), Some((resource.to_owned(), namespace)));
+            assert_eq!(
+                parse_registry_key(key.as_bytes()),
+                Some((resource.to_owned(), namespace))
+            );
         }
         assert_eq!(parse_registry_key(b"/registry/health"), None);
         assert_eq!(parse_registry_key(b"/app/pods/shop/web"), None);
@@ -464,7 +564,13 @@ mod tests {
         }
         assert!(totals.has_evicted);
         assert_eq!(totals.total.count, 1 + 6 * GROUPS_MAX as u64);
-        assert_eq!(totals.get(b"large"), CountAndBytes { count: 1, bytes: 1 << 20 });
+        assert_eq!(
+            totals.get(b"large"),
+            CountAndBytes {
+                count: 1,
+                bytes: 1 << 20
+            }
+        );
         assert_eq!(totals.get(b"busy").count, 3 * GROUPS_MAX as u64);
     }
 }

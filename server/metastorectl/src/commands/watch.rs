@@ -29,7 +29,10 @@ const FLAGS: &[FlagSpec] = &[
     boolean_flag("prefix", "Watch all keys with this prefix"),
     number_flag("rev", "Revision to start at. 0 means the next one"),
     boolean_flag("prev-kv", "Also show the value before each change"),
-    boolean_flag("progress-notify", "Request periodic progress notifications from the server"),
+    boolean_flag(
+        "progress-notify",
+        "Request periodic progress notifications from the server",
+    ),
 ];
 
 pub(super) const COMMANDS: &[Command] = &[command(
@@ -111,7 +114,8 @@ const RESPONSE_QUEUE_CAPACITY: usize = 16;
 const REQUEST_QUEUE_CAPACITY: usize = 16;
 
 impl WatchStream {
-    /// Opens the stream. Does not wait for the response: a server may send nothing before the first request.
+    /// Opens the stream. Does not wait for the response: a server may send nothing before the first
+    /// request.
     fn open(client: &Client) -> Self {
         let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let (sender, responses) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
@@ -131,7 +135,10 @@ impl WatchStream {
                 }
             }
         });
-        Self { requests, responses }
+        Self {
+            requests,
+            responses,
+        }
     }
 }
 
@@ -210,16 +217,18 @@ fn parse_input(line: &[u8], environment_range: &[OsString]) -> Result<WatchInput
     let quoted = quote(line);
     match words.first().map(|word| word.as_bytes()) {
         Some(b"progress") => Ok(WatchInput::Progress),
-        Some(b"watch") if words.len() < 2 && environment_range.is_empty() => {
-            Ok(WatchInput::Invalid(format!("{quoted} is missing the key to watch")))
-        }
+        Some(b"watch") if words.len() < 2 && environment_range.is_empty() => Ok(
+            WatchInput::Invalid(format!("{quoted} is missing the key to watch")),
+        ),
         Some(b"watch") => {
             let flags: Vec<_> = FLAGS.iter().collect();
             let arguments = Arguments::parse(&words[1..], &flags)
                 .map_err(|failure| Failure::bad_args(failure.message))?;
             Ok(WatchInput::Watch(parse(&arguments, environment_range)?))
         }
-        _ => Ok(WatchInput::Invalid(format!("{quoted} is neither watch nor progress"))),
+        _ => Ok(WatchInput::Invalid(format!(
+            "{quoted} is neither watch nor progress"
+        ))),
     }
 }
 
@@ -246,8 +255,9 @@ async fn handle_response(
     }
     printer.watch(response)?;
     // The server assigns watch IDs in request order, starting at 0.
-    let exec =
-        usize::try_from(response.watch_id).ok().and_then(|position| exec_by_watch_id.get(position));
+    let exec = usize::try_from(response.watch_id)
+        .ok()
+        .and_then(|position| exec_by_watch_id.get(position));
     if let Some([program, arguments @ ..]) = exec.map(Vec::as_slice) {
         for event in &response.events {
             exec_for_event(program, arguments, response, event).await?;
@@ -294,8 +304,10 @@ mod tests {
     fn parse_line(line: &str, environment_key: &str) -> Result<WatchArguments, Failure> {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
         let arguments = Arguments::parse(&words, &FLAGS.iter().collect::<Vec<_>>())?;
-        let environment_range: Vec<_> =
-            environment_key.split_terminator(' ').map(OsString::from).collect();
+        let environment_range: Vec<_> = environment_key
+            .split_terminator(' ')
+            .map(OsString::from)
+            .collect();
         parse(&arguments, &environment_range)
     }
 

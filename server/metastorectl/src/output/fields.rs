@@ -36,11 +36,19 @@ impl Lines {
     }
 
     fn id(&mut self, printer: &Printer, name: &str, id: u64) {
-        if printer.hex { self.field(name, hex_id(id)) } else { self.field(name, id) }
+        if printer.hex {
+            self.field(name, hex_id(id))
+        } else {
+            self.field(name, id)
+        }
     }
 
     fn lease_id(&mut self, printer: &Printer, name: &str, id: i64) {
-        if printer.hex { self.field(name, format_args!("{id:016x}")) } else { self.field(name, id) }
+        if printer.hex {
+            self.field(name, format_args!("{id:016x}"))
+        } else {
+            self.field(name, id)
+        }
     }
 
     fn header(&mut self, printer: &Printer, header: Option<&pb::ResponseHeader>) {
@@ -143,7 +151,12 @@ pub fn lease(printer: &Printer, header: Option<&pb::ResponseHeader>, id: i64, tt
 
 /// Formats the result of `lease timetolive`.
 pub fn lease_time_to_live(printer: &Printer, response: &pb::LeaseTimeToLiveResponse) -> String {
-    let mut lines = Lines(lease(printer, response.header.as_ref(), response.id, response.ttl));
+    let mut lines = Lines(lease(
+        printer,
+        response.header.as_ref(),
+        response.id,
+        response.ttl,
+    ));
     lines.field("GrantedTTL", response.granted_ttl);
     for key in &response.keys {
         lines.bytes("Key", key);

@@ -1,4 +1,5 @@
-//! JSON output that matches Go's encoding/json: fields in declaration order, zero values omitted, bytes in base64.
+//! JSON output that matches Go's encoding/json: fields in declaration order, zero values omitted,
+//! bytes in base64.
 
 use std::fmt::Write as _;
 
@@ -35,7 +36,11 @@ impl Object {
     /// Adds a number unless it is 0.
     #[must_use]
     pub fn number<N: std::fmt::Display + Default + PartialEq>(self, name: &str, value: N) -> Self {
-        if value == N::default() { self } else { self.raw(name, &value.to_string()) }
+        if value == N::default() {
+            self
+        } else {
+            self.raw(name, &value.to_string())
+        }
     }
 
     /// Adds a boolean unless it is false.
@@ -47,20 +52,32 @@ impl Object {
     /// Adds a string unless it is empty.
     #[must_use]
     pub fn text(self, name: &str, value: &str) -> Self {
-        if value.is_empty() { self } else { self.raw(name, &string(value)) }
+        if value.is_empty() {
+            self
+        } else {
+            self.raw(name, &string(value))
+        }
     }
 
     /// Adds base64-encoded bytes unless they are empty.
     #[must_use]
     pub fn bytes(self, name: &str, value: &[u8]) -> Self {
-        if value.is_empty() { self } else { self.raw(name, &bytes(value)) }
+        if value.is_empty() {
+            self
+        } else {
+            self.raw(name, &bytes(value))
+        }
     }
 
     /// Adds a list unless it is empty.
     #[must_use]
     pub fn list(self, name: &str, items: impl Iterator<Item = String>) -> Self {
         let items: Vec<_> = items.collect();
-        if items.is_empty() { self } else { self.raw(name, &array(&items)) }
+        if items.is_empty() {
+            self
+        } else {
+            self.raw(name, &array(&items))
+        }
     }
 
     /// Adds a list of strings unless it is empty.
@@ -91,7 +108,11 @@ pub fn array(items: &[String]) -> String {
 
 /// Formats a list that is `null` if it is empty, like a nil slice in Go.
 pub fn array_or_null(items: &[String]) -> String {
-    if items.is_empty() { "null".to_owned() } else { array(items) }
+    if items.is_empty() {
+        "null".to_owned()
+    } else {
+        array(items)
+    }
 }
 
 /// Formats a string with Go's escapes, which include HTML's special characters.
@@ -187,7 +208,9 @@ pub fn txn(response: &pb::TxnResponse) -> String {
             Response::ResponseDeleteRange(inner) => ("response_delete_range", delete_range(inner)),
             Response::ResponseTxn(inner) => ("response_txn", txn(inner)),
         });
-        let inner = field.map(|(name, json)| Object::new().raw(name, &json)).unwrap_or_default();
+        let inner = field
+            .map(|(name, json)| Object::new().raw(name, &json))
+            .unwrap_or_default();
         Object::new().raw("Response", &inner.end()).end()
     });
     self::response(response.header.as_ref())
@@ -303,9 +326,14 @@ pub fn hash_kv(response: &pb::HashKvResponse) -> String {
 /// Formats the response to Alarm.
 pub fn alarms(response: &pb::AlarmResponse) -> String {
     let alarms = response.alarms.iter().map(|alarm| {
-        Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end()
+        Object::new()
+            .number("memberID", alarm.member_id)
+            .number("alarm", alarm.alarm)
+            .end()
     });
-    self::response(response.header.as_ref()).list("alarms", alarms).end()
+    self::response(response.header.as_ref())
+        .list("alarms", alarms)
+        .end()
 }
 
 /// Formats the response to RoleGet.
@@ -317,7 +345,9 @@ pub fn role(response: &pb::AuthRoleGetResponse) -> String {
             .bytes("range_end", &permission.range_end)
             .end()
     });
-    self::response(response.header.as_ref()).list("perm", permissions).end()
+    self::response(response.header.as_ref())
+        .list("perm", permissions)
+        .end()
 }
 
 #[cfg(test)]
@@ -329,15 +359,25 @@ mod tests {
         for (value, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v")] {
             assert_eq!(bytes(value.as_bytes()), format!("\"{text}\""));
         }
-        assert_eq!(string("a<b>\"\n\u{1}é"), "\"a\\u003cb\\u003e\\\"\\n\\u0001é\"");
+        assert_eq!(
+            string("a<b>\"\n\u{1}é"),
+            "\"a\\u003cb\\u003e\\\"\\n\\u0001é\""
+        );
     }
 
     #[test]
     fn zero_values_are_omitted() {
         let response = pb::RangeResponse {
-            header: Some(pb::ResponseHeader { cluster_id: 1, revision: 2, ..Default::default() }),
+            header: Some(pb::ResponseHeader {
+                cluster_id: 1,
+                revision: 2,
+                ..Default::default()
+            }),
             ..Default::default()
         };
-        assert_eq!(range(&response), "{\"header\":{\"cluster_id\":1,\"revision\":2}}");
+        assert_eq!(
+            range(&response),
+            "{\"header\":{\"cluster_id\":1,\"revision\":2}}"
+        );
     }
 }

@@ -81,13 +81,20 @@ impl Printer {
                 return Err(failure.with_hint(Some(hint.to_owned())));
             }
         };
-        Ok(Self { format, hex, value_only: false })
+        Ok(Self {
+            format,
+            hex,
+            value_only: false,
+        })
     }
 
     /// Fails because the format does not support this response.
     fn unsupported(&self) -> PrintResult {
         let name = format!("{:?}", self.format).to_lowercase();
-        Err(Failure::new(ExitCode::BadFeature, format!("{name} not supported as output format")))
+        Err(Failure::new(
+            ExitCode::BadFeature,
+            format!("{name} not supported as output format"),
+        ))
     }
 
     /// Prints a message in the selected format.
@@ -111,7 +118,8 @@ impl Printer {
     /// Prints the result of `get`.
     ///
     /// # Errors
-    /// `BadFeature` if the format does not support this response. The same holds for the other methods.
+    /// `BadFeature` if the format does not support this response. The same holds for the other
+    /// methods.
     pub fn range(&self, response: &pb::RangeResponse) -> PrintResult {
         self.print(
             response,
@@ -168,12 +176,18 @@ impl Printer {
         )
     }
 
-    /// Prints the result of `lease grant`. clientv3's lease responses are not protobuf messages, so for this and the
-    /// other lease commands, etcdctl's protobuf format contains only the header.
+    /// Prints the result of `lease grant`. clientv3's lease responses are not protobuf messages, so
+    /// for this and the other lease commands, etcdctl's protobuf format contains only the
+    /// header.
     pub fn lease_grant(&self, response: &pb::LeaseGrantResponse) -> PrintResult {
         self.print(
             &response.header.unwrap_or_default(),
-            || format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl),
+            || {
+                format!(
+                    "lease {:016x} granted with TTL({}s)\n",
+                    response.id, response.ttl
+                )
+            },
             || fields::lease(self, response.header.as_ref(), response.id, response.ttl),
             || {
                 json::flat_response(response.header.as_ref())
@@ -200,7 +214,12 @@ impl Printer {
     pub fn lease_keep_alive(&self, response: &pb::LeaseKeepAliveResponse) -> PrintResult {
         self.print(
             &response.header.unwrap_or_default(),
-            || format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl),
+            || {
+                format!(
+                    "lease {:016x} keepalived with TTL({})\n",
+                    response.id, response.ttl
+                )
+            },
             || fields::lease(self, response.header.as_ref(), response.id, response.ttl),
             || {
                 json::flat_response(response.header.as_ref())
@@ -250,13 +269,24 @@ impl Printer {
                 text
             },
             || fields::leases(self, response),
-            || json::flat_response(response.header.as_ref()).raw("leases", &array(&items)).end(),
+            || {
+                json::flat_response(response.header.as_ref())
+                    .raw("leases", &array(&items))
+                    .end()
+            },
         )
     }
 
     /// Prints the result of `member list`.
     pub fn member_list(&self, response: &pb::MemberListResponse) -> PrintResult {
-        let header = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
+        let header = [
+            "ID",
+            "Status",
+            "Name",
+            "Peer Addrs",
+            "Client Addrs",
+            "Is Learner",
+        ];
         self.print_rows(
             &header,
             response.members.iter().map(simple::member_row),
@@ -295,7 +325,12 @@ impl Printer {
     /// Prints the result of `endpoint health`.
     pub fn endpoint_health(&self, endpoints: &[EndpointHealth]) -> PrintResult {
         if self.format == Format::Simple {
-            for EndpointHealth { endpoint, took, error } in endpoints {
+            for EndpointHealth {
+                endpoint,
+                took,
+                error,
+            } in endpoints
+            {
                 if error.is_empty() {
                     print_line(format!(
                         "{endpoint} is healthy: successfully committed proposal: took = {took}"
@@ -319,9 +354,20 @@ impl Printer {
             .collect();
         self.print_rows(
             &["endpoint", "health", "took", "error"],
-            endpoints.iter().map(|EndpointHealth { endpoint, took, error }| {
-                vec![endpoint.clone(), error.is_empty().to_string(), took.clone(), error.clone()]
-            }),
+            endpoints.iter().map(
+                |EndpointHealth {
+                     endpoint,
+                     took,
+                     error,
+                 }| {
+                    vec![
+                        endpoint.clone(),
+                        error.is_empty().to_string(),
+                        took.clone(),
+                        error.clone(),
+                    ]
+                },
+            ),
             || fields::endpoint_health(endpoints),
             || array(&objects),
             None,
@@ -350,7 +396,9 @@ impl Printer {
         ];
         self.print_rows(
             &header,
-            endpoints.iter().map(|(endpoint, status)| simple::status_row(endpoint, status)),
+            endpoints
+                .iter()
+                .map(|(endpoint, status)| simple::status_row(endpoint, status)),
             || fields::endpoint_status(self, endpoints),
             || json_list("Status", endpoints, json::status),
             None,
@@ -361,9 +409,22 @@ impl Printer {
     pub fn endpoint_hash_kv(&self, endpoints: &[(String, pb::HashKvResponse)]) -> PrintResult {
         self.print_rows(
             &["endpoint", "hash", "hash revision"],
-            endpoints.iter().map(|(endpoint, pb::HashKvResponse { hash, hash_revision, .. })| {
-                vec![endpoint.clone(), hash.to_string(), hash_revision.to_string()]
-            }),
+            endpoints.iter().map(
+                |(
+                    endpoint,
+                    pb::HashKvResponse {
+                        hash,
+                        hash_revision,
+                        ..
+                    },
+                )| {
+                    vec![
+                        endpoint.clone(),
+                        hash.to_string(),
+                        hash_revision.to_string(),
+                    ]
+                },
+            ),
             || fields::endpoint_hash_kv(self, endpoints),
             || json_list("HashKV", endpoints, json::hash_kv),
             None,
@@ -380,7 +441,8 @@ impl Printer {
         )
     }
 
-    /// Prints `summary` in the `simple` format. The other formats print the response header instead.
+    /// Prints `summary` in the `simple` format. The other formats print the response header
+    /// instead.
     pub fn summary(
         &self,
         summary: impl AsRef<[u8]>,
@@ -421,7 +483,8 @@ impl Printer {
         )
     }
 
-    /// Prints the result of `role list` or `user list`. `field_name` is the JSON field: `roles` or `users`.
+    /// Prints the result of `role list` or `user list`. `field_name` is the JSON field: `roles` or
+    /// `users`.
     pub fn names(
         &self,
         field_name: &'static str,
@@ -443,8 +506,14 @@ impl Printer {
 
     /// Prints the result of `user get`.
     pub fn user(&self, name: &str, response: &pb::AuthUserGetResponse) -> PrintResult {
-        let json = json::response(response.header.as_ref()).texts("roles", &response.roles).end();
-        let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
+        let json = json::response(response.header.as_ref())
+            .texts("roles", &response.roles)
+            .end();
+        let roles: String = response
+            .roles
+            .iter()
+            .map(|role| format!(" {role}"))
+            .collect();
         self.summary_or_json(&format!("User: {name}\nRoles:{roles}"), response, json)
     }
 
@@ -466,7 +535,10 @@ fn json_list<T>(name: &str, endpoints: &[(String, T)], json: fn(&T) -> String) -
     let objects: Vec<_> = endpoints
         .iter()
         .map(|(endpoint, response)| {
-            Object::new().raw("Endpoint", &string(endpoint)).raw(name, &json(response)).end()
+            Object::new()
+                .raw("Endpoint", &string(endpoint))
+                .raw(name, &json(response))
+                .end()
         })
         .collect();
     array_or_null(&objects)

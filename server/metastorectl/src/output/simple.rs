@@ -59,7 +59,11 @@ pub fn delete_range(printer: &Printer, response: &pb::DeleteRangeResponse) -> Ve
 /// Formats the result of `txn`.
 pub fn txn(printer: &Printer, response: &pb::TxnResponse) -> Vec<u8> {
     use pb::response_op::Response;
-    let mut text = if response.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
+    let mut text = if response.succeeded {
+        b"SUCCESS\n".to_vec()
+    } else {
+        b"FAILURE\n".to_vec()
+    };
     for op in &response.responses {
         text.push(b'\n');
         text.extend(match &op.response {
@@ -115,7 +119,11 @@ pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse, show_keys: boo
 
 /// One row of `member list`.
 pub fn member_row(member: &pb::Member) -> Vec<String> {
-    let status = if member.name.is_empty() { "unstarted" } else { "started" };
+    let status = if member.name.is_empty() {
+        "unstarted"
+    } else {
+        "started"
+    };
     vec![
         hex_id(member.id),
         status.to_owned(),
@@ -183,7 +191,11 @@ pub fn alarms(response: &pb::AlarmResponse) -> Vec<u8> {
 
 /// Formats one item per line.
 pub fn lines(lines: &[String]) -> Vec<u8> {
-    lines.iter().map(|line| format!("{line}\n")).collect::<String>().into_bytes()
+    lines
+        .iter()
+        .map(|line| format!("{line}\n"))
+        .collect::<String>()
+        .into_bytes()
 }
 
 /// Formats the result of `role get`.

@@ -11,7 +11,11 @@ pub fn print(header: &[&str], rows: impl Iterator<Item = Vec<String>>) {
         .iter()
         .enumerate()
         .map(|(column, title)| {
-            rows.iter().map(|row| width(&row[column])).chain([width(title)]).max().unwrap_or(0)
+            rows.iter()
+                .map(|row| width(&row[column]))
+                .chain([width(title)])
+                .max()
+                .unwrap_or(0)
         })
         .collect();
     let border = |left: char, middle: char, right: char| {
@@ -20,13 +24,19 @@ pub fn print(header: &[&str], rows: impl Iterator<Item = Vec<String>>) {
     };
     let row = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
     let mut text = border('┌', '┬', '┐');
-    let titles = header.iter().zip(&widths).map(|(title, &width)| format!(" {title:^width$} "));
+    let titles = header
+        .iter()
+        .zip(&widths)
+        .map(|(title, &width)| format!(" {title:^width$} "));
     text.push_str(&row(titles.collect()));
     if !rows.is_empty() {
         text.push_str(&border('├', '┼', '┤'));
     }
     for cells in rows {
-        let cells = cells.iter().zip(&widths).map(|(cell, &width)| format!(" {cell:>width$} "));
+        let cells = cells
+            .iter()
+            .zip(&widths)
+            .map(|(cell, &width)| format!(" {cell:>width$} "));
         text.push_str(&row(cells.collect()));
     }
     text.push_str(&border('└', '┴', '┘'));

@@ -64,14 +64,20 @@ impl TemporaryStore {
 
         let engine = copies::open(directory.path())
             .map_err(|error| Failure::error(explain(&error, directory.path(), original)))?;
-        Ok(Self { engine, _directory: directory })
+        Ok(Self {
+            engine,
+            _directory: directory,
+        })
     }
 }
 
 /// An engine's error, with the original path and without the advice for a running member.
 fn explain(error: &EngineError, overlay: &Path, original: Option<&Path>) -> String {
     let text = error.to_string().replace(CORRUPTION_ADVICE, "");
-    text.replace(&*overlay.to_string_lossy(), &original.unwrap_or(overlay).to_string_lossy())
+    text.replace(
+        &*overlay.to_string_lossy(),
+        &original.unwrap_or(overlay).to_string_lossy(),
+    )
 }
 
 /// The number of entries up to a position. This is the index that etcd and the other commands show.
@@ -101,11 +107,18 @@ impl Logs {
                 SalvagedLog::read(&path).map_err(|error| Failure::error(error.full_message()))?;
             found.extend(log.map(|log| (path, log)));
         }
-        Ok(Self { directory: directory.to_owned(), found, _lock: lock })
+        Ok(Self {
+            directory: directory.to_owned(),
+            found,
+            _lock: lock,
+        })
     }
 
     fn live(&self) -> Option<&SalvagedLog> {
-        self.found.iter().find(|(path, _)| *path == self.directory).map(|(_, log)| log)
+        self.found
+            .iter()
+            .find(|(path, _)| *path == self.directory)
+            .map(|(_, log)| log)
     }
 
     fn owners(&self) -> impl Iterator<Item = LogIdentity> {
@@ -115,19 +128,27 @@ impl Logs {
     fn describe(&self, report: &mut Vec<String>) {
         if self.live().is_none() {
             let path = self.directory.display();
-            report.push(format!("  {path}: no Raft log; if the member uses --wal-dir, pass it"));
+            report.push(format!(
+                "  {path}: no Raft log; if the member uses --wal-dir, pass it"
+            ));
         }
 
         for (path, log) in &self.found {
-            let runs = log.entries.chunk_by(|a, b| a.position.index.0 + 1 == b.position.index.0);
+            let runs = log
+                .entries
+                .chunk_by(|a, b| a.position.index.0 + 1 == b.position.index.0);
             let runs = runs.map(|run| {
                 let first = entry_count(Some(run[0].position));
                 format!("{first} to {}", first + run.len() as u64 - 1)
             });
-            let runs = runs.reduce(|all, run| format!("{all}, {run}")).unwrap_or("none".to_owned());
+            let runs = runs
+                .reduce(|all, run| format!("{all}, {run}"))
+                .unwrap_or("none".to_owned());
             let committed = entry_count(log.committed);
-            report
-                .push(format!("  {}: entries {runs}; committed up to {committed}", path.display()));
+            report.push(format!(
+                "  {}: entries {runs}; committed up to {committed}",
+                path.display()
+            ));
 
             report.extend(log.damage.iter().map(|damage| format!("    {damage}")));
             if !log.has_intact_end {
@@ -142,14 +163,17 @@ pub(super) fn all(
     paths: &[PathBuf],
     wal_directories: &[PathBuf],
 ) -> Result<Vec<Directory>, Failure> {
-    let mut separate_logs =
-        wal_directories.iter().map(|path| Logs::read(path)).collect::<Result<Vec<_>, _>>()?;
+    let mut separate_logs = wal_directories
+        .iter()
+        .map(|path| Logs::read(path))
+        .collect::<Result<Vec<_>, _>>()?;
 
     let mut directories: Vec<Directory> = Vec::new();
     for path in paths {
         let directory = Directory::examine(path, &mut separate_logs, paths.len() == 1)?;
-        if let Some(first) =
-            directories.first().filter(|first| first.cluster_id != directory.cluster_id)
+        if let Some(first) = directories
+            .first()
+            .filter(|first| first.cluster_id != directory.cluster_id)
         {
             return Err(Failure::error(format!(
                 "the directories belong to different clusters: {} to {:x}, and {} to {:x}",
@@ -183,8 +207,10 @@ impl Directory {
         }
         let metadata = copy_metadata(&member_directory)?;
         let recorded = identity::read(metadata.path()).ok().flatten();
-        let recorded = recorded
-            .map(|found| LogIdentity { cluster_id: found.cluster_id, member_id: found.member_id });
+        let recorded = recorded.map(|found| LogIdentity {
+            cluster_id: found.cluster_id,
+            member_id: found.member_id,
+        });
 
         let is_own = |logs: &Logs| match (logs.owners().next(), recorded) {
             (Some(owner), Some(recorded)) => owner == recorded,
@@ -204,7 +230,10 @@ impl Directory {
             )));
         };
 
-        let LogIdentity { cluster_id, member_id } = owner;
+        let LogIdentity {
+            cluster_id,
+            member_id,
+        } = owner;
         let mut directory = Self {
             path: path.to_owned(),
             member_id,
@@ -232,10 +261,16 @@ impl Directory {
     /// The last entry of the live store and the live log, if both are intact and leave no gap.
     /// The member discards or rebuilds its other copies, so they do not count.
     fn end_from(&self, live: &Live) -> Option<LogPosition> {
-        let log = self.logs.live().filter(|log| log.has_intact_end && log.damage.is_empty())?;
+        let log = self
+            .logs
+            .live()
+            .filter(|log| log.has_intact_end && log.damage.is_empty())?;
         let applied = match live {
             Live::Copy(path) => {
-                self.copies.iter().find(|copy| copy.path == *path && !copy.is_damaged)?.position
+                self.copies
+                    .iter()
+                    .find(|copy| copy.path == *path && !copy.is_damaged)?
+                    .position
             }
             Live::Empty => None,
             Live::Unknown => return None,
@@ -264,7 +299,9 @@ impl Directory {
     }
 
     fn examine_copies(&mut self, root: &Path, health: Option<&Health>) -> Result<(), Failure> {
-        let corruption = health.and_then(Health::corruption).map(|corruption| corruption.kind);
+        let corruption = health
+            .and_then(Health::corruption)
+            .map(|corruption| corruption.kind);
         let has_diverged = health.is_none() || corruption == Some(CorruptionKind::Hash);
         for path in copies::list(root)? {
             self.examine_copy(path, has_diverged);
@@ -282,9 +319,15 @@ impl Directory {
 
     fn examine_copy(&mut self, path: PathBuf, may_have_diverged: bool) {
         let verified = copies::engine_kind(&path).verify_checksums(&path, &mut |_| {});
-        let unreadable = verified.as_ref().err().map(|error| explain(error, &path, None));
+        let unreadable = verified
+            .as_ref()
+            .err()
+            .map(|error| explain(error, &path, None));
         // Either of two rows that disagree may be the wrong one, so a rebuild does not settle it.
-        let inconsistency = verified.is_ok().then(|| find_inconsistency(&path)).flatten();
+        let inconsistency = verified
+            .is_ok()
+            .then(|| find_inconsistency(&path))
+            .flatten();
         let suspicion = match inconsistency {
             Some(_) => Some("is inconsistent, and may hold wrong data"),
             None if may_have_diverged => {
@@ -301,7 +344,8 @@ impl Directory {
         let position = applied.ok().map(|applied| applied.position);
         let state = position.map_or("unusable".to_owned(), describe);
         self.report.push(format!("  {}: {state}", path.display()));
-        self.report.extend(damage.iter().map(|damage| format!("    {damage}")));
+        self.report
+            .extend(damage.iter().map(|damage| format!("    {damage}")));
 
         let is_damaged = damage.is_some();
         self.copies.extend(position.map(|position| StoreCopy {

@@ -24,7 +24,11 @@ pub(super) struct History<'a> {
 impl<'a> History<'a> {
     /// Fails if the directories contradict each other.
     pub fn new(directories: &'a [Directory]) -> Result<Self, Failure> {
-        let logs = || directories.iter().flat_map(|directory| &directory.logs.found);
+        let logs = || {
+            directories
+                .iter()
+                .flat_map(|directory| &directory.logs.found)
+        };
         let mut entries = BTreeMap::new();
         for entry in logs().flat_map(|(_, log)| &log.entries) {
             let known = entries.entry(entry.position).or_insert(entry);
@@ -44,9 +48,18 @@ impl<'a> History<'a> {
         commits.sort();
 
         let committed = commits.last().map(|(position, _)| *position);
-        let acknowledged = directories.iter().filter_map(|directory| directory.acknowledged);
-        let newest = acknowledged.chain(committed).chain(entries.keys().next_back().copied()).max();
-        let history = Self { entries, committed, newest };
+        let acknowledged = directories
+            .iter()
+            .filter_map(|directory| directory.acknowledged);
+        let newest = acknowledged
+            .chain(committed)
+            .chain(entries.keys().next_back().copied())
+            .max();
+        let history = Self {
+            entries,
+            committed,
+            newest,
+        };
         for ((earlier, first), (later, second)) in commits.iter().zip(commits.iter().skip(1)) {
             if !history.may_precede(*earlier, *later) {
                 return Err(diverged(first, second, *earlier));
@@ -81,7 +94,9 @@ impl<'a> History<'a> {
     /// The entries that lead from `start` to [`Self::end_from`], in order.
     pub fn entries_from(&self, start: Option<LogPosition>) -> Vec<&'a SalvagedEntry> {
         let entry = |position: Option<LogPosition>| {
-            self.entries.get(&position.filter(|_| position > start)?).copied()
+            self.entries
+                .get(&position.filter(|_| position > start)?)
+                .copied()
         };
         let mut entries: Vec<_> =
             std::iter::successors(entry(self.end_from(start)), |later| entry(later.previous))
@@ -93,7 +108,10 @@ impl<'a> History<'a> {
     /// The number of indexes after `position` for which an entry is readable.
     pub fn count_after(&self, position: Option<LogPosition>) -> usize {
         let indexes = self.entries.keys().map(|later| later.index.0);
-        indexes.filter(|index| *index >= entry_count(position)).collect::<BTreeSet<_>>().len()
+        indexes
+            .filter(|index| *index >= entry_count(position))
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 }
 

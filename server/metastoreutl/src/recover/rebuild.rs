@@ -45,7 +45,9 @@ pub(super) fn run(source: &SharedEngine, target: &SharedEngine) -> Result<Losses
     let gaps = scan_history(&**source, last, |_, _, _| Ok(()))?;
     if !gaps.is_empty() {
         revisions.compact_revision = last;
-        let ranges = gaps.iter().map(|gap| format!("{} to {}", gap.start(), gap.end()));
+        let ranges = gaps
+            .iter()
+            .map(|gap| format!("{} to {}", gap.start(), gap.end()));
         losses.other.push(format!(
             "the history before revision {last}, because revisions {} are damaged",
             ranges.collect::<Vec<_>>().join(", ")
@@ -62,7 +64,9 @@ pub(super) fn run(source: &SharedEngine, target: &SharedEngine) -> Result<Losses
         copy_current_values(&**source, last, &gaps, &mut importer, &mut losses)?
     };
     if gaps_again != gaps {
-        return Err(Failure::error("its read errors vary; copy the files to another disk first"));
+        return Err(Failure::error(
+            "its read errors vary; copy the files to another disk first",
+        ));
     }
 
     importer.finish(revisions)?;
@@ -74,14 +78,22 @@ fn copy_tables(
     importer: &mut Importer,
     losses: &mut Losses,
 ) -> Result<(), Failure> {
-    if source.with_view(&mut |view| scan_leases(view, &mut |lease| importer.lease(lease))).is_err()
+    if source
+        .with_view(&mut |view| scan_leases(view, &mut |lease| importer.lease(lease)))
+        .is_err()
     {
-        losses.other.push("leases; their keys will not expire".to_owned());
+        losses
+            .other
+            .push("leases; their keys will not expire".to_owned());
     }
 
     let mut copy = |table, prefix: &[u8]| {
         source.scan_rows(table, prefix, &mut |key, value| {
-            importer.row(table, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            importer.row(
+                table,
+                Bytes::copy_from_slice(key),
+                Bytes::copy_from_slice(value),
+            );
             ControlFlow::Continue(())
         })
     };
@@ -91,7 +103,10 @@ fn copy_tables(
             Table::Auth,
             "users and roles; AUTHENTICATION MAY BE OFF, so restore with --root-password-file",
         ),
-        (Table::Members, "the member list, which a restore replaces anyway"),
+        (
+            Table::Members,
+            "the member list, which a restore replaces anyway",
+        ),
         (Table::Alarms, "alarms"),
     ] {
         if copy(table, b"").is_err() {
@@ -149,7 +164,11 @@ fn first_after(mut bad: i64, is_good: impl Fn(i64) -> bool) -> i64 {
     let mut good = bad.saturating_add(step);
     while good - bad > 1 {
         let middle = bad.midpoint(good);
-        if is_good(middle) { good = middle } else { bad = middle }
+        if is_good(middle) {
+            good = middle
+        } else {
+            bad = middle
+        }
     }
     good
 }
@@ -167,7 +186,10 @@ fn copy_current_values(
 
     let gaps = scan_history(source, last, |revision, is_tombstone, pair| {
         rescued.remove(&revision);
-        while let Some(earlier) = rescued.first_entry().filter(|first| *first.key() < revision) {
+        while let Some(earlier) = rescued
+            .first_entry()
+            .filter(|first| *first.key() < revision)
+        {
             let (earlier, pair) = earlier.remove_entry();
             importer.record(earlier, false, pair.0)?;
         }
@@ -206,8 +228,11 @@ fn rescue_values(
     let mut rescued = BTreeMap::new();
     let mut scan = |direction| -> Result<(), Vec<u8>> {
         let mut reached = Vec::new();
-        let scanned: Result<(), EngineError> =
-            source.scan_latest(&KeyRange::all(), direction, RowParts::All, &mut |key, row| {
+        let scanned: Result<(), EngineError> = source.scan_latest(
+            &KeyRange::all(),
+            direction,
+            RowParts::All,
+            &mut |key, row| {
                 key.clone_into(&mut reached);
                 if !row.tombstone && gaps.iter().any(|gap| gap.contains(&row.revision.main)) {
                     let record = || Some(source.get_revision(row.revision).ok()??.1.key_value);
@@ -217,7 +242,8 @@ fn rescue_values(
                     }
                 }
                 ControlFlow::Continue(())
-            });
+            },
+        );
         scanned.map_err(|_| reached)
     };
 
@@ -225,7 +251,11 @@ fn rescue_values(
         && let Err(before) = scan(Direction::Backward)
     {
         let name = |key: &[u8], edge: &str| {
-            if key.is_empty() { edge.to_owned() } else { key.escape_ascii().to_string() }
+            if key.is_empty() {
+                edge.to_owned()
+            } else {
+                key.escape_ascii().to_string()
+            }
         };
         losses.other.push(format!(
             "any keys between {} and {} that were written in the damaged revisions",

@@ -48,7 +48,9 @@ pub(super) struct Recovered {
 }
 
 pub(super) fn source_name(copy: Option<&StoreCopy>) -> String {
-    copy.map_or("an empty store".to_owned(), |copy| copy.path.display().to_string())
+    copy.map_or("an empty store".to_owned(), |copy| {
+        copy.path.display().to_string()
+    })
 }
 
 /// Applies the history to `copy`, or to an empty store.
@@ -83,7 +85,10 @@ pub(super) fn run(copy: Option<&StoreCopy>, history: &History<'_>) -> Result<Rec
         end: machine.applied().position,
         revision: machine.keyspace().reader().revision(),
         replayed: entries.len(),
-        uncommitted: entries.iter().filter(|entry| Some(entry.position) > committed).count(),
+        uncommitted: entries
+            .iter()
+            .filter(|entry| Some(entry.position) > committed)
+            .count(),
         voter_sets,
         damage: describe_losses(losses, &store.engine, entries.len())?,
         store,
@@ -103,11 +108,21 @@ fn open_state_machine(engine: &SharedEngine, scratch: &TempDir) -> Result<StateM
         lease_checkpoints: false,
         bcrypt_cost: 10,
     };
-    let state =
-        State::open(engine.clone(), TokenProvider::None, None, PendingRequests::new(1), options)?;
+    let state = State::open(
+        engine.clone(),
+        TokenProvider::None,
+        None,
+        PendingRequests::new(1),
+        options,
+    )?;
 
     let no_snapshots = EngineDirectory::new(EngineKind::RocksDb, scratch.path())?;
-    Ok(StateMachine::open(MemberId(0), no_snapshots, Arc::new(state), PendingRequests::new(1))?)
+    Ok(StateMachine::open(
+        MemberId(0),
+        no_snapshots,
+        Arc::new(state),
+        PendingRequests::new(1),
+    )?)
 }
 
 /// Applies a batch, and returns its membership changes.
@@ -118,21 +133,37 @@ fn apply(
     let (mut entries, mut memberships) = (Vec::new(), Vec::new());
     for entry in batch {
         let position = entry.position;
-        let encoded = entry.read().map_err(|error| Failure::error(error.full_message()))?;
-        let peer::EntryPayload { command, membership } = peer::EntryPayload::decode(encoded)?;
+        let encoded = entry
+            .read()
+            .map_err(|error| Failure::error(error.full_message()))?;
+        let peer::EntryPayload {
+            command,
+            membership,
+        } = peer::EntryPayload::decode(encoded)?;
 
         let payload = if membership.is_some() {
-            let position =
-                Some(peer::LogPosition { term: position.term.0, index: position.index.0 });
-            memberships.push(peer::StoredMembership { position, membership });
+            let position = Some(peer::LogPosition {
+                term: position.term.0,
+                index: position.index.0,
+            });
+            memberships.push(peer::StoredMembership {
+                position,
+                membership,
+            });
             EntryPayload::Membership(command.unwrap_or_default())
         } else {
             command.map_or(EntryPayload::Blank, EntryPayload::Command)
         };
-        entries.push(CommittedEntry { position, payload, responder: None });
+        entries.push(CommittedEntry {
+            position,
+            payload,
+            responder: None,
+        });
     }
 
-    let encoded = memberships.iter().map(|stored| Bytes::from(stored.encode_to_vec()));
+    let encoded = memberships
+        .iter()
+        .map(|stored| Bytes::from(stored.encode_to_vec()));
     machine.apply(entries, encoded.collect())?;
     Ok(memberships)
 }
@@ -150,7 +181,11 @@ fn describe_losses(
     for key in keys {
         // A later entry may have written the key again.
         let is_rewritten = engine.get_latest(&key, RowParts::Metadata)?.is_some();
-        let part = if is_rewritten { "an overwritten value of the key" } else { "the key" };
+        let part = if is_rewritten {
+            "an overwritten value of the key"
+        } else {
+            "the key"
+        };
         other.push(format!("{part} {}", key.escape_ascii()));
     }
 

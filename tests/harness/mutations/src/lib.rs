@@ -1,9 +1,10 @@
 //! Shared support for randomized tests: [`seeds()`] and [`for_each_mutation`].
 //!
-//! Mutated inputs are almost valid. They exercise every parser of client, user or disk data. No parser may panic,
-//! hang or violate its invariants. Coverage-guided fuzzing (`make fuzz`) needs an instrumented rebuild of the server,
-//! whereas mutations take a second and find shallow bugs in every test run. To search longer, run
-//! `METASTORE_TEST_EFFORT=300 cargo test --workspace --lib --test api mutated`.
+//! Mutated inputs are almost valid. They exercise every parser of client, user or disk data. No
+//! parser may panic, hang or violate its invariants. Coverage-guided fuzzing (`make fuzz`) needs an
+//! instrumented rebuild of the server, whereas mutations take a second and find shallow bugs in
+//! every test run. To search longer, run `METASTORE_TEST_EFFORT=300 cargo test --workspace --lib
+//! --test api mutated`.
 
 mod seeds;
 
@@ -30,7 +31,8 @@ impl Drop for PrintOnPanic<'_> {
     }
 }
 
-/// Calls `check` with mutations of the valid inputs in `corpus`. `words` is a dictionary of tokens to insert.
+/// Calls `check` with mutations of the valid inputs in `corpus`. `words` is a dictionary of tokens
+/// to insert.
 pub fn for_each_mutation(corpus: &[&[u8]], words: &[&[u8]], mut check: impl FnMut(&[u8])) {
     for input in corpus {
         check(input);
@@ -43,7 +45,9 @@ pub fn for_each_mutation(corpus: &[&[u8]], words: &[&[u8]], mut check: impl FnMu
 }
 
 fn mutate(random: &mut StdRng, corpus: &[&[u8]], words: &[&[u8]]) -> Vec<u8> {
-    let mut input = corpus.choose(random).map_or(Vec::new(), |valid| valid.to_vec());
+    let mut input = corpus
+        .choose(random)
+        .map_or(Vec::new(), |valid| valid.to_vec());
     for _ in 0..random.random_range(1..=MUTATIONS_MAX) {
         mutate_once(random, &mut input, corpus, words);
         input.truncate(INPUT_BYTES_MAX);

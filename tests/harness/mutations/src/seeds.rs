@@ -1,7 +1,7 @@
 //! Seeds for all randomized tests.
 //!
-//! Seeds are fixed, so two runs of the same code test the same cases. `SEED=N` selects different ones, and a failing
-//! test prints the `SEED=N` that reproduces it.
+//! Seeds are fixed, so two runs of the same code test the same cases. `SEED=N` selects different
+//! ones, and a failing test prints the `SEED=N` that reproduces it.
 
 use proptest::test_runner::{Config, RngSeed};
 use rand::rngs::StdRng;
@@ -10,8 +10,13 @@ use rand::{Rng, SeedableRng};
 const DEFAULT_SEED: u64 = 1;
 
 fn env_u64(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not an integer")))
+    let text = std::env::var(variable)
+        .ok()
+        .filter(|text| !text.is_empty())?;
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{variable}={text} is not an integer")),
+    )
 }
 
 fn first_seed() -> u64 {
@@ -25,11 +30,15 @@ fn first_seed() -> u64 {
 /// If the variable is not a positive integer.
 pub fn iteration_multiplier() -> u64 {
     let iteration_multiplier = env_u64("METASTORE_TEST_EFFORT").unwrap_or(1);
-    assert!(iteration_multiplier > 0, "METASTORE_TEST_EFFORT must be above 0");
+    assert!(
+        iteration_multiplier > 0,
+        "METASTORE_TEST_EFFORT must be above 0"
+    );
     iteration_multiplier
 }
 
-/// Returns and prints the seed for a test with a single random case. The output is shown if the test fails.
+/// Returns and prints the seed for a test with a single random case. The output is shown if the
+/// test fails.
 ///
 /// # Panics
 ///
@@ -40,8 +49,8 @@ pub fn seed() -> u64 {
     seed
 }
 
-/// Returns `count` seeds, scaled by [`iteration_multiplier`], for a `for` loop. If the loop body panics,
-/// the current seed is printed.
+/// Returns `count` seeds, scaled by [`iteration_multiplier`], for a `for` loop. If the loop body
+/// panics, the current seed is printed.
 ///
 /// ```no_run
 /// for seed in metastore_mutations::seeds(100) { println!("running the case for {seed}"); }
@@ -50,12 +59,14 @@ pub fn seeds(count: u64) -> Seeds {
     Seeds::new(first_seed(), count * iteration_multiplier())
 }
 
-/// Returns the configuration of a `proptest!` with this many cases, scaled by [`iteration_multiplier`].
+/// Returns the configuration of a `proptest!` with this many cases, scaled by
+/// [`iteration_multiplier`].
 pub fn proptest_config(cases: u32) -> Config {
     Config {
         cases: cases.saturating_mul(u32::try_from(iteration_multiplier()).unwrap_or(u32::MAX)),
         rng_seed: RngSeed::Fixed(seed()),
-        // The seed replays a failure. A persistence file would make the next run differ from this one.
+        // The seed replays a failure. A persistence file would make the next run differ from this
+        // one.
         failure_persistence: None,
         ..Config::default()
     }
@@ -72,7 +83,12 @@ pub struct Seeds {
 
 impl Seeds {
     fn new(first: u64, count: u64) -> Self {
-        Self { next: first, remaining: count, regressions: [].iter(), current: None }
+        Self {
+            next: first,
+            remaining: count,
+            regressions: [].iter(),
+            current: None,
+        }
     }
 
     /// Appends seeds that failed in the past.
@@ -90,7 +106,8 @@ impl Iterator for Seeds {
             self.regressions.next().copied()
         } else {
             self.remaining -= 1;
-            // The next seed is random. With `next + 1`, runs with adjacent `SEED` values would share most cases.
+            // The next seed is random. With `next + 1`, runs with adjacent `SEED` values would
+            // share most cases.
             let next_seed = StdRng::seed_from_u64(self.next).random();
             Some(std::mem::replace(&mut self.next, next_seed))
         };
@@ -112,10 +129,19 @@ mod tests {
 
     #[test]
     fn sequences_are_deterministic_and_disjoint_except_for_regressions() {
-        let run = |first| Seeds::new(first, 100).with_regressions(&[57]).collect::<Vec<_>>();
+        let run = |first| {
+            Seeds::new(first, 100)
+                .with_regressions(&[57])
+                .collect::<Vec<_>>()
+        };
         let (one, two) = (run(1), run(2));
         assert_eq!(one, run(1));
         assert_eq!((one[0], two[0], one.len()), (1, 2, 101));
-        assert_eq!(one.iter().filter(|seed| two.contains(seed)).collect::<Vec<_>>(), [&57]);
+        assert_eq!(
+            one.iter()
+                .filter(|seed| two.contains(seed))
+                .collect::<Vec<_>>(),
+            [&57]
+        );
     }
 }

@@ -4,9 +4,10 @@
 //! check-history HISTORY [PHASES]
 //! ```
 //!
-//! Fails on a lost acknowledged write, a duplicated write, a stale read, or an extra or missing event. PHASES is a
-//! file of `BEGIN END NAME` lines, with Unix times in nanoseconds. For each phase name, the checker prints the longest
-//! gap between acknowledgements, both across all clients and for the worst-affected client.
+//! Fails on a lost acknowledged write, a duplicated write, a stale read, or an extra or missing
+//! event. PHASES is a file of `BEGIN END NAME` lines, with Unix times in nanoseconds. For each
+//! phase name, the checker prints the longest gap between acknowledgements, both across all clients
+//! and for the worst-affected client.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -41,7 +42,11 @@ fn main() -> ExitCode {
 fn check(path: &str, phases: Option<&String>) -> Result<(), String> {
     let history = read_history(&read_file(path)?)?;
     let writes = history.operations.iter().filter(|o| is_write(o)).count();
-    let indeterminate = history.operations.iter().filter(|o| !has_response(o)).count();
+    let indeterminate = history
+        .operations
+        .iter()
+        .filter(|o| !has_response(o))
+        .count();
     if let Some(phases) = phases {
         print_phases(&history, &read_phases(&read_file(phases)?)?);
     }
@@ -95,7 +100,9 @@ fn unsigned_field(value: &Value, key: &str) -> u64 {
 
 fn text_field(value: &Value, key: &str) -> Result<String, String> {
     let field = value[key].as_str();
-    field.map(ToOwned::to_owned).ok_or_else(|| format!("no {key} in {value}"))
+    field
+        .map(ToOwned::to_owned)
+        .ok_or_else(|| format!("no {key} in {value}"))
 }
 
 /// Returns `None` for a read that got no response, since it constrains nothing.
@@ -117,8 +124,11 @@ fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
         Some("delete") => Action::Delete { response },
         Some("get") if !has_result => return Ok(None),
         Some("get") => Action::Get {
-            observed: Some((unsigned_field(value, "seen"), signed_field(value, "seenRevision")))
-                .filter(|(_, revision)| *revision != 0),
+            observed: Some((
+                unsigned_field(value, "seen"),
+                signed_field(value, "seenRevision"),
+            ))
+            .filter(|(_, revision)| *revision != 0),
             revision,
         },
         other => return Err(format!("unknown action {other:?}")),
@@ -172,7 +182,9 @@ fn read_phases(text: &str) -> Result<Vec<Phase>, String> {
             name: parts.next()?.to_owned(),
         })
     };
-    text.lines().map(|line| read(line).ok_or_else(|| format!("invalid phase: {line}"))).collect()
+    text.lines()
+        .map(|line| read(line).ok_or_else(|| format!("invalid phase: {line}")))
+        .collect()
 }
 
 fn print_phases(history: &History, phases: &[Phase]) {
@@ -188,8 +200,10 @@ fn print_phases(history: &History, phases: &[Phase]) {
         let runs: Vec<_> = phases.iter().filter(has_same_name).collect();
         let writes = |o: &&RecordedOp| is_write(o) && has_response(o);
         let reads = |o: &&RecordedOp| !is_write(o);
-        let ends_in_phase =
-            |o: &&RecordedOp| runs.iter().any(|span| (span.begin..span.end).contains(&o.end));
+        let ends_in_phase = |o: &&RecordedOp| {
+            runs.iter()
+                .any(|span| (span.begin..span.end).contains(&o.end))
+        };
         let operations = || history.operations.iter();
         let count = operations().filter(writes).filter(ends_in_phase).count();
         let (write_gap, client_write_gap) = longest_gaps(|| operations().filter(writes), &runs);
@@ -219,18 +233,25 @@ fn seconds(nanoseconds: i64) -> f64 {
     nanoseconds as f64 / 1e9
 }
 
-/// Returns the longest gap between responses within a phase, in seconds: across all clients, and for the
-/// worst-affected client. Gaps are clipped to the phase.
+/// Returns the longest gap between responses within a phase, in seconds: across all clients, and
+/// for the worst-affected client. Gaps are clipped to the phase.
 fn gaps<'a>(operations: impl Iterator<Item = &'a RecordedOp>, phase: &Phase) -> (f64, f64) {
     let mut response_times: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
     for operation in operations {
-        response_times.entry(operation.client).or_default().push(operation.end);
+        response_times
+            .entry(operation.client)
+            .or_default()
+            .push(operation.end);
     }
     let longest = |mut response_times: Vec<i64>| {
         response_times.retain(|end| (phase.begin..phase.end).contains(end));
         response_times.extend([phase.begin, phase.end]);
         response_times.sort_unstable();
-        response_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
+        response_times
+            .windows(2)
+            .map(|pair| pair[1] - pair[0])
+            .max()
+            .unwrap_or(0)
     };
     let overall_gap = longest(response_times.values().flatten().copied().collect());
     let worst = response_times
@@ -268,7 +289,10 @@ mod tests {
             .filter(|line| !line.contains("\"created\""))
             .map(|line| format!("{line}\n"))
             .collect();
-        let violation = read_history(&without_event).unwrap().check_operations().unwrap_err();
+        let violation = read_history(&without_event)
+            .unwrap()
+            .check_operations()
+            .unwrap_err();
         assert!(violation.contains("contradicts the events"), "{violation}");
         let truncated = HISTORY.replace("{\"type\":\"end\"}", "");
         assert!(read_history(&truncated).unwrap_err().contains("no end"));
@@ -278,8 +302,12 @@ mod tests {
     fn gaps_are_measured_within_their_phase() {
         let history = read_history(HISTORY).unwrap();
         let phases = read_phases("1000000000 9000000000 all of it").unwrap();
-        let writes = history.operations.iter().filter(|o| is_write(o) && has_response(o));
-        // Client 0 got its only response at 2 s. The final writer does not count as a worst-affected client.
+        let writes = history
+            .operations
+            .iter()
+            .filter(|o| is_write(o) && has_response(o));
+        // Client 0 got its only response at 2 s. The final writer does not count as a
+        // worst-affected client.
         assert_eq!(gaps(writes, &phases[0]), (6.0, 7.0));
         assert!(read_phases("1 x y").is_err());
     }

@@ -1,7 +1,8 @@
 //! Checks a list-append history for strict serializability.
 //!
-//! Jepsen's Elle checker searches a dependency graph for cycles. Here the revisions already give a total order. If each
-//! read returns exactly the appends before it in that order, and the order agrees with real time, there is no cycle.
+//! Jepsen's Elle checker searches a dependency graph for cycles. Here the revisions already give a
+//! total order. If each read returns exactly the appends before it in that order, and the order
+//! agrees with real time, there is no cycle.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -13,7 +14,8 @@ pub type Lists = BTreeMap<u64, Vec<(i64, u64)>>;
 pub enum Operation {
     /// The list ID and the element to append, which is unique in the history.
     Append(u64, u64),
-    /// The list ID and the elements read. The elements are only set if the transaction was acknowledged.
+    /// The list ID and the elements read. The elements are only set if the transaction was
+    /// acknowledged.
     Read(u64, Vec<u64>),
 }
 
@@ -47,10 +49,12 @@ pub struct Transaction {
 
 impl Transaction {
     fn appends(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.operations.iter().filter_map(|operation| match operation {
-            Operation::Append(list, element) => Some((*list, *element)),
-            Operation::Read(..) => None,
-        })
+        self.operations
+            .iter()
+            .filter_map(|operation| match operation {
+                Operation::Append(list, element) => Some((*list, *element)),
+                Operation::Read(..) => None,
+            })
     }
 
     pub fn has_writes(&self) -> bool {
@@ -111,16 +115,24 @@ impl History {
                 if revisions.insert((list, element), revision).is_some() {
                     let is_writer = |txn: &&Transaction| txn.appends().any(|(_, e)| e == element);
                     let writer = self.transactions.iter().find(is_writer);
-                    return Err((Anomaly::Duplicate, format!("element {element} of {writer:?}")));
+                    return Err((
+                        Anomaly::Duplicate,
+                        format!("element {element} of {writer:?}"),
+                    ));
                 }
             }
         }
         let mut committed = Vec::new();
         for transaction in &self.transactions {
-            let applied_at: Vec<_> =
-                transaction.appends().map(|key| revisions.remove(&key)).collect();
+            let applied_at: Vec<_> = transaction
+                .appends()
+                .map(|key| revisions.remove(&key))
+                .collect();
             let fail = |anomaly| {
-                Err((anomaly, format!("{transaction:?} was applied at revisions {applied_at:?}")))
+                Err((
+                    anomaly,
+                    format!("{transaction:?} was applied at revisions {applied_at:?}"),
+                ))
             };
             let revision = match (&transaction.outcome, applied_at.iter().flatten().next()) {
                 (Outcome::Failed(reason), Some(_)) => {
@@ -134,7 +146,10 @@ impl History {
                 }
                 (Outcome::Failed(_) | Outcome::Indeterminate, None) => continue,
             };
-            if applied_at.iter().any(|applied_at| *applied_at != Some(revision)) {
+            if applied_at
+                .iter()
+                .any(|applied_at| *applied_at != Some(revision))
+            {
                 return fail(Anomaly::NotAtomic);
             }
             committed.push((revision, transaction));
@@ -153,7 +168,10 @@ impl History {
         let is_acknowledged = matches!(transaction.outcome, Outcome::Acknowledged(_));
         let mut own_appends = HashSet::new();
         for operation in &transaction.operations {
-            let list = self.lists.get(&operation.list()).map_or(&[][..], Vec::as_slice);
+            let list = self
+                .lists
+                .get(&operation.list())
+                .map_or(&[][..], Vec::as_slice);
             let fail = |anomaly| Err((anomaly, format!("{transaction:?}, final list {list:?}")));
             if let Some(guard) = transaction.guard
                 && list
@@ -165,7 +183,12 @@ impl History {
             match operation {
                 Operation::Append(_, element) => drop(own_appends.insert(element)),
                 Operation::Read(_, read) if is_acknowledged => {
-                    if !list.iter().map(|(_, element)| element).take(read.len()).eq(read) {
+                    if !list
+                        .iter()
+                        .map(|(_, element)| element)
+                        .take(read.len())
+                        .eq(read)
+                    {
                         return fail(Anomaly::IncompatibleOrder);
                     }
                     let visible = list.iter().filter(|(write_rev, element)| {
@@ -184,7 +207,9 @@ impl History {
 
 /// Checks that each write has a unique revision, and that the order respects real time.
 fn check_order(ordered: &[Committed<'_>]) -> CheckResult {
-    let Some(mut last_started) = ordered.first() else { return Ok(()) };
+    let Some(mut last_started) = ordered.first() else {
+        return Ok(());
+    };
     for (previous, next) in ordered.iter().zip(&ordered[1..]) {
         if next.1.has_writes() && next.0 == previous.0 {
             return Err((Anomaly::NotAtomic, format!("{previous:?} and {next:?}")));
@@ -211,23 +236,40 @@ mod tests {
     /// Returns a correct history whose transactions run one after the other.
     fn valid_history() -> History {
         let transactions = [
-            (vec![Append(0, 1), Read(0, vec![1]), Append(0, 2)], Acknowledged(2)),
-            (vec![Append(0, 3), Read(0, vec![]), Append(1, 4)], Indeterminate),
+            (
+                vec![Append(0, 1), Read(0, vec![1]), Append(0, 2)],
+                Acknowledged(2),
+            ),
+            (
+                vec![Append(0, 3), Read(0, vec![]), Append(1, 4)],
+                Indeterminate,
+            ),
             (vec![Append(1, 5)], Failed(String::new())),
             (vec![Append(1, 6)], Indeterminate),
             (vec![Read(0, vec![1, 2, 3]), Append(1, 7)], Acknowledged(4)),
             (vec![Read(1, vec![4, 7]), Read(2, vec![])], Acknowledged(4)),
         ];
-        let transactions = (0..).zip(transactions).map(|(step, (operations, outcome))| {
-            let start = Duration::from_secs(2 * step);
-            let end = match outcome {
-                Indeterminate => Duration::MAX,
-                _ => start + Duration::from_secs(1),
-            };
-            Transaction { operations, guard: (step == 4).then_some(3), start, end, outcome }
-        });
+        let transactions = (0..)
+            .zip(transactions)
+            .map(|(step, (operations, outcome))| {
+                let start = Duration::from_secs(2 * step);
+                let end = match outcome {
+                    Indeterminate => Duration::MAX,
+                    _ => start + Duration::from_secs(1),
+                };
+                Transaction {
+                    operations,
+                    guard: (step == 4).then_some(3),
+                    start,
+                    end,
+                    outcome,
+                }
+            });
         let lists = [(0, vec![(2, 1), (2, 2), (3, 3)]), (1, vec![(3, 4), (4, 7)])];
-        History { transactions: transactions.collect(), lists: lists.into() }
+        History {
+            transactions: transactions.collect(),
+            lists: lists.into(),
+        }
     }
 
     fn anomaly_after(change: impl FnOnce(&mut History)) -> Option<Anomaly> {
@@ -256,15 +298,24 @@ mod tests {
 
     #[test]
     fn rejects_wrong_final_lists() {
-        assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 7)]), Some(Anomaly::Duplicate));
+        assert_eq!(
+            anomaly_with_final_list(&[(3, 4), (4, 7), (5, 7)]),
+            Some(Anomaly::Duplicate)
+        );
         assert_eq!(
             anomaly_with_final_list(&[(3, 4), (4, 7), (5, 8)]),
             Some(Anomaly::PhantomElement)
         );
-        assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 5)]), Some(Anomaly::AbortedRead));
+        assert_eq!(
+            anomaly_with_final_list(&[(3, 4), (4, 7), (5, 5)]),
+            Some(Anomaly::AbortedRead)
+        );
         assert_eq!(anomaly_with_final_list(&[(3, 4)]), Some(Anomaly::Lost));
         assert_eq!(anomaly_with_final_list(&[(4, 7)]), Some(Anomaly::NotAtomic));
-        assert_eq!(anomaly_with_final_list(&[(3, 4), (5, 7)]), Some(Anomaly::NotAtomic));
+        assert_eq!(
+            anomaly_with_final_list(&[(3, 4), (5, 7)]),
+            Some(Anomaly::NotAtomic)
+        );
     }
 
     #[test]
@@ -285,8 +336,14 @@ mod tests {
                 "{read:?}"
             );
         }
-        assert_eq!(anomaly_with_last_read(&[4], 4), Some(Anomaly::WrongSnapshot));
-        assert_eq!(anomaly_with_last_read(&[4, 7], 3), Some(Anomaly::WrongSnapshot));
+        assert_eq!(
+            anomaly_with_last_read(&[4], 4),
+            Some(Anomaly::WrongSnapshot)
+        );
+        assert_eq!(
+            anomaly_with_last_read(&[4, 7], 3),
+            Some(Anomaly::WrongSnapshot)
+        );
         let misses_own_append =
             anomaly_after(|history| history.transactions[0].operations[1] = Read(0, vec![]));
         assert_eq!(misses_own_append, Some(Anomaly::WrongSnapshot));

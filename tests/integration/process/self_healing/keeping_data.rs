@@ -60,7 +60,11 @@ async fn cold_cluster(flags: &[&str]) -> (Cluster, [usize; 3]) {
 
 async fn fail_one_read(member: &Member) {
     let _errors = ReadErrors::inject(&[member]).await;
-    let failure = member.client().get_serializable(COLD_KEY).await.unwrap_err();
+    let failure = member
+        .client()
+        .get_serializable(COLD_KEY)
+        .await
+        .unwrap_err();
     assert_eq!(failure.code(), Code::Unavailable, "{failure}");
 }
 
@@ -90,7 +94,11 @@ fn assert_nothing_is_quarantined(member: &Member) {
 
 /// Asserts that the running members recover without a repair, and have the acknowledged `key`.
 async fn assert_recovers_without_repair(cluster: &Cluster, key: &'static str) {
-    for member in cluster.members.iter().filter(|member| member.process_id().is_some()) {
+    for member in cluster
+        .members
+        .iter()
+        .filter(|member| member.process_id().is_some())
+    {
         assert_heals(member, "transient read error").await;
         assert!(member.client().get(key).await.unwrap().0.is_some());
         assert_eq!(member.metric(REPAIRS), 0.0);
@@ -104,7 +112,11 @@ async fn transient_read_errors_on_two_members_lose_nothing_while_the_third_lags(
     with_test_timeout(async {
         let (mut cluster, [leader, follower, lagging]) = cold_cluster(&[]).await;
         cluster.members[lagging].kill();
-        cluster.members[leader].client().put("missed", "write").await.unwrap();
+        cluster.members[leader]
+            .client()
+            .put("missed", "write")
+            .await
+            .unwrap();
 
         // The transaction reads the value on the apply thread, which stops both members.
         let pair = [&cluster.members[leader], &cluster.members[follower]];
@@ -115,9 +127,18 @@ async fn transient_read_errors_on_two_members_lose_nothing_while_the_third_lags(
             target_union: Some(pb::compare::TargetUnion::Value("other".into())),
             ..pb::Compare::default()
         };
-        let put = pb::PutRequest { key: "unused".into(), ..pb::PutRequest::default() };
-        let put = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
-        let txn = pb::TxnRequest { compare: vec![compare], success: vec![put], failure: vec![] };
+        let put = pb::PutRequest {
+            key: "unused".into(),
+            ..pb::PutRequest::default()
+        };
+        let put = pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(put)),
+        };
+        let txn = pb::TxnRequest {
+            compare: vec![compare],
+            success: vec![put],
+            failure: vec![],
+        };
         pair[0].client().kv.txn(txn).await.unwrap_err();
         for member in pair {
             wait_for_log(member, &["restarting to verify or repair the storage"]).await;
@@ -136,7 +157,9 @@ async fn transient_read_errors_in_two_logs_at_startup_lose_nothing() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         cluster.members.iter_mut().for_each(Member::kill);
-        cluster.members[..2].iter_mut().for_each(fail_first_log_read);
+        cluster.members[..2]
+            .iter_mut()
+            .for_each(fail_first_log_read);
         cluster.restart_all().await;
 
         for member in &cluster.members[..2] {
@@ -160,7 +183,11 @@ async fn transient_read_errors_restart_no_member_while_the_third_is_down() {
         }
 
         assert_recovers_without_repair(&cluster, "key39").await;
-        cluster.members[follower].client().put("after", "it").await.unwrap();
+        cluster.members[follower]
+            .client()
+            .put("after", "it")
+            .await
+            .unwrap();
     })
     .await;
 }
@@ -172,7 +199,11 @@ async fn all_members_recover_from_an_outage_of_shared_storage() {
         let (cluster, _) = cold_cluster(&[]).await;
         let errors = ReadErrors::inject(&cluster.members.iter().collect::<Vec<_>>()).await;
         for member in &cluster.members {
-            member.client().get_serializable(COLD_KEY).await.unwrap_err();
+            member
+                .client()
+                .get_serializable(COLD_KEY)
+                .await
+                .unwrap_err();
         }
         for member in &cluster.members {
             wait_for_log(member, &["a scrub found corruption"]).await;
@@ -191,9 +222,17 @@ async fn a_leader_whose_reads_keep_failing_is_repaired() {
         let (cluster, [leader, ..]) = cold_cluster(SHORT_TIMEOUT_FLAGS).await;
         let member = &cluster.members[leader];
         let errors = ReadErrors::inject(&[member]).await;
-        member.client().get_serializable(COLD_KEY).await.unwrap_err();
+        member
+            .client()
+            .get_serializable(COLD_KEY)
+            .await
+            .unwrap_err();
         eventually("the repair starts", 4 * TIMEOUT, || async {
-            member.log().contains("starting storage repair").then_some(()).ok_or_else(String::new)
+            member
+                .log()
+                .contains("starting storage repair")
+                .then_some(())
+                .ok_or_else(String::new)
         })
         .await;
         drop(errors);
@@ -218,25 +257,43 @@ async fn damage_in_applied_entries_does_not_block_a_member_replacement() {
         let directory = cluster.members[leader].data_dir().join("member");
         corrupt_cold_value(newest_segment(&directory).parent().unwrap());
 
-        let options =
-            LoadOptions { clients: 2, pause: Duration::from_millis(20), ..LoadOptions::default() };
+        let options = LoadOptions {
+            clients: 2,
+            pause: Duration::from_millis(20),
+            ..LoadOptions::default()
+        };
         let load = Load::start(cluster.endpoints(), options);
         // The leader restarts for the purge, so the response to the addition may be lost.
         let learner = MemberBuilder::new(Binary::MetaStore).name("learner");
-        let request =
-            pb::MemberAddRequest { peer_ur_ls: vec![learner.peer_url()], is_learner: true };
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: vec![learner.peer_url()],
+            is_learner: true,
+        };
         eventually("the learner is added", TIMEOUT, || async {
-            match cluster.members[leader].client().cluster.member_add(request.clone()).await {
+            match cluster.members[leader]
+                .client()
+                .cluster
+                .member_add(request.clone())
+                .await
+            {
                 Err(error) if !error.message().contains("already exists") => Err(error.to_string()),
                 _ => Ok(()),
             }
         })
         .await;
-        let builders = cluster.members.iter().map(Member::builder).chain([&learner]);
+        let builders = cluster
+            .members
+            .iter()
+            .map(Member::builder)
+            .chain([&learner]);
         let initial_cluster = builders.map(MemberBuilder::initial_cluster_entry).collect();
         let _learner = learner.joining(initial_cluster).spawn();
 
-        wait_for_log(&cluster.members[leader], &["a snapshot replaces the damaged entries"]).await;
+        wait_for_log(
+            &cluster.members[leader],
+            &["a snapshot replaces the damaged entries"],
+        )
+        .await;
         load.wait_for_progress(5, "after the purge").await;
         load.stop_and_check().await;
 
@@ -257,7 +314,11 @@ async fn a_member_that_starts_with_damage_in_applied_entries_keeps_its_tail() {
         let directory = cluster.members[leader].data_dir().join("member");
         // A scrub flushes the store, so the next write is only in the logs.
         assert!(scrub(&cluster.members[leader]).status.success());
-        cluster.members[leader].client().put("unflushed", "write").await.unwrap();
+        cluster.members[leader]
+            .client()
+            .put("unflushed", "write")
+            .await
+            .unwrap();
         cluster.members.iter_mut().for_each(Member::kill);
 
         corrupt_cold_value(newest_segment(&directory).parent().unwrap());
@@ -276,7 +337,11 @@ async fn damaged_members_keep_their_files_while_the_intact_one_lags() {
     with_test_timeout(async {
         let (mut cluster, [leader, follower, lagging]) = cold_cluster(SHORT_TIMEOUT_FLAGS).await;
         cluster.members[lagging].kill();
-        cluster.members[leader].client().put("missed", "write").await.unwrap();
+        cluster.members[leader]
+            .client()
+            .put("missed", "write")
+            .await
+            .unwrap();
         let mut manifests = Vec::new();
         for index in [leader, follower] {
             cluster.members[index].kill();
@@ -334,12 +399,20 @@ async fn a_healthy_member_cannot_be_removed_while_another_is_under_repair() {
         let mut cluster = filled_cluster(&["--election-timeout=4000"]).await;
         let leader = cluster.leader().await;
         let (damaged, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
-        let request = pb::MemberRemoveRequest { id: member_id(&cluster.members[healthy]).await };
+        let request = pb::MemberRemoveRequest {
+            id: member_id(&cluster.members[healthy]).await,
+        };
         cluster.members[damaged].terminate().await;
         let directory = cluster.members[damaged].data_dir().join("member");
-        segments(&directory).iter().for_each(|segment| remove(segment));
+        segments(&directory)
+            .iter()
+            .for_each(|segment| remove(segment));
         cluster.members[damaged].respawn();
-        wait_for_log(&cluster.members[damaged], &["acknowledged entries may be lost"]).await;
+        wait_for_log(
+            &cluster.members[damaged],
+            &["acknowledged entries may be lost"],
+        )
+        .await;
 
         let client = cluster.members[leader].client();
         eventually("the member is removed", TIMEOUT, || async {
@@ -347,7 +420,11 @@ async fn a_healthy_member_cannot_be_removed_while_another_is_under_repair() {
             removal.map_err(|error| error.to_string())
         })
         .await;
-        assert!(cluster.members[damaged].log().contains("finished storage repair"));
+        assert!(
+            cluster.members[damaged]
+                .log()
+                .contains("finished storage repair")
+        );
         client.put("after", "it").await.unwrap();
     })
     .await;
@@ -390,7 +467,11 @@ async fn a_running_member_keeps_its_files_while_the_quorum_needs_it() {
     with_test_timeout(async {
         let (mut cluster, [leader, follower, down]) = cold_cluster(&[]).await;
         cluster.members[down].kill();
-        cluster.members[leader].client().put("missed", "write").await.unwrap();
+        cluster.members[leader]
+            .client()
+            .put("missed", "write")
+            .await
+            .unwrap();
         damage_running_store(&cluster.members[follower]).await;
         wait_for_log(&cluster.members[follower], &["form an up-to-date quorum"]).await;
         assert_nothing_is_quarantined(&cluster.members[follower]);
@@ -407,21 +488,40 @@ async fn a_running_member_keeps_its_files_while_the_quorum_needs_it() {
 async fn cluster_that_is_fetching(size: usize) -> (Cluster, usize, usize) {
     let flags = [NO_HASH_CHECK.to_owned()].to_vec();
     let options = ClusterOptions::new(Binary::MetaStore);
-    let options = ClusterOptions { flags, link: Some(Link::default()), ..options };
+    let options = ClusterOptions {
+        flags,
+        link: Some(Link::default()),
+        ..options
+    };
     let cluster = Cluster::start_with_options(options, size).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % size;
     fill(&cluster.members[leader]).await;
     let mut ballast = vec![0; 1 << 20];
     StdRng::seed_from_u64(2).fill(&mut ballast[..]);
-    cluster.members[follower].client().put("ballast", ballast).await.unwrap();
+    cluster.members[follower]
+        .client()
+        .put("ballast", ballast)
+        .await
+        .unwrap();
 
-    let responses = Direction { bytes_per_second: Some(20_000), ..Direction::default() };
-    cluster.relays[leader].set(Link { responses, ..Link::default() });
+    let responses = Direction {
+        bytes_per_second: Some(20_000),
+        ..Direction::default()
+    };
+    cluster.relays[leader].set(Link {
+        responses,
+        ..Link::default()
+    });
     damage_running_store(&cluster.members[follower]).await;
-    let replacement = cluster.members[follower].data_dir().join("member/unfinished-replacement");
+    let replacement = cluster.members[follower]
+        .data_dir()
+        .join("member/unfinished-replacement");
     eventually("the transfer begins", TIMEOUT, || async {
-        files(&replacement, "").pop().map(drop).ok_or_else(String::new)
+        files(&replacement, "")
+            .pop()
+            .map(drop)
+            .ok_or_else(String::new)
     })
     .await;
     (cluster, leader, follower)
@@ -433,7 +533,11 @@ async fn a_member_acknowledges_writes_while_it_fetches_its_replacement() {
     with_test_timeout(async {
         let (cluster, leader, follower) = cluster_that_is_fetching(2).await;
         let member = &cluster.members[follower];
-        cluster.members[leader].client().put("during", "the transfer").await.unwrap();
+        cluster.members[leader]
+            .client()
+            .put("during", "the transfer")
+            .await
+            .unwrap();
         assert_nothing_is_quarantined(member);
 
         cluster.relays[leader].set(Link::default());
@@ -444,7 +548,10 @@ async fn a_member_acknowledges_writes_while_it_fetches_its_replacement() {
 
         let directory = member.data_dir().join("member");
         assert!(directory.join("damaged-1/store").is_dir());
-        assert!(!directory.join("raft/damaged-1").exists(), "the log was quarantined");
+        assert!(
+            !directory.join("raft/damaged-1").exists(),
+            "the log was quarantined"
+        );
         assert!(!directory.join("replacement").exists());
     })
     .await;
@@ -456,11 +563,17 @@ async fn a_member_keeps_its_files_if_the_leader_dies_during_the_transfer() {
     with_test_timeout(async {
         let (mut cluster, leader, follower) = cluster_that_is_fetching(3).await;
         cluster.members[leader].kill();
-        cluster.relays[leader].set(Link { refuses_connections: true, ..Link::default() });
+        cluster.relays[leader].set(Link {
+            refuses_connections: true,
+            ..Link::default()
+        });
         wait_for_log(&cluster.members[follower], &["form an up-to-date quorum"]).await;
         let third = cluster.members[3 - leader - follower].client();
         eventually("the other two accept a write", TIMEOUT, || async {
-            third.put("after", "the crash").await.map_err(|error| error.to_string())
+            third
+                .put("after", "the crash")
+                .await
+                .map_err(|error| error.to_string())
         })
         .await;
         assert_nothing_is_quarantined(&cluster.members[follower]);
@@ -523,7 +636,9 @@ async fn an_interrupted_switch_to_the_replacement_resumes() {
     with_test_timeout(async {
         let (mut cluster, leader, follower) = cluster_that_is_fetching(2).await;
         // A directory in the store's way stops the switch after the snapshot has been moved.
-        let obstacle = cluster.members[follower].data_dir().join("member/damaged-1/store");
+        let obstacle = cluster.members[follower]
+            .data_dir()
+            .join("member/damaged-1/store");
         fs::create_dir_all(&obstacle).unwrap();
         cluster.relays[leader].set(Link::default());
         let member = &mut cluster.members[follower];
@@ -609,14 +724,19 @@ async fn a_stopping_leader_does_not_hand_over_to_a_damaged_voter() {
     with_test_timeout(async {
         let (mut cluster, [leader, follower, down]) = cold_cluster(&[]).await;
         cluster.members[down].kill();
-        cluster.members[leader].client().put("missed", "write").await.unwrap();
+        cluster.members[leader]
+            .client()
+            .put("missed", "write")
+            .await
+            .unwrap();
         damage_running_store(&cluster.members[follower]).await;
         let damaged = format!("{:x}", member_id(&cluster.members[follower]).await);
 
         cluster.members[leader].terminate().await;
         let log = cluster.members[leader].log();
-        let mut transfers =
-            log.lines().filter(|line| line.contains("leadership transfer finished"));
+        let mut transfers = log
+            .lines()
+            .filter(|line| line.contains("leadership transfer finished"));
         assert!(!transfers.any(|line| line.contains(&damaged)), "{log}");
     })
     .await;

@@ -1,4 +1,5 @@
-//! Generates the CRDs, the chart's values schema and the reference page. The only argument is the repository root.
+//! Generates the CRDs, the chart's values schema and the reference page. The only argument is the
+//! repository root.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! Undo Jobs and the daily test restore of the history archive. Neither waits for membership changes or restarts.
+//! Undo Jobs and the daily test restore of the history archive. Neither waits for membership
+//! changes or restarts.
 
 use std::time::Duration;
 
@@ -11,14 +12,18 @@ use crate::job::{JobReport, JobState};
 use crate::observation::TaskObservation;
 use crate::step::{Context, Step};
 
-/// How long an undo may wait to start. After that, the data may no longer be what the user expected.
+/// How long an undo may wait to start. After that, the data may no longer be what the user
+/// expected.
 const START_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Runs one step of an undo. Completion of the undo Job triggers the next reconcile.
 pub(crate) fn run_undo(context: &Context<'_>) -> Option<Step> {
     context.observed.tasks.iter().find_map(|task| {
         let (step, why) = undo_step(context, task, task.spec.undo.as_ref()?)?;
-        Some(Step::act(Action::task(&task.name, step), format!("task {}: {why}", task.name)))
+        Some(Step::act(
+            Action::task(&task.name, step),
+            format!("task {}: {why}", task.name),
+        ))
     })
 }
 
@@ -28,15 +33,26 @@ fn undo_step(
     undo: &UndoTask,
 ) -> Option<(TaskStep, &'static str)> {
     let fail = |result| {
-        Some((TaskStep::Finish { phase: JobPhase::Failed, result }, "the undo has failed"))
+        Some((
+            TaskStep::Finish {
+                phase: JobPhase::Failed,
+                result,
+            },
+            "the undo has failed",
+        ))
     };
     let is_pending = task.status.phase == JobPhase::Pending;
     let report_progress = |result: Option<String>| {
         let has_changed = is_pending || task.status.result != result;
         has_changed.then_some((TaskStep::ReportProgress(result), "reporting progress"))
     };
-    let is_overdue = task.created_at.is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
-    let is_expired = undo.expires_at.as_ref().is_some_and(|time| context.now >= time.0);
+    let is_overdue = task
+        .created_at
+        .is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
+    let is_expired = undo
+        .expires_at
+        .as_ref()
+        .is_some_and(|time| context.now >= time.0);
     match &task.job {
         JobState::Missing if is_pending && is_expired => {
             fail("the undo expired before it could start, and has written nothing".into())
@@ -70,21 +86,39 @@ fn undo_step(
 }
 
 fn finish_step(undo: &UndoTask, report: &UndoStatus) -> TaskStep {
-    let UndoStatus { revision, create, change, delete, written, not_written, .. } = report;
+    let UndoStatus {
+        revision,
+        create,
+        change,
+        delete,
+        written,
+        not_written,
+        ..
+    } = report;
     let (phase, result) = if undo.dry_run {
-        let omitted =
-            if *not_written > 0 { format!(", and omit {not_written}") } else { String::new() };
+        let omitted = if *not_written > 0 {
+            format!(", and omit {not_written}")
+        } else {
+            String::new()
+        };
         (
             JobPhase::Succeeded,
             format!("would create {create}, change {change} and delete {delete} keys{omitted}"),
         )
     } else if *not_written > 0 {
-        (JobPhase::Failed, format!("wrote {written} keys, and could not write {not_written}"))
+        (
+            JobPhase::Failed,
+            format!("wrote {written} keys, and could not write {not_written}"),
+        )
     } else {
         (JobPhase::Succeeded, format!("wrote {written} keys"))
     };
     let result = format!("{result}, as of revision {revision}");
-    TaskStep::FinishUndo { phase, result, report: report.clone() }
+    TaskStep::FinishUndo {
+        phase,
+        result,
+        report: report.clone(),
+    }
 }
 
 /// Test-restores the history archive once a day. The result is reported in the status.

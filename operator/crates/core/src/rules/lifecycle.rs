@@ -10,8 +10,8 @@ use crate::queries::{is_claim_terminating, is_repairing, prefer_follower};
 use crate::rules::rollout::RESTART_TIMEOUT;
 use crate::step::{Context, Scope, Step, UNREACHABLE_MESSAGE};
 
-/// Deletes the data of a deleted cluster if the policy says so. Only clusters with the `Delete` policy get a finalizer,
-/// because a finalizer can block namespace deletion.
+/// Deletes the data of a deleted cluster if the policy says so. Only clusters with the `Delete`
+/// policy get a finalizer, because a finalizer can block namespace deletion.
 pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let deletes_data = context.spec.deletion.policy == RetainPolicy::Delete;
@@ -25,15 +25,16 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
             Scope::Cluster,
             "the cluster is being deleted; Kubernetes garbage-collects its child objects",
         ),
-        (false, present) if present != deletes_data => {
-            Step::act(set_finalizer(deletes_data), "the finalizer must match the deletion policy")
-        }
+        (false, present) if present != deletes_data => Step::act(
+            set_finalizer(deletes_data),
+            "the finalizer must match the deletion policy",
+        ),
         (false, _) => return None,
     })
 }
 
-/// Blocks all changes while the cluster is paused or its spec is rejected. Certificates are still renewed, because
-/// otherwise members would lose contact with each other and with clients.
+/// Blocks all changes while the cluster is paused or its spec is rejected. Certificates are still
+/// renewed, because otherwise members would lose contact with each other and with clients.
 pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let why = if context.spec.paused || observed.is_paused_by_annotation {
@@ -52,36 +53,42 @@ pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
     Some(Step::idle(Scope::Cluster, why))
 }
 
-/// Blocks all changes while members belong to different clusters, since a change could affect the wrong cluster.
+/// Blocks all changes while members belong to different clusters, since a change could affect the
+/// wrong cluster.
 pub(crate) fn freeze_split_brain(context: &Context<'_>) -> Option<Step> {
     let why = "members report a foreign cluster id";
     (context.health == ClusterHealth::SplitBrain)
         .then(|| Step::idle(Scope::Cluster, why).degraded(reasons::SPLIT_BRAIN_SUSPECTED))
 }
 
-/// Blocks changes to members while they are ready but unreachable. `apply_objects` runs first, because the cause may be
-/// that the operator's client certificate is missing.
+/// Blocks changes to members while they are ready but unreachable. `apply_objects` runs first,
+/// because the cause may be that the operator's client certificate is missing.
 pub(crate) fn wait_while_unreachable(context: &Context<'_>) -> Option<Step> {
     (context.health == ClusterHealth::Unreachable)
         .then(|| Step::hold(Scope::Cluster, UNREACHABLE_MESSAGE))
 }
 
-/// Resets the root password from its Secret when the members reject both root and the operator. The valid passwords
-/// are lost and the member list cannot be read, so one member is restarted to set the password.
+/// Resets the root password from its Secret when the members reject both root and the operator. The
+/// valid passwords are lost and the member list cannot be read, so one member is restarted to set
+/// the password.
 pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let reset_hash = format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{}", observed.root_secret_version);
+    let reset_hash = format!(
+        "{PASSWORD_RESET_TEMPLATE_PREFIX}{}",
+        observed.root_secret_version
+    );
     let mut members = observed.members.iter();
     let restarting_member = members.find(|member| member.template_hash == reset_hash);
-    // While a single-member cluster is restarting, logins fail with connection errors, so assume that the operator is
-    // still locked out.
+    // While a single-member cluster is restarting, logins fail with connection errors, so assume
+    // that the operator is still locked out.
     let is_starting = |member: &MemberObservation| {
         let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
         let started_at = started_at.max(member.template_applied_at);
         started_at.is_some_and(|at| !context.has_elapsed(at, RESTART_TIMEOUT))
     };
-    // Even if all passwords are rejected, the operator may be able to list members with its client certificate. That
-    // still counts as a lockout, except during a live migration, where the source cluster controls the passwords.
+    // Even if all passwords are rejected, the operator may be able to list members with its client
+    // certificate. That still counts as a lockout, except during a live migration, where the
+    // source cluster controls the passwords.
     let is_locked_out = observed.login == LoginState::Rejected
         && (observed.member_list.is_none() || !observed.is_mirroring());
     if !(is_locked_out
@@ -95,21 +102,26 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
             restarting_member.name
         );
         Step::hold(Scope::Cluster, why)
-    } else if observed.members.iter().any(|member| is_repairing(context, member)) {
+    } else if observed
+        .members
+        .iter()
+        .any(|member| is_repairing(context, member))
+    {
         let why = "the members reject all logins: a member will restart once the storage repair has finished";
         Step::hold(Scope::Cluster, why)
     } else {
         let is_ready = |m: &&MemberObservation| m.pod.as_ref().is_some_and(|pod| pod.is_ready);
-        let name =
-            prefer_follower(observed, observed.members.iter().filter(is_ready))?.name.clone();
+        let name = prefer_follower(observed, observed.members.iter().filter(is_ready))?
+            .name
+            .clone();
         let why = "the members reject all logins: restarting a member to reset the root password from its Secret";
         Step::act(Action::ResetRootPassword { name }, why)
     };
     Some(step.degraded(reasons::PASSWORD_REJECTED))
 }
 
-/// Stops all members, the leader last, and keeps their volumes. A member whose volume would be deleted with its Pod is
-/// replaced first.
+/// Stops all members, the leader last, and keeps their volumes. A member whose volume would be
+/// deleted with its Pod is replaced first.
 pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let running = || observed.members.iter().filter(|m| m.desired_replicas != 0);
@@ -122,8 +134,8 @@ pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
     })
 }
 
-/// Scales each member to one replica, or to zero if it is fenced (stopped until it is replaced). This ends hibernation,
-/// and reverts external changes to the replica count.
+/// Scales each member to one replica, or to zero if it is fenced (stopped until it is replaced).
+/// This ends hibernation, and reverts external changes to the replica count.
 pub(crate) fn scale_members(context: &Context<'_>) -> Option<Step> {
     let mut members = context.observed.members.iter();
     let member =
@@ -132,6 +144,9 @@ pub(crate) fn scale_members(context: &Context<'_>) -> Option<Step> {
     Some(if member.is_fenced {
         Step::act(Action::scale(name, 0), format!("{name} is fenced"))
     } else {
-        Step::act(Action::scale(name, 1), format!("scaling {name} to one replica"))
+        Step::act(
+            Action::scale(name, 1),
+            format!("scaling {name} to one replica"),
+        )
     })
 }

@@ -29,46 +29,54 @@ const MAX_REBALANCE_DOUBLINGS: u32 = 10;
 /// Fallback if `slowAfter` is not a valid duration.
 const DEFAULT_SLOW_AFTER: Duration = Duration::from_secs(1800);
 
-/// Reserves a name for a new member if the cluster has too few. `start_new_member` then adds and starts it.
+/// Reserves a name for a new member if the cluster has too few. `start_new_member` then adds and
+/// starts it.
 pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let (members, desired) = (observed.member_list.as_ref()?.len(), desired_voters(context));
+    let (members, desired) = (
+        observed.member_list.as_ref()?.len(),
+        desired_voters(context),
+    );
     if members >= desired || context.health != ClusterHealth::Healthy {
         return None;
     }
     let change = StateUpdate::SetPendingMember(Some(observed.next_member_name.clone()));
     let why = format!("the member count is {members}, and the spec requires {desired}");
-    // Omit the new member's name from the operation: the name changes on every pass until it is recorded, which would
-    // churn the status.
+    // Omit the new member's name from the operation: the name changes on every pass until it is
+    // recorded, which would churn the status.
     Some(Step::update_state(change, why).cluster_operation(member_add_reason(context)))
 }
 
 /// Adds the pending member to the cluster and starts it.
 ///
-/// Its name is recorded before the membership change, so after a crash its StatefulSet is found again and never
-/// created twice.
+/// Its name is recorded before the membership change, so after a crash its StatefulSet is found
+/// again and never created twice.
 pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let name = context.persisted.pending_member.as_ref()?;
     let is_needed = observed.member_list.as_ref()?.len() < desired_voters(context);
     let clear_pending = |why| Step::update_state(StateUpdate::SetPendingMember(None), why);
     let step = match (list_entry_by_name(observed, name), observed.member(name)) {
-        // The servers reject a new member while a voter is down, so the voter must recover or be replaced first.
+        // The servers reject a new member while a voter is down, so the voter must recover or be
+        // replaced first.
         (None, None) if is_needed && context.health != ClusterHealth::Healthy => return None,
         // The leftover PVC may have a different storage class, or hold a removed member's data.
         (None, None) if observed.orphan_claims.contains(name) => {
             clear_pending("the new member has a volume claim from an earlier attempt")
         }
         (None, None) if is_needed => {
-            let action =
-                Action::AddLearner { name: name.clone(), peer_url: peer_url(context, name) };
+            let action = Action::AddLearner {
+                name: name.clone(),
+                peer_url: peer_url(context, name),
+            };
             Step::act(action, "adding the new member to the cluster")
         }
         (None, _) => clear_pending("the new member is no longer needed"),
         (Some(listed), None) if listed.name.is_empty() => {
             let members = initial_cluster_for_new_member(observed);
             let remove = |why| Step::act(Action::remove_member(listed.id, name), why);
-            // Creating the StatefulSet may keep failing, say on a ResourceQuota, and must not block other changes.
+            // Creating the StatefulSet may keep failing, say on a ResourceQuota, and must not block
+            // other changes.
             if members.len() > desired_voters(context) {
                 remove("the new member is no longer needed")
             } else if context.health == ClusterHealth::Degraded {
@@ -83,14 +91,15 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         {
             wait_for_first_start(context, listed, member)?
         }
-        // If its StatefulSet is gone, `recreate_stateful_set` and `replace_failed_voter` handle that.
+        // If its StatefulSet is gone, `recreate_stateful_set` and `replace_failed_voter` handle
+        // that.
         (Some(_), _) => clear_pending("the new member has started"),
     };
     Some(step.member_operation(member_add_reason(context), name))
 }
 
-/// Waits for a member that has never started, or abandons it. Returns `None` if a voter is down, because replacing the
-/// voter must not wait for a member that may never start.
+/// Waits for a member that has never started, or abandons it. Returns `None` if a voter is down,
+/// because replacing the voter must not wait for a member that may never start.
 fn wait_for_first_start(
     context: &Context<'_>,
     listed: &ListedMember,
@@ -126,14 +135,18 @@ fn wait_for_first_start(
     } else if context.health == ClusterHealth::Degraded {
         return None;
     } else {
-        Step::hold(Scope::Members, with_down_reason(context, "the new member is starting", member))
+        Step::hold(
+            Scope::Members,
+            with_down_reason(context, "the new member is starting", member),
+        )
     })
 }
 
-/// Deletes StatefulSets that belong to no member, and removes unstarted members that have no StatefulSet.
+/// Deletes StatefulSets that belong to no member, and removes unstarted members that have no
+/// StatefulSet.
 ///
-/// The member list comes from a linearizable read made after the StatefulSets were observed, so a StatefulSet without
-/// an entry in the list belongs to no member.
+/// The member list comes from a linearizable read made after the StatefulSets were observed, so a
+/// StatefulSet without an entry in the list belongs to no member.
 pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let list = observed.member_list.as_ref()?;
@@ -200,7 +213,10 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
             }
             Some(_) => {
                 let name = name.to_owned();
-                let action = Action::Promote { id: learner.id, name };
+                let action = Action::Promote {
+                    id: learner.id,
+                    name,
+                };
                 Step::act(action, "the learner has caught up: promoting it")
             }
             // A voter is down, and replacing it must not wait for a learner that may never respond.
@@ -216,19 +232,22 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
 
 /// Removes a permanently failed voter; `add_voter` then adds a new one.
 ///
-/// The failed voter is removed first, because the servers reject a new member while a voter is down. The remaining
-/// healthy voters must form a quorum, and `maxPerHour` limits the rate.
+/// The failed voter is removed first, because the servers reject a new member while a voter is
+/// down. The remaining healthy voters must form a quorum, and `maxPerHour` limits the rate.
 pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let policy = &context.spec.recovery.member_replacement;
     if !policy.enabled {
         return None;
     }
-    let mut removable = voters(observed).into_iter().filter(|voter| may_remove(context, voter));
+    let mut removable = voters(observed)
+        .into_iter()
+        .filter(|voter| may_remove(context, voter));
     let (voter, why) =
         removable.find_map(|voter| Some((voter, failure_reason(context, voter)?)))?;
     let name = name_or_unknown(observed, voter);
-    // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until the member is replaced.
+    // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until the
+    // member is replaced.
     let is_drained = policy.max_per_hour > 0
         && observed_member(observed, voter)
             .is_some_and(|member| is_volume_stranded(observed, member));
@@ -256,8 +275,8 @@ fn is_membership_stable(context: &Context<'_>) -> bool {
         && context.persisted.pending_member.is_none()
 }
 
-/// Replaces members whose PVCs were deleted, one at a time. Kubernetes keeps such a volume until its Pod
-/// terminates, so the new member is added first, while the data can still be copied.
+/// Replaces members whose PVCs were deleted, one at a time. Kubernetes keeps such a volume until
+/// its Pod terminates, so the new member is added first, while the data can still be copied.
 pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let leaving = observed.members.iter().filter(|m| is_claim_terminating(m));
@@ -268,22 +287,25 @@ pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     Some(Step::replace_member(name, change, why))
 }
 
-/// Replaces a member whose volume is pinned to a cordoned node, without waiting for the drain to evict its Pod. The new
-/// member is added first.
+/// Replaces a member whose volume is pinned to a cordoned node, without waiting for the drain to
+/// evict its Pod. The new member is added first.
 pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     if !may_relocate(context) || !is_membership_stable(context) || !has_spare_node(context) {
         return None;
     }
-    let stranded = observed.members.iter().filter(|m| is_volume_stranded(observed, m));
+    let stranded = observed
+        .members
+        .iter()
+        .filter(|m| is_volume_stranded(observed, m));
     let name = &prefer_follower(observed, stranded)?.name;
     let change = StateUpdate::Relocate(name.clone());
     let why = format!("the volume of {name} is pinned to a cordoned node: adding a new member");
     Some(Step::replace_member(name, change, why))
 }
 
-/// Whether members may be moved to other nodes. False for a while after an abandoned attempt, so that tasks and
-/// restarts can run.
+/// Whether members may be moved to other nodes. False for a while after an abandoned attempt, so
+/// that tasks and restarts can run.
 fn may_relocate(context: &Context<'_>) -> bool {
     let policy = &context.spec.recovery.member_replacement;
     let abandoned_at = context.persisted.relocation_abandoned_at;
@@ -292,24 +314,38 @@ fn may_relocate(context: &Context<'_>) -> bool {
         && abandoned_at.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
 }
 
-/// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then surplus, so
-/// `start_new_member` or `promote_learner` removes it.
+/// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then
+/// surplus, so `start_new_member` or `promote_learner` removes it.
 pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let (observed, persisted) = (context.observed, context.persisted);
-    let name = persisted.member_to_replace.as_ref().filter(|_| persisted.is_relocating)?;
+    let name = persisted
+        .member_to_replace
+        .as_ref()
+        .filter(|_| persisted.is_relocating)?;
     list_entry_by_name(observed, name)?;
-    // Once the new member has been promoted, it is too late to cancel: the old member is removed instead.
+    // Once the new member has been promoted, it is too late to cancel: the old member is removed
+    // instead.
     if voters(observed).len() >= desired_voters(context) {
         return None;
     }
-    let learners = observed.member_list.iter().flatten().filter(|listed| listed.is_learner);
-    if learners.filter_map(|m| observed_member(observed, m)).any(|m| is_learner_stuck(context, m)) {
+    let learners = observed
+        .member_list
+        .iter()
+        .flatten()
+        .filter(|listed| listed.is_learner);
+    if learners
+        .filter_map(|m| observed_member(observed, m))
+        .any(|m| is_learner_stuck(context, m))
+    {
         let why = format!("the replacement of {name} is stuck: keeping {name} for now");
         let step = Step::update_state(StateUpdate::RelocationAbandoned, why);
         return Some(step.degraded(reasons::LEARNER_STUCK));
     }
-    // Placement is unknown while the Pod is being recreated, and until a restarted operator has listed the nodes.
-    let member = observed.member(name).filter(|m| m.pod.is_some() && !observed.nodes.is_empty())?;
+    // Placement is unknown while the Pod is being recreated, and until a restarted operator has
+    // listed the nodes.
+    let member = observed
+        .member(name)
+        .filter(|m| m.pod.is_some() && !observed.nodes.is_empty())?;
     let shares_domain_with_quorum = domains_with_quorum(context).iter().any(|domain| {
         domain.members.iter().any(|m| m.name == *name) && can_rebalance(context, domain)
     });
@@ -317,12 +353,16 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
         || (is_volume_stranded(observed, member) && has_spare_node(context));
     let cancel = Action::UpdateState(StateUpdate::SetMemberToReplace(None));
     (!is_needed || !may_relocate(context)).then(|| {
-        Step::act(cancel, format!("{name} no longer needs to move, or no node is available"))
+        Step::act(
+            cancel,
+            format!("{name} no longer needs to move, or no node is available"),
+        )
     })
 }
 
-/// Replaces a member in a node or zone that hosts a quorum. Unlike eviction, this works with any kind of volume and
-/// never reduces redundancy. The scheduler may pick the same domain again, so attempts back off exponentially.
+/// Replaces a member in a node or zone that hosts a quorum. Unlike eviction, this works with any
+/// kind of volume and never reduces redundancy. The scheduler may pick the same domain again, so
+/// attempts back off exponentially.
 pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     if !is_membership_stable(context) {
@@ -334,26 +374,40 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
         let reset = Action::UpdateState(StateUpdate::Rebalance(None));
         return attempts.map(|_| Step::act(reset, "the members are spread again"));
     }
-    let delay = context.spec.pods.rebalance_after.parse().filter(|delay| !delay.is_zero())?;
+    let delay = context
+        .spec
+        .pods
+        .rebalance_after
+        .parse()
+        .filter(|delay| !delay.is_zero())?;
     let mut previous = observed.previous_status.conditions.iter();
     let spread_condition = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
     let is_due = context.has_elapsed(spread_condition.last_transition_time.0, delay)
         && attempts.is_none_or(|(count, at)| {
-            context.has_elapsed(at, delay.saturating_mul(1 << count.min(MAX_REBALANCE_DOUBLINGS)))
+            context.has_elapsed(
+                at,
+                delay.saturating_mul(1 << count.min(MAX_REBALANCE_DOUBLINGS)),
+            )
         })
         && is_window_open(&context.spec.maintenance.window, context.now);
     if !is_due || !may_relocate(context) {
         return None;
     }
-    let domain = domains.iter().find(|domain| can_rebalance(context, domain))?;
+    let domain = domains
+        .iter()
+        .find(|domain| can_rebalance(context, domain))?;
     let name = &prefer_follower(observed, domain.members.iter().copied())?.name;
     let change = StateUpdate::Rebalance(Some(name.clone()));
-    let why = format!("{} holds a quorum: replacing {name} with a member elsewhere", domain.value);
+    let why = format!(
+        "{} holds a quorum: replacing {name} with a member elsewhere",
+        domain.value
+    );
     Some(Step::replace_member(name, change, why))
 }
 
-/// Replaces a voter that has been slow for a long time, adding the new one first. Only acts on an otherwise stable
-/// cluster with a single slow voter: if several are slow, the cause lies elsewhere.
+/// Replaces a voter that has been slow for a long time, adding the new one first. Only acts on an
+/// otherwise stable cluster with a single slow voter: if several are slow, the cause lies
+/// elsewhere.
 pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let policy = &context.spec.recovery.member_replacement;
@@ -365,7 +419,10 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     {
         return None;
     }
-    let mut slow = observed.members.iter().filter(|m| slow_reason(observed, m).is_some());
+    let mut slow = observed
+        .members
+        .iter()
+        .filter(|m| slow_reason(observed, m).is_some());
     let (member, None) = (slow.next()?, slow.next()) else {
         return None;
     };
@@ -385,14 +442,18 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     Some(Step::replace_member(name, change, why))
 }
 
-/// Replaces members whose storage class differs from the spec, one at a time, since a volume's class is immutable. The
-/// new member is added first, so nothing is lost if the class cannot provision a volume.
+/// Replaces members whose storage class differs from the spec, one at a time, since a volume's
+/// class is immutable. The new member is added first, so nothing is lost if the class cannot
+/// provision a volume.
 pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
 
     let may_start = is_membership_stable(context)
         && is_window_open(&context.spec.maintenance.window, context.now);
-    let candidates = observed.members.iter().filter(|m| has_other_storage_class(context, m));
+    let candidates = observed
+        .members
+        .iter()
+        .filter(|m| has_other_storage_class(context, m));
     let name = &prefer_follower(observed, candidates.filter(|_| may_start))?.name;
     let change = StateUpdate::SetMemberToReplace(Some(name.clone()));
     let why =
@@ -409,8 +470,9 @@ pub(crate) fn finish_replacement(context: &Context<'_>) -> Option<Step> {
     has_left.then(|| Step::update_state(change, format!("{name} was replaced")))
 }
 
-/// Corrects a stale peer URL, which occurs when the MetaStoreCluster is recreated over the same volumes with a
-/// different `clusterDomain`. Restarting members connect to the URLs in the member list.
+/// Corrects a stale peer URL, which occurs when the MetaStoreCluster is recreated over the same
+/// volumes with a different `clusterDomain`. Restarting members connect to the URLs in the member
+/// list.
 pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     if context.health != ClusterHealth::Healthy {
@@ -427,7 +489,8 @@ pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     Some(Step::act(Action::UpdatePeerUrl { id, name, peer_url }, why))
 }
 
-/// Removes a voter while there are too many. If that voter is the leader, leadership is transferred first.
+/// Removes a voter while there are too many. If that voter is the leader, leadership is transferred
+/// first.
 pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let (voters, desired) = (voters(observed).len(), context.spec.replicas);
@@ -450,8 +513,8 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
     Some(step.member_operation(reasons::SCALING_IN, name))
 }
 
-/// Picks the voter to remove. In order of preference: the one being replaced, an unhealthy one, one in the most
-/// crowded zone and node, a follower, one with an outdated template.
+/// Picks the voter to remove. In order of preference: the one being replaced, an unhealthy one, one
+/// in the most crowded zone and node, a follower, one with an outdated template.
 fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
     let observed = context.observed;
     let leader = observed.leader_id();

@@ -14,18 +14,23 @@ use crate::queries::{
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
 
-/// Recovers from permanent quorum loss, using the survivor that a user named. All other members are stopped first, so
-/// that none can contact the new cluster. Their StatefulSets are deleted only when the survivor is serving, because the
-/// survivor's disk may turn out to be lost too, and the user may then name another member.
+/// Recovers from permanent quorum loss, using the survivor that a user named. All other members are
+/// stopped first, so that none can contact the new cluster. Their StatefulSets are deleted only
+/// when the survivor is serving, because the survivor's disk may turn out to be lost too, and the
+/// user may then name another member.
 pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let survivor = context.persisted.survivor.as_ref()?;
     let finish = || {
-        // Finish the task first: an unfinished task would force another recovery when the survivor restarts.
+        // Finish the task first: an unfinished task would force another recovery when the survivor
+        // restarts.
         let result = format!("{survivor} is serving; scaling back up");
         let clear = || Action::UpdateState(StateUpdate::SetSurvivor(None));
         let action = finish_survivor_task(observed, survivor, JobPhase::Succeeded, result);
-        Step::act(action.unwrap_or_else(clear), "the survivor is serving as the only member")
+        Step::act(
+            action.unwrap_or_else(clear),
+            "the survivor is serving as the only member",
+        )
     };
     let step = if is_serving_as_only_member(observed, survivor) {
         retire_members(observed, Some(survivor)).unwrap_or_else(finish)
@@ -41,7 +46,10 @@ fn non_survivors<'a>(
     observed: &'a Observation,
     survivor: Option<&str>,
 ) -> impl Iterator<Item = &'a MemberObservation> {
-    observed.members.iter().filter(move |m| Some(m.name.as_str()) != survivor)
+    observed
+        .members
+        .iter()
+        .filter(move |m| Some(m.name.as_str()) != survivor)
 }
 
 /// Stops all members except the survivor. Returns `None` once their Pods are gone.
@@ -51,8 +59,10 @@ pub(crate) fn stop_members(observed: &Observation, survivor: Option<&str>) -> Op
         return Some(Step::act(Action::scale(&other.name, 0), why));
     }
     let other = non_survivors(observed, survivor).find(|m| m.pod.is_some())?;
-    let why =
-        format!("{} is still running; if its node is lost, delete the Node or the Pod", other.name);
+    let why = format!(
+        "{} is still running; if its node is lost, delete the Node or the Pod",
+        other.name
+    );
     Some(Step::hold(Scope::Cluster, why))
 }
 
@@ -62,7 +72,8 @@ pub(crate) fn retire_members(observed: &Observation, survivor: Option<&str>) -> 
     if let Some(other) = non_survivors(observed, survivor).find(|m| !m.is_deleting) {
         let action = Action::DeleteMember {
             name: other.name.clone(),
-            // Keep the PVC regardless of the retain policy: it may hold the only copy of some writes.
+            // Keep the PVC regardless of the retain policy: it may hold the only copy of some
+            // writes.
             deletes_claim: false,
         };
         let why = format!("retiring {}; its volume is kept", other.name);
@@ -70,7 +81,10 @@ pub(crate) fn retire_members(observed: &Observation, survivor: Option<&str>) -> 
     }
     let mut claims = observed.orphan_claims.iter();
     let name = claims.find(|name| Some(name.as_str()) != survivor)?;
-    let action = Action::RetireClaim { name: name.clone(), deletes_claim: false };
+    let action = Action::RetireClaim {
+        name: name.clone(),
+        deletes_claim: false,
+    };
     let why = format!("retiring the volume of {name}");
     Some(Step::act(action, why))
 }
@@ -107,19 +121,24 @@ fn force_new_cluster_on_survivor(observed: &Observation, survivor: &str) -> Step
     };
     let is_single_member = is_single_member(observed);
     if is_single_member && member.phase == MemberPhase::Recovering {
-        // The survivor's next start must not force a new cluster, since there may be other members by then.
+        // The survivor's next start must not force a new cluster, since there may be other members
+        // by then.
         let id = member.probe.response().map(|response| response.member_id);
         return Step::act(
             Action::set_start_mode(survivor, StartMode::Run, id),
             "the survivor is serving as the only member",
         );
     }
-    // The operator writes the member's phase before its Pod template and may crash in between, so check both.
+    // The operator writes the member's phase before its Pod template and may crash in between, so
+    // check both.
     let is_forced =
         member.phase == MemberPhase::Recovering && member.template_hash == FORCE_NEW_CLUSTER_HASH;
     if !is_single_member && !is_forced {
         let name = survivor.to_owned();
-        Step::act(Action::ForceNewCluster { name }, "restarting the survivor as the only member")
+        Step::act(
+            Action::ForceNewCluster { name },
+            "restarting the survivor as the only member",
+        )
     } else if member.desired_replicas == 0 {
         Step::act(Action::scale(survivor, 1), "starting the survivor")
     } else {
@@ -140,8 +159,9 @@ fn finish_survivor_task(
     Some(Action::finish_task(&task.name, phase, result))
 }
 
-/// Recreates the StatefulSet of a member whose volume still exists, or retires the volume if the member was
-/// removed. If the member list is unavailable, the StatefulSet is recreated, because that may restore the quorum.
+/// Recreates the StatefulSet of a member whose volume still exists, or retires the volume if the
+/// member was removed. If the member list is unavailable, the StatefulSet is recreated, because
+/// that may restore the quorum.
 pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let pending = context.persisted.pending_member.as_ref();
@@ -153,13 +173,15 @@ pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
             format!("{name} has a volume but no StatefulSet"),
         ));
     }
-    let action =
-        Action::RetireClaim { name: name.clone(), deletes_claim: should_delete_claims(context) };
+    let action = Action::RetireClaim {
+        name: name.clone(),
+        deletes_claim: should_delete_claims(context),
+    };
     Some(Step::act(action, format!("{name} is no longer a member")))
 }
 
-/// Blocks destructive changes while there is no quorum. A user may still name a survivor, and a member that is down
-/// may get a newer template, which is how a bad configuration is reverted.
+/// Blocks destructive changes while there is no quorum. A user may still name a survivor, and a
+/// member that is down may get a newer template, which is how a bad configuration is reverted.
 pub(crate) fn recover_quorum(context: &Context<'_>) -> Option<Step> {
     if context.health != ClusterHealth::QuorumLost {
         return None;
@@ -208,7 +230,9 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
     let cluster_id = context.persisted.cluster_id;
     let cluster_id = cluster_id.map(|id| format!("{id:x}")).unwrap_or_default();
     if request.accept_data_loss != cluster_id {
-        return Some(format!("acceptDataLoss must be the id of the cluster, {cluster_id}"));
+        return Some(format!(
+            "acceptDataLoss must be the id of the cluster, {cluster_id}"
+        ));
     }
     let Some(survivor) = context.observed.member(name) else {
         return Some(format!("there is no member {name}"));
@@ -216,38 +240,56 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
     if has_lost_volume(survivor) || is_claim_terminating(survivor) {
         return Some(format!("{name} has no volume"));
     }
-    if survivor.probe.response().is_some_and(|response| response.is_learner) {
+    if survivor
+        .probe
+        .response()
+        .is_some_and(|response| response.is_learner)
+    {
         return Some(format!(
             "{name} is a learner, and may not have received the data: choose a voter, or restore a backup"
         ));
     }
     let better = better_survivor(context.observed, survivor)?;
     if damage(context.observed, survivor).is_some() {
-        return Some(format!("the storage of {name} is damaged: choose {better} as the survivor"));
+        return Some(format!(
+            "the storage of {name} is damaged: choose {better} as the survivor"
+        ));
     }
-    Some(format!("{better} is more up to date than {name}: choose {better} as the survivor"))
+    Some(format!(
+        "{better} is more up to date than {name}: choose {better} as the survivor"
+    ))
 }
 
-/// Returns the member with the highest commit index, if the requested survivor is behind it or is not responding.
-/// Recovering from the requested survivor could then lose data. Learners are skipped because their data may be
-/// incomplete. Damaged members are skipped because no peer would be left to repair them.
+/// Returns the member with the highest commit index, if the requested survivor is behind it or is
+/// not responding. Recovering from the requested survivor could then lose data. Learners are
+/// skipped because their data may be incomplete. Damaged members are skipped because no peer would
+/// be left to repair them.
 fn better_survivor<'a>(observed: &'a Observation, survivor: &MemberObservation) -> Option<&'a str> {
     let raft_index = |member: &MemberObservation| {
-        let response = member.probe.response().filter(|response| !response.is_learner);
-        response.filter(|_| damage(observed, member).is_none()).map(|response| response.raft_index)
+        let response = member
+            .probe
+            .response()
+            .filter(|response| !response.is_learner);
+        response
+            .filter(|_| damage(observed, member).is_none())
+            .map(|response| response.raft_index)
     };
-    let best = observed.members.iter().max_by_key(|member| raft_index(member))?;
+    let best = observed
+        .members
+        .iter()
+        .max_by_key(|member| raft_index(member))?;
     (raft_index(best) > raft_index(survivor)).then_some(best.name.as_str())
 }
 
-/// Fences (stops) a corrupt member so that clients cannot read from it, then disarms its alarm. `replace_failed_voter`
-/// replaces the member afterwards.
+/// Fences (stops) a corrupt member so that clients cannot read from it, then disarms its alarm.
+/// `replace_failed_voter` replaces the member afterwards.
 ///
-/// An alarm for an unknown member id is left alone. A live migration raises such an alarm in its source cluster at
-/// cutover, so that the source never accepts writes again.
+/// An alarm for an unknown member id is left alone. A live migration raises such an alarm in its
+/// source cluster at cutover, so that the source never accepts writes again.
 pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    // During a live migration, alarms belong to the source cluster, where the cutover uses CORRUPT to block writes.
+    // During a live migration, alarms belong to the source cluster, where the cutover uses CORRUPT
+    // to block writes.
     if context.spec.recovery.alarms.corrupt == CorruptPolicy::Manual || observed.is_mirroring() {
         return None;
     }
@@ -259,7 +301,10 @@ pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     })?;
     let member = observed_member(observed, listed)?;
     if member.is_fenced && member.pod.is_none() {
-        return Some(Step::act(Action::Disarm(*alarm), "the corrupt member is stopped"));
+        return Some(Step::act(
+            Action::Disarm(*alarm),
+            "the corrupt member is stopped",
+        ));
     }
     if member.is_fenced || !may_remove(context, listed) || !is_under_replacement_limit(context) {
         return None;

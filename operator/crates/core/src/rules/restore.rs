@@ -16,12 +16,13 @@ use crate::step::{Context, Scope, Step};
 /// After this long, a quorum loss is no longer treated as transient.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Restores a backup in place: test-restores it, takes a safety backup, deletes all members (keeping their volumes),
-/// and bootstraps a new first member (the seed) from the backup. `bootstrap_cluster` starts the seed, and `add_voter`
-/// adds the other members.
+/// Restores a backup in place: test-restores it, takes a safety backup, deletes all members
+/// (keeping their volumes), and bootstraps a new first member (the seed) from the backup.
+/// `bootstrap_cluster` starts the seed, and `add_voter` adds the other members.
 ///
-/// Progress is recorded in the `<cluster>-identity` ConfigMap, so the operator can resume after a crash at any point.
-/// Until the seed is serving, another task may restart the restore with a different backup.
+/// Progress is recorded in the `<cluster>-identity` ConfigMap, so the operator can resume after a
+/// crash at any point. Until the seed is serving, another task may restart the restore with a
+/// different backup.
 pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // If the identity ConfigMap is lost mid-restore, `create_state` waits for manual intervention.
@@ -53,11 +54,16 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
 fn has_seed_restarted(observed: &Observation) -> bool {
     let is_healthy =
         |member| list_entry_of(observed, member).is_some_and(|listed| is_healthy(observed, listed));
-    observed.members.iter().any(|member| is_pod_current(member) && is_healthy(member))
+    observed
+        .members
+        .iter()
+        .any(|member| is_pod_current(member) && is_healthy(member))
 }
 
 fn has_restored_but_not_restarted(member: &MemberObservation) -> bool {
-    let has_restore_template = member.template_hash.starts_with(names::RESTORING_HASH_PREFIX);
+    let has_restore_template = member
+        .template_hash
+        .starts_with(names::RESTORING_HASH_PREFIX);
     has_restore_template && member.phase == MemberPhase::Running
 }
 
@@ -65,14 +71,23 @@ fn has_restored_but_not_restarted(member: &MemberObservation) -> bool {
 fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let restore = observed.restore.as_ref()?;
-    let task = observed.tasks.iter().find(|task| task.name == restore.task)?;
+    let task = observed
+        .tasks
+        .iter()
+        .find(|task| task.name == restore.task)?;
     let request = task.spec.restore_in_place.as_ref()?;
     let finish_task = |phase, result: String| {
         let why = "the task cannot run; nothing was changed";
-        Some(Step::act(Action::finish_task(&task.name, phase, result), why))
+        Some(Step::act(
+            Action::finish_task(&task.name, phase, result),
+            why,
+        ))
     };
     let record = context.persisted.restore.as_ref();
-    let cluster_id = context.persisted.cluster_id.or(record.map(|record| record.cluster_id));
+    let cluster_id = context
+        .persisted
+        .cluster_id
+        .or(record.map(|record| record.cluster_id));
     let cluster_id = cluster_id?;
     if request.accept_data_loss != format!("{cluster_id:x}") {
         let result = format!("acceptDataLoss must be the id of the cluster, {cluster_id:x}");
@@ -107,7 +122,8 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     match restore.safety_backup {
         _ if !request.safety_backup => {}
         Some(JobPhase::Succeeded) => {}
-        // Neither an election nor a partition between the operator and the members counts as quorum loss.
+        // Neither an election nor a partition between the operator and the members counts as quorum
+        // loss.
         _ if !is_serving && !is_quorum_loss_persistent(context) => {
             return hold(
                 "the current data cannot be backed up yet; set safetyBackup: false to skip this",
@@ -128,15 +144,24 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         return Some(Step::act(action, "restoring another backup instead"));
     }
     let live_revisions = observed.responses().map(|response| response.revision);
-    let status_revisions = observed.previous_status.members.iter().filter_map(|m| m.revision);
+    let status_revisions = observed
+        .previous_status
+        .members
+        .iter()
+        .filter_map(|m| m.revision);
     let backup_revision = [observed.backups.last_revision];
-    let newest = live_revisions.chain(status_revisions).chain(backup_revision).max().unwrap_or(0);
+    let newest = live_revisions
+        .chain(status_revisions)
+        .chain(backup_revision)
+        .max()
+        .unwrap_or(0);
     let change = StateUpdate::RestoreStarted(Box::new(RestoreRecord {
         task: task.name.clone(),
         cluster_id,
         storage_bytes: observed.desired_storage_bytes,
         source: source.clone(),
-        // Add a margin, because clients may have written after the newest revision that the operator observed.
+        // Add a margin, because clients may have written after the newest revision that the
+        // operator observed.
         min_revision: (newest + DEFAULT_BUMP_REVISION).max(record.map_or(0, |r| r.min_revision)),
         is_retiring_members: true,
     }));
@@ -164,7 +189,8 @@ fn is_task_unfinished(observed: &Observation, record: &RestoreRecord) -> bool {
     observed.tasks.iter().any(|task| task.name == record.task)
 }
 
-/// Finishes the task before clearing the `RestoreRecord`, since an unfinished task would start over.
+/// Finishes the task before clearing the `RestoreRecord`, since an unfinished task would start
+/// over.
 fn finish(observed: &Observation, record: &RestoreRecord) -> Step {
     let action = if is_task_unfinished(observed, record) {
         let artifact = record.source.display_name();

@@ -21,7 +21,8 @@ use crate::step::{Context, Scope, Step};
 
 /// How long a member may take to serve again after restarting with a new spec.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time allowed for scheduling a Pod (possibly onto a new node), pulling its image and mounting its volumes.
+/// Time allowed for scheduling a Pod (possibly onto a new node), pulling its image and mounting its
+/// volumes.
 const POD_SETUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Reported while a cluster waits for other clusters to try the template of an upgraded operator.
 pub(crate) const ROLLOUT_DEFERRED_MESSAGE: &str =
@@ -29,8 +30,8 @@ pub(crate) const ROLLOUT_DEFERRED_MESSAGE: &str =
 /// Waiting reasons of a container that is still being set up.
 const SETUP_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
-/// Restarts outdated members one at a time: those that are down first, then followers, and finally the leader, after a
-/// leadership transfer.
+/// Restarts outdated members one at a time: those that are down first, then followers, and finally
+/// the leader, after a leadership transfer.
 pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // A member that starts without its certificate exits immediately.
@@ -50,7 +51,8 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     let outdated = || observed.members.iter().filter(|m| is_outdated(observed, m));
     // One-off recovery templates are replaced right away, before other members are added.
     let is_temporary = outdated().any(has_temporary_template);
-    // A full store rejects writes, and raising the quota requires a restart, so ignore the maintenance window.
+    // A full store rejects writes, and raising the quota requires a restart, so ignore the
+    // maintenance window.
     let is_full = observed.alarm(AlarmKind::Nospace).is_some() || needs_higher_quota(observed);
     let may_restart =
         is_temporary || is_full || is_window_open(&context.spec.maintenance.window, context.now);
@@ -63,8 +65,14 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     }
     let member = prefer_follower(observed, outdated())?;
     let name = &member.name;
-    let step = match member.recorded_id.and_then(|id| transfer_leadership(context, id)) {
-        Some(action) => Step::act(action, "transferring leadership before restarting the leader"),
+    let step = match member
+        .recorded_id
+        .and_then(|id| transfer_leadership(context, id))
+    {
+        Some(action) => Step::act(
+            action,
+            "transferring leadership before restarting the leader",
+        ),
         None => Step::act(Action::roll(name), format!("{name} has an older template")),
     };
     Some(step.member_operation(reasons::ROLLING_UPDATE, name))
@@ -93,7 +101,8 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
     members.find(is_restarting).filter(|_| is_rollout)
 }
 
-/// Whether the member has a one-off template that forces a new cluster, restores a backup or resets the password.
+/// Whether the member has a one-off template that forces a new cluster, restores a backup or resets
+/// the password.
 fn has_temporary_template(member: &MemberObservation) -> bool {
     let hash = &member.template_hash;
     let prefixes = [names::RESTORING_HASH_PREFIX, PASSWORD_RESET_TEMPLATE_PREFIX];
@@ -118,7 +127,8 @@ pub(crate) fn is_rollout_deferred(observed: &Observation) -> bool {
     observed.must_defer_rollout && is_operator_upgrade_rollout(observed)
 }
 
-/// Records the spec and template once all members are serving with them, as the target for later rollbacks.
+/// Records the spec and template once all members are serving with them, as the target for later
+/// rollbacks.
 pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let is_updated = |member: &MemberObservation| {
@@ -136,12 +146,15 @@ pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
     if !is_good || is_recorded {
         return None;
     }
-    Some(Step::update_state(StateUpdate::RecordGoodSpec, "all members are serving with this spec"))
+    Some(Step::update_state(
+        StateUpdate::RecordGoodSpec,
+        "all members are serving with this spec",
+    ))
 }
 
-/// Rolls back to the last known good template if the first member to get a new template stops serving. The member keeps
-/// its data: a bad image, flag or limit is no reason to replace a member, whether the mistake came from the user or
-/// from an operator upgrade.
+/// Rolls back to the last known good template if the first member to get a new template stops
+/// serving. The member keeps its data: a bad image, flag or limit is no reason to replace a member,
+/// whether the mistake came from the user or from an operator upgrade.
 pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let timeout = |member: &MemberObservation| match &member.pod {
@@ -180,7 +193,8 @@ fn is_in_setup(pod: &PodObservation) -> bool {
     reasons.any(|reason| waiting_reason.starts_with(reason))
 }
 
-/// Whether all Pods match their StatefulSets and all members have caught up, so that one can restart.
+/// Whether all Pods match their StatefulSets and all members have caught up, so that one can
+/// restart.
 fn can_restart_one_member(observed: &Observation) -> bool {
     let voters = voters(observed).len();
     let is_steady =
@@ -189,11 +203,14 @@ fn can_restart_one_member(observed: &Observation) -> bool {
         && (voters == 1 || stop_keeps_quorum(voters, voters.saturating_sub(1)))
 }
 
-/// Restarts a member that is down and has an outdated template. Since the member is already down, the restart does not
-/// reduce availability. Rolling back a bad template relies on this rule.
+/// Restarts a member that is down and has an outdated template. Since the member is already down,
+/// the restart does not reduce availability. Rolling back a bad template relies on this rule.
 pub(crate) fn restart_failed_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let member = observed.members.iter().find(|m| is_down_and_outdated(context, m))?;
+    let member = observed
+        .members
+        .iter()
+        .find(|m| is_down_and_outdated(context, m))?;
     let name = &member.name;
     let why = format!("{name} is not serving and has an older template");
     Some(Step::act(Action::roll(name), why).member_operation(reasons::ROLLING_UPDATE, name))

@@ -13,21 +13,23 @@ use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
 use crate::topology::is_volume_stranded;
 
-/// Applies Services, disruption budgets, certificates and so on. Only the first member has to wait for them.
+/// Applies Services, disruption budgets, certificates and so on. Only the first member has to wait
+/// for them.
 pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     if !observed.stale_objects.is_empty() {
         let why = format!("updating {}", observed.stale_objects.join(", "));
         return Some(Step::act(Action::ApplySharedObjects, why));
     }
-    // A member that starts without its certificate exits immediately; a running member keeps its old one.
+    // A member that starts without its certificate exits immediately; a running member keeps its
+    // old one.
     let lacks_certificates = observed.certificates.is_enabled && !observed.certificates.is_ready;
     (lacks_certificates && observed.members.is_empty())
         .then(|| Step::hold(Scope::Cluster, "the certificates have not been issued yet"))
 }
 
-/// Bootstraps a new cluster only if it has no `<cluster>-identity` ConfigMap, StatefulSet or PVC. Also recreates that
-/// ConfigMap if it was lost.
+/// Bootstraps a new cluster only if it has no `<cluster>-identity` ConfigMap, StatefulSet or PVC.
+/// Also recreates that ConfigMap if it was lost.
 pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let Some(persisted) = &observed.persisted else {
@@ -68,8 +70,8 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     Some(step.member_operation(reasons::BOOTSTRAPPING, &persisted.seed))
 }
 
-/// Starts members that have a PVC but no StatefulSet, until one reports its cluster id. This cannot bootstrap a second
-/// cluster, because each member may only start with its existing data.
+/// Starts members that have a PVC but no StatefulSet, until one reports its cluster id. This cannot
+/// bootstrap a second cluster, because each member may only start with its existing data.
 fn start_orphaned_member(observed: &Observation) -> Option<Step> {
     let name = observed.orphan_claims.first()?;
     let has_response = observed.responses().next().is_some();
@@ -130,7 +132,10 @@ fn recreate_state(context: &Context<'_>) -> Step {
         let why = "members of an earlier cluster of this name are being deleted";
         return Step::hold(Scope::Cluster, why);
     }
-    let mut ids: Vec<_> = observed.responses().map(|response| response.cluster_id).collect();
+    let mut ids: Vec<_> = observed
+        .responses()
+        .map(|response| response.cluster_id)
+        .collect();
     ids.dedup();
     let why = match ids.as_slice() {
         [id] => {
@@ -155,10 +160,10 @@ fn recreate_state(context: &Context<'_>) -> Step {
                 return step;
             }
             let why = "the identity ConfigMap is missing, and no member reports a cluster id";
-            observed
-                .members
-                .first()
-                .map_or_else(|| why.to_owned(), |first| with_down_reason(context, why, first))
+            observed.members.first().map_or_else(
+                || why.to_owned(),
+                |first| with_down_reason(context, why, first),
+            )
         }
         _ => "the identity ConfigMap is missing, and the members report different cluster ids"
             .to_owned(),
@@ -170,10 +175,14 @@ fn recreate_state(context: &Context<'_>) -> Step {
 fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     let observed = context.observed;
     let name = &seed.name;
-    let response = seed.probe.response().filter(|response| response.leader_id != 0);
+    let response = seed
+        .probe
+        .response()
+        .filter(|response| response.leader_id != 0);
     let is_bootstrapping = seed.phase == MemberPhase::Bootstrapping;
     if let (Some(response), Some(_)) = (response, &observed.member_list) {
-        // Recording the id marks the cluster as bootstrapped, so first make sure the seed cannot bootstrap again.
+        // Recording the id marks the cluster as bootstrapped, so first make sure the seed cannot
+        // bootstrap again.
         return if is_bootstrapping {
             Step::act(
                 Action::set_start_mode(name, StartMode::Run, Some(response.member_id)),
@@ -187,7 +196,10 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         };
     }
     if is_bootstrapping && is_pending_on_old_storage_class(context, seed) {
-        let action = Action::DeleteMember { name: name.clone(), deletes_claim: true };
+        let action = Action::DeleteMember {
+            name: name.clone(),
+            deletes_claim: true,
+        };
         let why =
             "the first member is waiting for a volume whose storage class is no longer in the spec";
         return Step::act(action, why);
@@ -218,8 +230,11 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
 /// Whether the seed is the only trace of the cluster, and cannot start where its Pod or volume is.
 fn has_lost_its_node(context: &Context<'_>, seed: &MemberObservation) -> bool {
     let observed = context.observed;
-    let unscheduled_since =
-        seed.pod.as_ref().filter(|pod| pod.node.is_none()).and_then(|pod| pod.started_at);
+    let unscheduled_since = seed
+        .pod
+        .as_ref()
+        .filter(|pod| pod.node.is_none())
+        .and_then(|pod| pod.started_at);
     let is_unscheduled = unscheduled_since
         .is_some_and(|since| context.has_elapsed(since, context.unhealthy_after()));
     let is_stranded = is_unscheduled && is_volume_stranded(observed, seed);
@@ -237,11 +252,12 @@ fn has_lost_its_node(context: &Context<'_>, seed: &MemberObservation) -> bool {
 
 /// Strips the prefix that marks a template as restoring a backup.
 fn without_restoring_prefix(hash: &str) -> &str {
-    hash.strip_prefix(names::RESTORING_HASH_PREFIX).unwrap_or(hash)
+    hash.strip_prefix(names::RESTORING_HASH_PREFIX)
+        .unwrap_or(hash)
 }
 
-/// Once a member has started, configures it to refuse to start without its data. A member that loses its data is then
-/// replaced, and never joins twice.
+/// Once a member has started, configures it to refuse to start without its data. A member that
+/// loses its data is then replaced, and never joins twice.
 pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let (member, id) = observed
@@ -259,8 +275,8 @@ pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
 
 /// Returns the id of a member that is known to have started at least once.
 ///
-/// The member list shows that a member has started, even if the member has lost its volume and will never respond
-/// again. Without a quorum to read the list, the member's own response is enough.
+/// The member list shows that a member has started, even if the member has lost its volume and will
+/// never respond again. Without a quorum to read the list, the member's own response is enough.
 fn started_member_id(observed: &Observation, member: &MemberObservation) -> Option<u64> {
     let reported_id = member.probe.response().map(|response| response.member_id);
     let reported_id = reported_id.filter(|id| *id != 0);
@@ -274,8 +290,8 @@ fn started_member_id(observed: &Observation, member: &MemberObservation) -> Opti
 
 /// Rewrites a member's missing or modified configuration, without which it could not restart.
 ///
-/// Skips joining members, which `start_new_member` handles, and removed members, whose configuration
-/// `delete_orphans` may have deleted just before a crash.
+/// Skips joining members, which `start_new_member` handles, and removed members, whose
+/// configuration `delete_orphans` may have deleted just before a crash.
 pub(crate) fn fix_config_drift(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let has_left = |member: &MemberObservation| {

@@ -28,8 +28,8 @@ const MIN_RETENTION: Duration = Duration::from_secs(30);
 /// Automatic expansion rounds up to whole mebibytes.
 const GROWTH_UNIT_BYTES: u64 = 1 << 20;
 
-/// Returns the highest quota usage of any voter. Learners are ignored, because a full learner must not keep the NOSPACE
-/// alarm raised.
+/// Returns the highest quota usage of any voter. Learners are ignored, because a full learner must
+/// not keep the NOSPACE alarm raised.
 pub(crate) fn quota_used_percent(observed: &Observation) -> u64 {
     let percent = |response: &ProbeResponse| {
         // A higher quota takes effect only after the member has restarted with it.
@@ -38,7 +38,10 @@ pub(crate) fn quota_used_percent(observed: &Observation) -> u64 {
             Ok(reported) => reported.min(observed.quota_bytes),
         };
         let used_bytes = u64::try_from(response.quota_used_bytes).unwrap_or(0);
-        used_bytes.saturating_mul(100).checked_div(quota_bytes).unwrap_or(0)
+        used_bytes
+            .saturating_mul(100)
+            .checked_div(quota_bytes)
+            .unwrap_or(0)
     };
     voting_members(observed)
         .filter_map(|member| member.probe.response())
@@ -54,14 +57,16 @@ pub(crate) fn needs_higher_quota(observed: &Observation) -> bool {
     is_raised && quota_used_percent(observed) >= COMPACT_AT_PERCENT
 }
 
-/// Whether a member's status has changed so much since the last reconcile that the next one must not
-/// wait: an alarm was raised or cleared, or the store is filling up.
+/// Whether a member's status has changed so much since the last reconcile that the next one must
+/// not wait: an alarm was raised or cleared, or the store is filling up.
 pub fn needs_reconcile(before: &ProbeResponse, now: &ProbeResponse) -> bool {
     let percent = |response: &ProbeResponse| {
         let used = response.quota_used_bytes.saturating_mul(100);
         used.checked_div(response.db_quota_bytes).unwrap_or(0)
     };
-    let threshold = COMPACT_AT_PERCENT.cast_signed().max(percent(before) + RECONCILE_STEP_PERCENT);
+    let threshold = COMPACT_AT_PERCENT
+        .cast_signed()
+        .max(percent(before) + RECONCILE_STEP_PERCENT);
     before.alarms != now.alarms || percent(now) >= threshold
 }
 
@@ -72,17 +77,23 @@ fn compactable_revision(context: &Context<'_>) -> Option<i64> {
     let has_quorum = context.health.has_quorum();
     let revisions =
         voting_members(observed).filter_map(|member| Some(member.probe.response()?.revision));
-    revisions.max().filter(|_| is_auto && has_quorum && !observed.is_mirroring())
+    revisions
+        .max()
+        .filter(|_| is_auto && has_quorum && !observed.is_mirroring())
 }
 
-/// Compacts a store that is approaching its quota, so that writes never fail because of history alone. It records the
-/// current revision first, and compacts up to that revision later.
+/// Compacts a store that is approaching its quota, so that writes never fail because of history
+/// alone. It records the current revision first, and compacts up to that revision later.
 pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
     let (observed, persisted) = (context.observed, context.persisted);
     let mut revision = compactable_revision(context)?;
     // Compacting what has not been archived would leave a gap in the archive.
     if context.spec.history.is_some() {
-        let archived_revisions = observed.history.reports.iter().map(|report| report.revision);
+        let archived_revisions = observed
+            .history
+            .reports
+            .iter()
+            .map(|report| report.revision);
         revision = revision.min(archived_revisions.max().unwrap_or(0));
     }
     let used_percent = quota_used_percent(observed);
@@ -110,9 +121,9 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
     }
 }
 
-/// Returns the quota usage at which to compact early. If the last compaction left the store nearly full, the next one
-/// waits until half of the headroom is used: compacting sooner would free little, and would discard history that an
-/// undo task may need.
+/// Returns the quota usage at which to compact early. If the last compaction left the store nearly
+/// full, the next one waits until half of the headroom is used: compacting sooner would free
+/// little, and would discard history that an undo task may need.
 fn compaction_threshold(live_data_percent: u64) -> u64 {
     let headroom = 100_u64.saturating_sub(live_data_percent);
     COMPACT_AT_PERCENT.max(live_data_percent.saturating_add((headroom / 2).max(1)))
@@ -131,19 +142,24 @@ pub(crate) fn grow_before_quota(context: &Context<'_>) -> Option<Step> {
     expand_full_store(context).filter(|_| is_due)
 }
 
-/// Handles a NOSPACE alarm: compacts, then disarms the alarm if there is room, and otherwise expands the volumes. The
-/// quota counts data rather than file size, so no defragmentation is needed.
+/// Handles a NOSPACE alarm: compacts, then disarms the alarm if there is room, and otherwise
+/// expands the volumes. The quota counts data rather than file size, so no defragmentation is
+/// needed.
 pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let (observed, persisted) = (context.observed, context.persisted);
     let Some(alarm) = observed.alarm(AlarmKind::Nospace) else {
         let finish = Action::UpdateState(StateUpdate::ReclaimFinished);
-        return persisted.reclaim_started_at.map(|_| Step::act(finish, "all alarms are cleared"));
+        return persisted
+            .reclaim_started_at
+            .map(|_| Step::act(finish, "all alarms are cleared"));
     };
     let revision = compactable_revision(context)?;
     let act =
         |action, why| Some(Step::act(action, why).cluster_operation(reasons::RECLAIMING_SPACE));
     let planned_revision = persisted.planned_compaction.map(|(revision, _)| revision);
-    let compact = Action::CompactForSpace { revision: planned_revision.unwrap_or(revision) };
+    let compact = Action::CompactForSpace {
+        revision: planned_revision.unwrap_or(revision),
+    };
     let Some(compacted_at) = persisted.reclaim_started_at else {
         return act(compact, "the store is full: compacting its history");
     };
@@ -154,7 +170,10 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     if revision > persisted.compacted_revision
         && context.has_elapsed(compacted_at, RECOMPACT_INTERVAL)
     {
-        return act(compact, "keys were deleted from the full store: compacting again");
+        return act(
+            compact,
+            "keys were deleted from the full store: compacting again",
+        );
     }
     expand_full_store(context)
 }
@@ -162,13 +181,16 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
 /// Tells the user how to free space in a full store, when no other rule has helped.
 pub(crate) fn report_full_store(context: &Context<'_>) -> Option<Step> {
     let why = "the store is full: delete keys, or raise storage.size or config.quota";
-    context.observed.alarm(AlarmKind::Nospace).map(|_| Step::idle(Scope::NonBlocking, why))
+    context
+        .observed
+        .alarm(AlarmKind::Nospace)
+        .map(|_| Step::idle(Scope::NonBlocking, why))
 }
 
 /// Expands one member's volume when the store is full of live data.
 ///
-/// `expand_undersized_volume` then expands the others, and `restart_outdated_member` raises the quota. The next
-/// expansion waits until both have finished.
+/// `expand_undersized_volume` then expands the others, and `restart_outdated_member` raises the
+/// quota. The next expansion waits until both have finished.
 fn expand_full_store(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let policy = context.spec.storage.auto_grow.as_ref()?;
@@ -209,7 +231,10 @@ pub(crate) fn expand_undersized_volume(context: &Context<'_>) -> Option<Step> {
 }
 
 fn expand_volume(name: &str, bytes: u64, why: impl Into<String>) -> Step {
-    let action = Action::ExpandVolume { name: name.to_owned(), bytes };
+    let action = Action::ExpandVolume {
+        name: name.to_owned(),
+        bytes,
+    };
     Step::act(action, why).member_operation(reasons::EXPANDING_STORAGE, name)
 }
 

@@ -32,9 +32,10 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
                 Action::EnableAuth,
                 "the operator's user is missing, or has a different password",
             )),
-            LoginState::RootPasswordChanged => {
-                Some(Step::act(Action::SetRootPassword, "the root Secret has a new password"))
-            }
+            LoginState::RootPasswordChanged => Some(Step::act(
+                Action::SetRootPassword,
+                "the root Secret has a new password",
+            )),
             LoginState::Unknown | LoginState::Operator | LoginState::Rejected => None,
         },
         (false, true) => Some(
@@ -45,8 +46,9 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
     }
 }
 
-/// Replaces a failed member named by a task, bypassing the limits on automatic replacement. The failed member is
-/// removed first, because the servers reject a new member while a voter is down. `run_task` replaces healthy members.
+/// Replaces a failed member named by a task, bypassing the limits on automatic replacement. The
+/// failed member is removed first, because the servers reject a new member while a voter is down.
+/// `run_task` replaces healthy members.
 pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let list = observed.member_list.as_ref()?;
@@ -56,7 +58,10 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     let has_started = task.status.phase != JobPhase::Pending;
     let Some(voter) = list_entry_by_name(observed, name) else {
         let members: Vec<_> = list.iter().map(|member| member.name.as_str()).collect();
-        let result = format!("there is no member {name}; members are {}", members.join(", "));
+        let result = format!(
+            "there is no member {name}; members are {}",
+            members.join(", ")
+        );
         return (!has_started).then(|| finish(task, JobPhase::Failed, result));
     };
     let has_failed = || {
@@ -78,7 +83,8 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     Some(Step::act(remove, why).member_operation(reasons::REPLACING_MEMBER, name))
 }
 
-/// Returns why a task is still Pending, based on its cluster's status. `None` if it will start on the next pass.
+/// Returns why a task is still Pending, based on its cluster's status. `None` if it will start on
+/// the next pass.
 pub fn task_wait_reason(spec: &TaskSpec, cluster: &ClusterStatus) -> Option<String> {
     // These tasks need no quorum.
     if spec.recover_quorum.is_some() || spec.restore_in_place.is_some() {
@@ -96,7 +102,10 @@ pub fn task_wait_reason(spec: &TaskSpec, cluster: &ClusterStatus) -> Option<Stri
     if blocker.is_some() || spec.undo.is_some() {
         return blocker;
     }
-    let step = cluster.operation.as_ref().map(|operation| operation.step.clone());
+    let step = cluster
+        .operation
+        .as_ref()
+        .map(|operation| operation.step.clone());
     step.or_else(|| message_if(conditions::ALL_MEMBERS_READY, &["False"]))
 }
 
@@ -139,11 +148,17 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
 fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<Step> {
     let (observed, spec) = (context.observed, &task.spec);
     if context.spec.bootstrap.mirror.is_none() && !observed.is_mirroring() {
-        return Some(finish(task, JobPhase::Failed, "this cluster is not mirroring another one"));
+        return Some(finish(
+            task,
+            JobPhase::Failed,
+            "this cluster is not mirroring another one",
+        ));
     }
     // A rollback may still be aborted, so wait until it is known which cluster is authoritative.
-    let mirror =
-        observed.mirror.as_ref().filter(|mirror| mirror.phase != MirrorPhase::RollingBack)?;
+    let mirror = observed
+        .mirror
+        .as_ref()
+        .filter(|mirror| mirror.phase != MirrorPhase::RollingBack)?;
     let is_authoritative = mirror.phase == MirrorPhase::Authoritative;
     if let Some(request) = &spec.redirect_service {
         if let Some(problem) = mirror.message.as_ref().filter(|_| !is_authoritative) {
@@ -168,7 +183,10 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
     }
     if is_authoritative {
         let last = mirror.last_revision.unwrap_or(0);
-        let result = format!("this cluster is authoritative from revision {} on", last + 1);
+        let result = format!(
+            "this cluster is authoritative from revision {} on",
+            last + 1
+        );
         return Some(finish(task, JobPhase::Succeeded, result));
     }
     if context.spec.auth.enabled && observed.is_auth_enabled == Some(false) {
@@ -193,11 +211,17 @@ pub(crate) fn finish_recovery_task(context: &Context<'_>) -> Option<Step> {
     if !context.health.has_quorum() {
         return None;
     }
-    let task = context.observed.tasks.iter().find(|task| task.spec.recover_quorum.is_some())?;
+    let task = context
+        .observed
+        .tasks
+        .iter()
+        .find(|task| task.spec.recover_quorum.is_some())?;
     Some(match task.status.phase {
-        JobPhase::Running => {
-            finish(task, JobPhase::Succeeded, "the cluster is serving again; scaling back up")
-        }
+        JobPhase::Running => finish(
+            task,
+            JobPhase::Succeeded,
+            "the cluster is serving again; scaling back up",
+        ),
         _ => finish(
             task,
             JobPhase::Rejected,
@@ -209,16 +233,27 @@ pub(crate) fn finish_recovery_task(context: &Context<'_>) -> Option<Step> {
 fn defragment(context: &Context<'_>, task: &TaskObservation) -> Step {
     let observed = context.observed;
     let completed = &task.status.completed_members;
-    let remaining = observed.members.iter().filter(|m| !completed.contains(&m.name));
+    let remaining = observed
+        .members
+        .iter()
+        .filter(|m| !completed.contains(&m.name));
     if let Some(member) = prefer_follower(observed, remaining) {
-        return step(task, TaskStep::Defragment(member.name.clone()), "defragmenting");
+        return step(
+            task,
+            TaskStep::Defragment(member.name.clone()),
+            "defragmenting",
+        );
     }
     let name_and_size = |member: &MemberObservation| match member.probe.response() {
         Some(status) => format!("{} ({}Ki)", member.name, status.db_size_bytes >> 10),
         None => member.name.clone(),
     };
     let sizes: Vec<_> = observed.members.iter().map(name_and_size).collect();
-    finish(task, JobPhase::Succeeded, format!("defragmented {}", sizes.join(", ")))
+    finish(
+        task,
+        JobPhase::Succeeded,
+        format!("defragmented {}", sizes.join(", ")),
+    )
 }
 
 /// Runs a `moveLeader` task. An empty `to` means any healthy follower.
@@ -227,11 +262,16 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
     let from = observed.leader_id()?;
     let (transferee, failure) = if to.is_empty() {
         // `completed_members` holds the member that was leader when the task started.
-        if let (Some(previous), Some(leader)) =
-            (task.status.completed_members.first(), observed.leader_name())
-            && *previous != leader
+        if let (Some(previous), Some(leader)) = (
+            task.status.completed_members.first(),
+            observed.leader_name(),
+        ) && *previous != leader
         {
-            return Some(finish(task, JobPhase::Succeeded, format!("{leader} is the leader")));
+            return Some(finish(
+                task,
+                JobPhase::Succeeded,
+                format!("{leader} is the leader"),
+            ));
         }
         let failure = "there is no other member".to_owned();
         (pick_transferee(context, from), failure)
@@ -244,11 +284,16 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
         Some(transferee) if transferee == from => {
             finish(task, JobPhase::Succeeded, format!("{to} is the leader"))
         }
-        Some(to) => step(task, TaskStep::MoveLeader { from, to }, "transferring leadership"),
+        Some(to) => step(
+            task,
+            TaskStep::MoveLeader { from, to },
+            "transferring leadership",
+        ),
     })
 }
 
-/// Marks a member, so that `add_voter` and `remove_surplus_voter` replace it. Succeeds once the member is gone.
+/// Marks a member, so that `add_voter` and `remove_surplus_voter` replace it. Succeeds once the
+/// member is gone.
 fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -> Option<Step> {
     if context.observed.member(member).is_none() {
         let result = format!("{member} was replaced");

@@ -20,7 +20,12 @@ struct Reconciler {
 impl Reconciler {
     fn new(replicas: u64) -> Self {
         let (spec, observed) = healthy_cluster(replicas);
-        let mut reconciler = Self { spec, observed, now: now(), events: Vec::new() };
+        let mut reconciler = Self {
+            spec,
+            observed,
+            now: now(),
+            events: Vec::new(),
+        };
         reconciler.reconcile_after(0);
         reconciler
     }
@@ -37,7 +42,12 @@ impl Reconciler {
     #[track_caller]
     fn assert_waits_after(&mut self, seconds: u64) -> Decision {
         let decision = self.reconcile_after(seconds);
-        assert!(is_wait(&decision), "{:?}: {}", decision.action, decision.why);
+        assert!(
+            is_wait(&decision),
+            "{:?}: {}",
+            decision.action,
+            decision.why
+        );
         decision
     }
 
@@ -54,7 +64,8 @@ impl Reconciler {
         member.pod.as_mut().unwrap().is_ready = false;
     }
 
-    /// Simulates a member whose client port is closed and whose storage state is relayed by its peers.
+    /// Simulates a member whose client port is closed and whose storage state is relayed by its
+    /// peers.
     fn set_relayed_state(&mut self, id: usize, storage: StorageState) {
         fail_member(&mut self.observed, id);
         self.observed.members[id - 1].storage = storage;
@@ -70,7 +81,11 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     let mut reconciler = Reconciler::new(3);
     reconciler.corrupt(3, AWAITING_REPAIR);
     // The readiness probe has not failed yet.
-    reconciler.observed.members[2].pod.as_mut().unwrap().is_ready = true;
+    reconciler.observed.members[2]
+        .pod
+        .as_mut()
+        .unwrap()
+        .is_ready = true;
     reconciler.observed.desired_template_hash = "new".into();
     let decision = reconciler.assert_waits_after(1);
     assert_eq!(decision.status.members[2].state, MemberState::Corrupt);
@@ -81,7 +96,10 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     reconciler.start_repair(3);
     let decision = reconciler.assert_waits_after(600);
     assert_eq!(decision.status.members[2].state, MemberState::Repairing);
-    assert_eq!(decision.status.members[2].message.as_deref(), Some(CATCHING_UP));
+    assert_eq!(
+        decision.status.members[2].message.as_deref(),
+        Some(CATCHING_UP)
+    );
     assert_condition(&decision, "StorageHealthy", "False", "StorageRepairing");
     // The repair has finished, but the Pod is not ready yet.
     reconciler.observed.desired_template_hash = TEMPLATE_HASH.into();
@@ -89,8 +107,14 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     reconciler.assert_waits_after(600);
     reconciler.assert_waits_after(5);
     reconciler.observed.members[2] = member(3);
-    assert_eq!(reconciler.assert_waits_after(5).status.phase, Phase::Running);
-    assert_eq!(reconciler.events, ["StorageCorrupt", "StorageRepairing", "StorageRepaired"]);
+    assert_eq!(
+        reconciler.assert_waits_after(5).status.phase,
+        Phase::Running
+    );
+    assert_eq!(
+        reconciler.events,
+        ["StorageCorrupt", "StorageRepairing", "StorageRepaired"]
+    );
 }
 
 #[test]
@@ -120,7 +144,11 @@ fn a_member_that_crashes_in_each_repair_is_replaced() {
     let mut reconciler = Reconciler::new(3);
     for _ in 0..2 {
         reconciler.start_repair(3);
-        reconciler.observed.members[2].pod.as_mut().unwrap().waiting_reason = None;
+        reconciler.observed.members[2]
+            .pod
+            .as_mut()
+            .unwrap()
+            .waiting_reason = None;
         reconciler.assert_waits_after(10);
         reconciler.set_relayed_state(3, StorageState::Unknown);
         let pod = reconciler.observed.members[2].pod.as_mut().unwrap();
@@ -156,11 +184,19 @@ fn no_member_is_removed_while_another_one_repairs_itself() {
 fn intact_member_is_kept_while_another_is_corrupt() {
     let mut reconciler = Reconciler::new(4);
     reconciler.spec.replicas = 3;
-    reconciler.observed.persisted.as_mut().unwrap().member_to_replace = Some("m2".into());
+    reconciler
+        .observed
+        .persisted
+        .as_mut()
+        .unwrap()
+        .member_to_replace = Some("m2".into());
     reconciler.corrupt(4, DISK_FAILING);
     reconciler.assert_waits_after(0);
     reconciler.observed.members[3] = member(4);
-    assert!(matches!(reconciler.reconcile_after(1).action, Action::RemoveMember { id: 2, .. }));
+    assert!(matches!(
+        reconciler.reconcile_after(1).action,
+        Action::RemoveMember { id: 2, .. }
+    ));
 }
 
 #[test]
@@ -168,7 +204,10 @@ fn scale_in_removes_the_corrupt_member_first() {
     let mut reconciler = Reconciler::new(5);
     reconciler.spec.replicas = 3;
     reconciler.corrupt(4, AWAITING_REPAIR);
-    assert!(matches!(reconciler.reconcile_after(0).action, Action::RemoveMember { id: 4, .. }));
+    assert!(matches!(
+        reconciler.reconcile_after(0).action,
+        Action::RemoveMember { id: 4, .. }
+    ));
     reconciler.corrupt(5, AWAITING_REPAIR);
     reconciler.assert_waits_after(1);
 }
@@ -178,7 +217,10 @@ fn corrupt_learner_is_not_promoted_and_intact_learner_is_kept() {
     let mut reconciler = Reconciler::new(2);
     reconciler.spec.replicas = 3;
     reconciler.observed.member_list.as_mut().unwrap()[1].is_learner = true;
-    assert!(matches!(reconciler.reconcile_after(0).action, Action::Promote { id: 2, .. }));
+    assert!(matches!(
+        reconciler.reconcile_after(0).action,
+        Action::Promote { id: 2, .. }
+    ));
     reconciler.corrupt(2, AWAITING_REPAIR);
     reconciler.assert_waits_after(1);
     reconciler.observed.members[1] = member(2);
@@ -192,7 +234,10 @@ fn task_replaces_a_corrupt_member_immediately() {
     let mut reconciler = Reconciler::new(3);
     reconciler.start_repair(3);
     reconciler.observed.tasks = vec![mark_running(replacement_task("m3"))];
-    assert!(matches!(reconciler.reconcile_after(0).action, Action::RemoveMember { id: 3, .. }));
+    assert!(matches!(
+        reconciler.reconcile_after(0).action,
+        Action::RemoveMember { id: 3, .. }
+    ));
 }
 
 #[test]
@@ -207,7 +252,16 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
     reconciler.corrupt(1, AWAITING_REPAIR);
     response_mut(&mut reconciler.observed.members[0]).raft_index = 10;
     let step = step_for(&mut reconciler, "m1");
-    assert!(matches!(step, TaskStep::Finish { phase: JobPhase::Rejected, .. }), "{step:?}");
+    assert!(
+        matches!(
+            step,
+            TaskStep::Finish {
+                phase: JobPhase::Rejected,
+                ..
+            }
+        ),
+        "{step:?}"
+    );
     assert_eq!(step_for(&mut reconciler, "m2"), TaskStep::Begin);
     fail_member(&mut reconciler.observed, 2);
     assert_eq!(step_for(&mut reconciler, "m1"), TaskStep::Begin);
@@ -221,5 +275,8 @@ fn password_reset_waits_for_a_repair() {
     reconciler.start_repair(3);
     reconciler.assert_waits_after(0);
     reconciler.observed.members[2] = member(3);
-    assert!(matches!(reconciler.reconcile_after(1).action, Action::ResetRootPassword { .. }));
+    assert!(matches!(
+        reconciler.reconcile_after(1).action,
+        Action::ResetRootPassword { .. }
+    ));
 }

@@ -18,7 +18,8 @@ fn report(lag_seconds: u32) -> HistoryReport {
     }
 }
 
-/// A cluster whose history archive is up to date, and has just been verified. The next test restore is running.
+/// A cluster whose history archive is up to date, and has just been verified. The next test restore
+/// is running.
 fn with_history() -> (ClusterSpec, Observation) {
     let (mut spec, mut observed) = healthy_cluster(3);
     spec.history = serde_json::from_value(json!({"storeRef": {"name": "s"}})).unwrap();
@@ -29,7 +30,8 @@ fn with_history() -> (ClusterSpec, Observation) {
     (spec, observed)
 }
 
-/// Reconciles at `now() + seconds` and stores the status. Returns the BackupHealthy condition as one line.
+/// Reconciles at `now() + seconds` and stores the status. Returns the BackupHealthy condition as
+/// one line.
 fn backup_health(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> String {
     observed.previous_status = decide(spec, observed, now() + Duration::from_secs(seconds)).status;
     let c = condition(&observed.previous_status, conditions::BACKUP_HEALTHY);
@@ -45,8 +47,14 @@ fn assert_contains(text: &str, parts: &[&str]) {
 fn history_is_behind_when_every_archiver_lags_by_over_a_minute() {
     let (mut spec, mut observed) = with_history();
     assert_contains(&backup_health(&spec, &mut observed, 0), &["True"]);
-    assert_eq!(observed.previous_status.history.as_ref().unwrap().revision, Some(100));
-    observed.history.reports = vec![HistoryReport { error: "403 Forbidden".into(), ..report(66) }];
+    assert_eq!(
+        observed.previous_status.history.as_ref().unwrap().revision,
+        Some(100)
+    );
+    observed.history.reports = vec![HistoryReport {
+        error: "403 Forbidden".into(),
+        ..report(66)
+    }];
     assert_contains(
         &backup_health(&spec, &mut observed, 0),
         &["False HistoryBehind", "403 Forbidden"],
@@ -93,8 +101,15 @@ fn the_history_of_a_hibernating_cluster_is_not_behind() {
 #[test]
 fn gap_in_the_archive_is_reported_for_a_day() {
     let (spec, mut observed) = with_history();
-    observed.history.reports = vec![HistoryReport { gaps: 1, last_gap: Some(now()), ..report(3) }];
-    assert_contains(&backup_health(&spec, &mut observed, DAY - 1), &["False HistoryGap"]);
+    observed.history.reports = vec![HistoryReport {
+        gaps: 1,
+        last_gap: Some(now()),
+        ..report(3)
+    }];
+    assert_contains(
+        &backup_health(&spec, &mut observed, DAY - 1),
+        &["False HistoryGap"],
+    );
     assert_contains(&backup_health(&spec, &mut observed, DAY), &["True"]);
     assert_eq!(observed.previous_status.history.unwrap().gaps, 1);
 }
@@ -107,7 +122,10 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
             == Action::VerifyHistory
     };
     observed.previous_status.history = None;
-    assert_contains(&backup_health(&spec, &mut observed, 0), &["Unknown NotVerified"]);
+    assert_contains(
+        &backup_health(&spec, &mut observed, 0),
+        &["Unknown NotVerified"],
+    );
     observed.history.test_restore = JobState::Failed("the data differs".into());
     assert_contains(
         &backup_health(&spec, &mut observed, 0),
@@ -115,23 +133,42 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
     );
     assert!(!is_due(&observed, 0));
     observed.history.test_restore = JobState::Missing;
-    assert_contains(&backup_health(&spec, &mut observed, 0), &["False VerificationFailed"]);
+    assert_contains(
+        &backup_health(&spec, &mut observed, 0),
+        &["False VerificationFailed"],
+    );
     assert!(is_due(&observed, 0));
     observed.history.test_restore = JobState::Succeeded(JobReport::Verify(VerifyReport::default()));
     assert_contains(&backup_health(&spec, &mut observed, 0), &["True"]);
     backup_health(&spec, &mut observed, 100);
-    assert_eq!(observed.previous_status.history.clone().unwrap().last_verified.unwrap().0, now());
+    assert_eq!(
+        observed
+            .previous_status
+            .history
+            .clone()
+            .unwrap()
+            .last_verified
+            .unwrap()
+            .0,
+        now()
+    );
     observed.history.test_restore = JobState::Missing;
     assert!(!is_due(&observed, DAY - 1) && is_due(&observed, DAY));
     observed.history.reports = vec![report(100)];
-    assert!(!is_due(&observed, DAY), "the revision to compare is not archived yet");
+    assert!(
+        !is_due(&observed, DAY),
+        "the revision to compare is not archived yet"
+    );
 }
 
 #[test]
 fn archive_is_unhealthy_if_its_test_restore_never_finishes() {
     let (spec, mut observed) = with_history();
     assert_contains(&backup_health(&spec, &mut observed, 2 * DAY - 1), &["True"]);
-    assert_contains(&backup_health(&spec, &mut observed, 2 * DAY), &["False BackupOverdue"]);
+    assert_contains(
+        &backup_health(&spec, &mut observed, 2 * DAY),
+        &["False BackupOverdue"],
+    );
 }
 
 #[test]
@@ -145,8 +182,14 @@ fn client_pods_use_tls_once_all_members_serve_tls() {
 }
 
 fn undo_task() -> TaskObservation {
-    let undo = UndoTask { target: "prefix=a".into(), ..UndoTask::default() };
-    task(TaskSpec { undo: Some(undo), ..TaskSpec::default() })
+    let undo = UndoTask {
+        target: "prefix=a".into(),
+        ..UndoTask::default()
+    };
+    task(TaskSpec {
+        undo: Some(undo),
+        ..TaskSpec::default()
+    })
 }
 
 fn undo_step(spec: &ClusterSpec, observed: &Observation) -> Option<TaskStep> {
@@ -159,12 +202,24 @@ fn undo_step(spec: &ClusterSpec, observed: &Observation) -> Option<TaskStep> {
 #[test]
 fn undo_needs_only_a_quorum() {
     let (spec, mut observed) = healthy_cluster(3);
-    let defrag = task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() });
-    observed.tasks = vec![TaskObservation { name: "older".into(), ..defrag }, undo_task()];
+    let defrag = task(TaskSpec {
+        defrag: Some(DefragTask {}),
+        ..TaskSpec::default()
+    });
+    observed.tasks = vec![
+        TaskObservation {
+            name: "older".into(),
+            ..defrag
+        },
+        undo_task(),
+    ];
     observed.desired_template_hash = "newer".into();
     fail_member(&mut observed, 3);
     assert_eq!(undo_step(&spec, &observed), Some(TaskStep::StartUndo));
-    assert_eq!(task_wait_reason(&undo_task().spec, &decide(&spec, &observed, now()).status), None);
+    assert_eq!(
+        task_wait_reason(&undo_task().spec, &decide(&spec, &observed, now()).status),
+        None
+    );
     fail_member(&mut observed, 2);
     observed.member_list = None;
     assert_eq!(undo_step(&spec, &observed), None);
@@ -174,17 +229,36 @@ fn undo_needs_only_a_quorum() {
 #[test]
 fn undo_fails_after_pending_for_an_hour() {
     let (spec, mut observed) = healthy_cluster(3);
-    observed.tasks = vec![TaskObservation { created_at: Some(ago(3601)), ..undo_task() }];
+    observed.tasks = vec![TaskObservation {
+        created_at: Some(ago(3601)),
+        ..undo_task()
+    }];
     let step = undo_step(&spec, &observed);
-    assert!(matches!(step, Some(TaskStep::Finish { phase: JobPhase::Failed, .. })), "{step:?}");
+    assert!(
+        matches!(
+            step,
+            Some(TaskStep::Finish {
+                phase: JobPhase::Failed,
+                ..
+            })
+        ),
+        "{step:?}"
+    );
 }
 
 #[test]
 fn undo_runs_one_job_and_reports_its_result() {
     let step = |phase, job| {
         let (spec, mut observed) = healthy_cluster(3);
-        let status = TaskStatus { phase, ..TaskStatus::default() };
-        observed.tasks = vec![TaskObservation { job, status, ..undo_task() }];
+        let status = TaskStatus {
+            phase,
+            ..TaskStatus::default()
+        };
+        observed.tasks = vec![TaskObservation {
+            job,
+            status,
+            ..undo_task()
+        }];
         undo_step(&spec, &observed)
     };
     let outcome = |job| match step(JobPhase::Running, job) {
@@ -194,16 +268,36 @@ fn undo_runs_one_job_and_reports_its_result() {
         other => panic!("{other:?}"),
     };
     let report = |not_written| {
-        let report = UndoStatus { revision: 9, written: 2, not_written, ..UndoStatus::default() };
+        let report = UndoStatus {
+            revision: 9,
+            written: 2,
+            not_written,
+            ..UndoStatus::default()
+        };
         JobState::Succeeded(JobReport::Undo(report))
     };
-    assert_eq!(step(JobPhase::Pending, JobState::Running), Some(TaskStep::ReportProgress(None)));
+    assert_eq!(
+        step(JobPhase::Pending, JobState::Running),
+        Some(TaskStep::ReportProgress(None))
+    );
     assert_eq!(step(JobPhase::Running, JobState::Running), None);
     let waiting = step(JobPhase::Running, JobState::Waiting("a quota".into()));
-    assert_eq!(waiting, Some(TaskStep::ReportProgress(Some("waiting: a quota".into()))));
-    assert_contains(&outcome(JobState::Missing), &["Failed: the undo Job is gone"]);
-    assert_eq!(outcome(JobState::Failed("compacted".into())), "Failed: compacted");
-    assert_eq!(outcome(report(0)), "Succeeded: wrote 2 keys, as of revision 9");
+    assert_eq!(
+        waiting,
+        Some(TaskStep::ReportProgress(Some("waiting: a quota".into())))
+    );
+    assert_contains(
+        &outcome(JobState::Missing),
+        &["Failed: the undo Job is gone"],
+    );
+    assert_eq!(
+        outcome(JobState::Failed("compacted".into())),
+        "Failed: compacted"
+    );
+    assert_eq!(
+        outcome(report(0)),
+        "Succeeded: wrote 2 keys, as of revision 9"
+    );
     assert_contains(&outcome(report(1)), &["Failed", "could not write 1"]);
     assert!(undo_task().spec.is_exempt_from_ttl());
 }
@@ -216,5 +310,11 @@ fn an_undo_does_not_start_after_it_has_expired() {
     observed.tasks = vec![task];
     let step = |now| task_step(decide(&spec, &observed, now).action);
     assert_eq!(step(ago(1)), TaskStep::StartUndo);
-    assert!(matches!(step(now()), TaskStep::Finish { phase: JobPhase::Failed, .. }));
+    assert!(matches!(
+        step(now()),
+        TaskStep::Finish {
+            phase: JobPhase::Failed,
+            ..
+        }
+    ));
 }

@@ -1,4 +1,5 @@
-//! Tests each decision rule: one observation, one expected action. `simulation/` tests behavior over time.
+//! Tests each decision rule: one observation, one expected action. `simulation/` tests behavior
+//! over time.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
@@ -40,7 +41,10 @@ fn ago(seconds: u64) -> Timestamp {
 
 /// A healthy cluster of members m1, m2, …, whose leader is m1.
 fn healthy_cluster(replicas: u64) -> (ClusterSpec, Observation) {
-    let spec = ClusterSpec { replicas: i32::try_from(replicas).unwrap(), ..ClusterSpec::default() };
+    let spec = ClusterSpec {
+        replicas: i32::try_from(replicas).unwrap(),
+        ..ClusterSpec::default()
+    };
     let members = (1..=replicas).map(member).collect();
     let list = (1..=replicas).map(list_entry).collect();
     let observed = Observation {
@@ -102,7 +106,9 @@ fn member(id: u64) -> MemberObservation {
 }
 
 fn response_mut(member: &mut MemberObservation) -> &mut ProbeResponse {
-    let Probe::Responded(response) = &mut member.probe else { panic!("no probe response") };
+    let Probe::Responded(response) = &mut member.probe else {
+        panic!("no probe response")
+    };
     response
 }
 
@@ -168,7 +174,9 @@ fn next_action(spec: &ClusterSpec, observed: &Observation) -> Action {
 #[track_caller]
 fn next_change(spec: &ClusterSpec, observed: &Observation) -> StateUpdate {
     let action = next_action(spec, observed);
-    let Action::UpdateState(change) = action else { panic!("{action:?}") };
+    let Action::UpdateState(change) = action else {
+        panic!("{action:?}")
+    };
     change
 }
 
@@ -179,7 +187,9 @@ fn apply_change(observed: &mut Observation, change: &StateUpdate, now: Timestamp
 
 #[track_caller]
 fn task_step(action: Action) -> TaskStep {
-    let Action::Task { step, .. } = action else { panic!("{action:?}") };
+    let Action::Task { step, .. } = action else {
+        panic!("{action:?}")
+    };
     step
 }
 
@@ -191,13 +201,22 @@ fn next_task_step(spec: &ClusterSpec, observed: &Observation) -> TaskStep {
 #[track_caller]
 fn assert_waits(spec: &ClusterSpec, observed: &Observation) -> Decision {
     let decision = decide(spec, observed, now());
-    assert!(is_wait(&decision), "{:?}: {}", decision.action, decision.why);
+    assert!(
+        is_wait(&decision),
+        "{:?}: {}",
+        decision.action,
+        decision.why
+    );
     decision
 }
 
 #[track_caller]
 fn assert_condition(decision: &Decision, kind: &str, status: &str, reason: &str) {
-    assert_eq!(condition_of(decision, kind), (status.to_owned(), reason.to_owned()), "{kind}");
+    assert_eq!(
+        condition_of(decision, kind),
+        (status.to_owned(), reason.to_owned()),
+        "{kind}"
+    );
 }
 
 fn set_template_hash(member: &mut MemberObservation, hash: &str) {
@@ -206,7 +225,11 @@ fn set_template_hash(member: &mut MemberObservation, hash: &str) {
 }
 
 fn one_hour_window(schedule: &str) -> MaintenanceWindow {
-    MaintenanceWindow { schedule: schedule.into(), duration: "1h".into(), time_zone: "UTC".into() }
+    MaintenanceWindow {
+        schedule: schedule.into(),
+        duration: "1h".into(),
+        time_zone: "UTC".into(),
+    }
 }
 
 #[test]
@@ -218,15 +241,22 @@ fn healthy_cluster_needs_no_action() {
     assert_eq!(decision.status.ready, "3/3");
     assert_eq!(decision.status.leader.as_deref(), Some("m1"));
     assert_eq!(decision.status.cluster_id.as_deref(), Some("7"));
-    for kind in
-        ["Accepted", "Available", "AllMembersReady", "AllMembersUpdated", "ClusterIDConsistent"]
-    {
+    for kind in [
+        "Accepted",
+        "Available",
+        "AllMembersReady",
+        "AllMembersUpdated",
+        "ClusterIDConsistent",
+    ] {
         assert_eq!(condition_of(&decision, kind).0, "True", "{kind}");
     }
     for kind in ["Reconciling", "Stalled", "Paused"] {
         assert_eq!(condition_of(&decision, kind).0, "False", "{kind}");
     }
-    assert_eq!(decision.status.conditions.len(), conditions::CLUSTER_CONDITIONS.len());
+    assert_eq!(
+        decision.status.conditions.len(),
+        conditions::CLUSTER_CONDITIONS.len()
+    );
 }
 
 #[test]
@@ -248,7 +278,10 @@ fn deleted_cluster_keeps_its_data_unless_the_policy_is_delete() {
     assert_eq!(next_action(&spec, &observed), Action::DeleteData);
     observed.is_deleting = false;
     spec.deletion.policy = RetainPolicy::Retain;
-    assert_eq!(next_action(&spec, &observed), Action::SetFinalizer { present: false });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::SetFinalizer { present: false }
+    );
 }
 
 #[test]
@@ -282,7 +315,10 @@ fn certificates_are_renewed_while_a_cluster_is_paused_or_rejected() {
         assert_eq!(action, Action::SignCertificates);
     }
     observed.members.clear();
-    assert!(is_wait(&decide(&spec, &observed, now())), "no member has a certificate yet");
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "no member has a certificate yet"
+    );
 }
 
 /// CRD validation cannot catch these specs.
@@ -382,9 +418,15 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     assert!(rollouts.may_roll(&a, &spec, &observed, later));
     assert!(rollouts.may_roll(&b, &spec, &observed, later));
     assert!(rollouts.admit(&a, &observed, &roll));
-    assert!(!rollouts.admit(&b, &observed, &roll), "cluster a holds the only slot");
+    assert!(
+        !rollouts.admit(&b, &observed, &roll),
+        "cluster a holds the only slot"
+    );
     rollouts.forget(&a);
-    assert!(rollouts.may_roll(&b, &spec, &observed, later), "a deleted cluster holds no slot");
+    assert!(
+        rollouts.may_roll(&b, &spec, &observed, later),
+        "a deleted cluster holds no slot"
+    );
     assert!(rollouts.admit(&a, &observed, &roll));
     assert!(!rollouts.may_roll(&b, &spec, &observed, later));
     let mut updated = observed.clone();
@@ -392,11 +434,17 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
         member.template_hash = "new".into();
     }
     assert!(rollouts.may_roll(&a, &spec, &updated, later));
-    assert!(rollouts.may_roll(&b, &spec, &observed, later), "cluster a has finished its rollout");
+    assert!(
+        rollouts.may_roll(&b, &spec, &observed, later),
+        "cluster a has finished its rollout"
+    );
     // Cluster `a` has rolled back the new template, so cluster `b` must not get it.
     updated.rollback = Some(("OperatorRolledBack".into(), String::new()));
-    updated.persisted.as_mut().unwrap().bad_template =
-        Some(BadTemplate { first_failure: later, last_failure: later, ..BadTemplate::default() });
+    updated.persisted.as_mut().unwrap().bad_template = Some(BadTemplate {
+        first_failure: later,
+        last_failure: later,
+        ..BadTemplate::default()
+    });
     assert!(rollouts.may_roll(&a, &spec, &updated, later));
     assert!(!rollouts.may_roll(&b, &spec, &observed, later));
     // The failure may be specific to that cluster, caused by its `pods.overlay` for example.
@@ -418,9 +466,10 @@ fn stale_restore_step_is_a_no_op() {
         is_retiring_members: true,
     };
     let state_before = observed.persisted.clone().unwrap();
-    for stale_change in
-        [StateUpdate::Rebootstrap("m9".into()), StateUpdate::RestoreStarted(Box::new(record))]
-    {
+    for stale_change in [
+        StateUpdate::Rebootstrap("m9".into()),
+        StateUpdate::RestoreStarted(Box::new(record)),
+    ] {
         let changed = change_state(state_before.clone(), &stale_change, &observed, now());
         assert_eq!(changed, state_before);
     }
@@ -445,7 +494,10 @@ fn rejected_action_does_not_block_other_actions() {
         actions,
         [
             Action::ApplySharedObjects,
-            Action::ExpandVolume { name: "m1".into(), bytes: 20 << 30 },
+            Action::ExpandVolume {
+                name: "m1".into(),
+                bytes: 20 << 30
+            },
             Action::UpdateState(StateUpdate::ReplacementStarted("m3".into())),
         ]
     );
@@ -459,7 +511,10 @@ fn full_volumes_grow_without_a_quorum() {
     }
     observed.member_list = None;
     observed.desired_storage_bytes = 20 << 30;
-    assert!(matches!(next_action(&spec, &observed), Action::ExpandVolume { .. }));
+    assert!(matches!(
+        next_action(&spec, &observed),
+        Action::ExpandVolume { .. }
+    ));
 }
 
 #[test]
@@ -488,7 +543,10 @@ fn root_password_is_synced_from_its_secret() {
     observed.member_list = healthy.member_list;
     observed.login = LoginState::Operator;
     observed.members[1].pod.as_mut().unwrap().template_hash = "password-5".into();
-    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m2".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Roll { name: "m2".into() }
+    );
 }
 
 /// Rolling to the desired template too early would interrupt the password reset every time.
@@ -502,15 +560,24 @@ fn single_member_gets_time_to_reset_the_password() {
     member.template_applied_at = Some(ago(10));
     member.probe = Probe::Failed("no response".into());
     let pod = member.pod.take();
-    assert!(is_wait(&decide(&spec, &observed, now())), "the member has no Pod yet");
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "the member has no Pod yet"
+    );
     observed.members[0].pod = pod.map(|pod| PodObservation {
         is_ready: false,
         template_hash: "password-5".into(),
         ..pod
     });
-    assert!(is_wait(&decide(&spec, &observed, now())), "the Pod is starting");
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "the Pod is starting"
+    );
     observed.members[0].template_applied_at = Some(ago(300));
-    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m1".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Roll { name: "m1".into() }
+    );
 }
 
 /// The Pod is ready, but the operator cannot reach it.
@@ -548,7 +615,8 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
     let member = &mut observed.members[2];
     set_template_hash(member, "old");
     assert_waits(&spec, &observed);
-    // The user deleted all TLS Secrets to rotate them, so the operator must reissue its own client certificate.
+    // The user deleted all TLS Secrets to rotate them, so the operator must reissue its own client
+    // certificate.
     observed.stale_objects = vec!["Secret/c-client-tls".into()];
     let decision = decide(&spec, &observed, now());
     assert_eq!(decision.action, Action::ApplySharedObjects);
@@ -563,7 +631,12 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
         desired_template_hash: TEMPLATE_HASH.into(),
         ..Observation::default()
     };
-    assert_eq!(next_action(&spec, &observed), Action::CreateState { seed: "c-fresh".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::CreateState {
+            seed: "c-fresh".into()
+        }
+    );
     observed.unlabelled_members = vec!["c-x7k2m".into(), "c-z4d9w".into()];
     let assert_hint = |observed: &Observation| {
         let decision = assert_waits(&spec, observed);
@@ -593,7 +666,10 @@ fn members_are_started_to_recover_a_lost_identity() {
     for name in ["m1", "m2"] {
         let start = StartMode::Run;
         let name = name.to_owned();
-        assert_eq!(next_action(&spec, &observed), Action::CreateMember { name, start });
+        assert_eq!(
+            next_action(&spec, &observed),
+            Action::CreateMember { name, start }
+        );
         // Without a quorum, the member does not respond.
         observed.orphan_claims.remove(0);
         observed.members.push(members.remove(0));
@@ -601,14 +677,20 @@ fn members_are_started_to_recover_a_lost_identity() {
         fail_member(&mut observed, id);
     }
     observed.members[1] = member(2);
-    assert_eq!(next_action(&spec, &observed), Action::RecreateState { cluster_id: 7 });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::RecreateState { cluster_id: 7 }
+    );
 }
 
 #[test]
 fn deleted_identity_is_rebuilt_from_member_responses() {
     let (spec, mut observed) = healthy_cluster(3);
     observed.persisted = None;
-    assert_eq!(next_action(&spec, &observed), Action::RecreateState { cluster_id: 7 });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::RecreateState { cluster_id: 7 }
+    );
     response_mut(&mut observed.members[2]).cluster_id = 8;
     assert_waits(&spec, &observed);
 }
@@ -620,12 +702,21 @@ fn cluster_never_bootstraps_twice() {
     observed.member_list = None;
     for _ in 0..2 {
         let action = next_action(&spec, &observed);
-        assert!(!matches!(action, Action::CreateMember { start: StartMode::Bootstrap, .. }));
+        assert!(!matches!(
+            action,
+            Action::CreateMember {
+                start: StartMode::Bootstrap,
+                ..
+            }
+        ));
         observed.orphan_claims = vec!["m1".into()];
     }
     assert_eq!(
         next_action(&spec, &observed),
-        Action::CreateMember { name: "m1".into(), start: StartMode::Run }
+        Action::CreateMember {
+            name: "m1".into(),
+            start: StartMode::Run
+        }
     );
 }
 
@@ -638,7 +729,12 @@ fn hibernation_stops_the_leader_last() {
         let Action::Scale { name, replicas: 0 } = next_action(&spec, &observed) else {
             panic!("expected a member to be stopped");
         };
-        observed.members.iter_mut().find(|m| m.name == name).unwrap().desired_replicas = 0;
+        observed
+            .members
+            .iter_mut()
+            .find(|m| m.name == name)
+            .unwrap()
+            .desired_replicas = 0;
         stopped.push(name);
     }
     assert_eq!(stopped.last().map(String::as_str), Some("m1"));
@@ -664,7 +760,9 @@ fn status_reports_the_loss_of_all_volumes() {
     observed.member_list = None;
     let is_explained = |observed: &Observation| {
         let conditions = decide(&spec, observed, now()).status.conditions;
-        conditions.iter().any(|condition| condition.message.contains("All volumes are lost"))
+        conditions
+            .iter()
+            .any(|condition| condition.message.contains("All volumes are lost"))
     };
     assert!(is_explained(&observed));
     observed.orphan_claims = vec!["m1".into()];
@@ -672,7 +770,11 @@ fn status_reports_the_loss_of_all_volumes() {
 }
 
 fn task(spec: TaskSpec) -> TaskObservation {
-    TaskObservation { name: "t".into(), spec, ..TaskObservation::default() }
+    TaskObservation {
+        name: "t".into(),
+        spec,
+        ..TaskObservation::default()
+    }
 }
 
 fn mark_running(mut task: TaskObservation) -> TaskObservation {
@@ -681,14 +783,24 @@ fn mark_running(mut task: TaskObservation) -> TaskObservation {
 }
 
 fn replacement_task(member: &str) -> TaskObservation {
-    let replace_member = Some(ReplaceMemberTask { member: member.into() });
-    task(TaskSpec { replace_member, ..TaskSpec::default() })
+    let replace_member = Some(ReplaceMemberTask {
+        member: member.into(),
+    });
+    task(TaskSpec {
+        replace_member,
+        ..TaskSpec::default()
+    })
 }
 
 fn recovery_task(cluster_id: &str, survivor: &str) -> TaskObservation {
-    let request =
-        RecoverQuorumTask { accept_data_loss: cluster_id.into(), survivor: survivor.into() };
-    task(TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() })
+    let request = RecoverQuorumTask {
+        accept_data_loss: cluster_id.into(),
+        survivor: survivor.into(),
+    };
+    task(TaskSpec {
+        recover_quorum: Some(request),
+        ..TaskSpec::default()
+    })
 }
 
 #[test]
@@ -696,11 +808,23 @@ fn unneeded_quorum_recovery_is_rejected_while_an_older_task_waits() {
     let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     let recover = recovery_task("7", "m1");
-    let compact =
-        task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() });
-    observed.tasks = vec![compact, TaskObservation { name: "recover".into(), ..recover }];
+    let compact = task(TaskSpec {
+        compact: Some(CompactTask { revision: 5 }),
+        ..TaskSpec::default()
+    });
+    observed.tasks = vec![
+        compact,
+        TaskObservation {
+            name: "recover".into(),
+            ..recover
+        },
+    ];
     let action = next_action(&spec, &observed);
-    let Action::Task { name, step: TaskStep::Finish { phase, .. } } = action else {
+    let Action::Task {
+        name,
+        step: TaskStep::Finish { phase, .. },
+    } = action
+    else {
         panic!("{action:?}")
     };
     assert_eq!((name.as_str(), phase), ("recover", JobPhase::Rejected));
@@ -713,7 +837,16 @@ fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
     response_mut(&mut observed.members[0]).is_learner = true;
     observed.tasks = vec![recovery_task("7", "m1")];
     let step = next_task_step(&spec, &observed);
-    assert!(matches!(step, TaskStep::Finish { phase: JobPhase::Rejected, .. }), "{step:?}");
+    assert!(
+        matches!(
+            step,
+            TaskStep::Finish {
+                phase: JobPhase::Rejected,
+                ..
+            }
+        ),
+        "{step:?}"
+    );
 }
 
 #[test]
@@ -721,7 +854,11 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     let (spec, mut observed) = healthy_cluster(3);
     lose_quorum(&mut observed);
     // m4 has lost its volume, and m5's log is behind the others.
-    observed.members.push(MemberObservation { claim: None, probe: Probe::Skipped, ..member(4) });
+    observed.members.push(MemberObservation {
+        claim: None,
+        probe: Probe::Skipped,
+        ..member(4)
+    });
     observed.members.push(member(5));
     for member in &mut observed.members {
         if let Probe::Responded(response) = &mut member.probe {
@@ -731,15 +868,33 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     for (cluster_id, survivor) in [("8", "m1"), ("7", "m9"), ("7", "m4"), ("7", "m5")] {
         observed.tasks = vec![recovery_task(cluster_id, survivor)];
         let step = next_task_step(&spec, &observed);
-        assert!(matches!(step, TaskStep::Finish { phase: JobPhase::Rejected, .. }), "{step:?}");
+        assert!(
+            matches!(
+                step,
+                TaskStep::Finish {
+                    phase: JobPhase::Rejected,
+                    ..
+                }
+            ),
+            "{step:?}"
+        );
     }
     observed.tasks = vec![recovery_task("7", "m1")];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
-    assert_eq!(next_change(&spec, &observed), StateUpdate::SetSurvivor(Some("m1".into())));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::SetSurvivor(Some("m1".into()))
+    );
     // All other members are stopped before the survivor forces a new cluster.
     observed.persisted.as_mut().unwrap().survivor = Some("m1".into());
-    assert_eq!(next_action(&spec, &observed), Action::Scale { name: "m2".into(), replicas: 0 });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Scale {
+            name: "m2".into(),
+            replicas: 0
+        }
+    );
     for id in 2..=observed.members.len() {
         observed.members[id - 1].desired_replicas = 0;
         observed.members[id - 1].pod = None;
@@ -747,26 +902,45 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     }
     // Without a quorum, the survivor's Pod is not ready either.
     fail_member(&mut observed, 1);
-    assert_eq!(next_action(&spec, &observed), Action::ForceNewCluster { name: "m1".into() });
-    // The survivor's disk fails too. The others still have their volumes, so the user can pick another survivor.
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::ForceNewCluster { name: "m1".into() }
+    );
+    // The survivor's disk fails too. The others still have their volumes, so the user can pick
+    // another survivor.
     let other = recovery_task("7", "m2");
-    observed.tasks.push(TaskObservation { name: "other".into(), ..other });
+    observed.tasks.push(TaskObservation {
+        name: "other".into(),
+        ..other
+    });
     let decision = decide(&spec, &observed, now());
     let Action::Task { name, step } = &decision.action else {
         panic!("{:?}", decision.action);
     };
-    let is_failed = matches!(step, TaskStep::Finish { phase: JobPhase::Failed, .. });
+    let is_failed = matches!(
+        step,
+        TaskStep::Finish {
+            phase: JobPhase::Failed,
+            ..
+        }
+    );
     assert!(is_failed && name != "other", "{:?}", decision.action);
     observed.tasks.remove(0);
     observed.tasks[0].status.phase = JobPhase::Running;
-    assert_eq!(next_change(&spec, &observed), StateUpdate::SetSurvivor(Some("m2".into())));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::SetSurvivor(Some("m2".into()))
+    );
 }
 
 /// Clients cannot write until the alarm is cleared, and the member may be down for hours.
 #[test]
 fn nospace_alarm_is_resolved_while_a_member_is_down() {
     let (spec, mut observed) = healthy_cluster(3);
-    let alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
+    let alarm = Alarm {
+        member_id: 2,
+        kind: AlarmKind::Nospace,
+    };
     observed.alarms = vec![alarm];
     fail_member(&mut observed, 3);
     let compaction = Action::CompactForSpace { revision: 100 };
@@ -780,8 +954,14 @@ fn nospace_alarm_is_resolved_while_a_member_is_down() {
 #[test]
 fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     let (mut spec, mut observed) = healthy_cluster(3);
-    spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
-    observed.alarms = vec![Alarm { member_id: 2, kind: AlarmKind::Nospace }];
+    spec.storage.auto_grow = Some(AutoGrow {
+        max_size: "12Gi".into(),
+        step_percent: 15,
+    });
+    observed.alarms = vec![Alarm {
+        member_id: 2,
+        kind: AlarmKind::Nospace,
+    }];
     set_recently_compacted(&mut observed);
     for member in &mut observed.members {
         member.defragmented_at = Some(now());
@@ -789,7 +969,10 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
         response.quota_used_bytes = 9 << 30;
         response.db_quota_bytes = 9 << 30;
     }
-    let grow_m1 = |bytes: u64| Action::ExpandVolume { name: "m1".into(), bytes };
+    let grow_m1 = |bytes: u64| Action::ExpandVolume {
+        name: "m1".into(),
+        bytes,
+    };
     // 10 Gi plus 15%, in whole mebibytes.
     assert_eq!(next_action(&spec, &observed), grow_m1(11776 << 20));
     // An explicit quota does not grow with the volumes, so expanding them would not help.
@@ -797,7 +980,8 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     assert_waits(&spec, &observed);
     spec.config.quota = None;
 
-    // The next expansion waits until the previous one has raised every member's PVC size and storage quota.
+    // The next expansion waits until the previous one has raised every member's PVC size and
+    // storage quota.
     observed.desired_storage_bytes = 11776 << 20;
     observed.quota_bytes = (11776 << 20) / 10 * 9;
     observed.desired_template_hash = "larger quota".into();
@@ -807,7 +991,10 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
         claim.capacity_bytes = capacity << 20;
     };
     set_claim_size(&mut observed, 0, 11776, 11776);
-    let expand_volume = |name: &str| Action::ExpandVolume { name: name.into(), bytes: 11776 << 20 };
+    let expand_volume = |name: &str| Action::ExpandVolume {
+        name: name.into(),
+        bytes: 11776 << 20,
+    };
     assert_eq!(next_action(&spec, &observed), expand_volume("m2"));
     set_claim_size(&mut observed, 1, 11776, 11776);
     assert_eq!(next_action(&spec, &observed), expand_volume("m3"));
@@ -823,7 +1010,11 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
         response.quota_used_bytes = 11 << 30;
     }
     let waiting = decide(&spec, &observed, now());
-    assert!(is_wait(&waiting), "the volume of m3 has not grown yet: {:?}", waiting.action);
+    assert!(
+        is_wait(&waiting),
+        "the volume of m3 has not grown yet: {:?}",
+        waiting.action
+    );
     set_claim_size(&mut observed, 2, 11776, 11776);
     assert_eq!(next_action(&spec, &observed), grow_m1(12 << 30));
 
@@ -840,12 +1031,19 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     assert!(matches!(next_action(&spec, &observed), Action::Disarm(_)));
 }
 
-/// The storage class rejects the expansion. Changing the class, deleting keys or running a task may still help.
+/// The storage class rejects the expansion. Changing the class, deleting keys or running a task may
+/// still help.
 #[test]
 fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
     let (mut spec, mut observed) = healthy_cluster(3);
-    spec.storage.auto_grow = Some(AutoGrow { max_size: "20Gi".into(), step_percent: 25 });
-    observed.alarms = vec![Alarm { member_id: 2, kind: AlarmKind::Nospace }];
+    spec.storage.auto_grow = Some(AutoGrow {
+        max_size: "20Gi".into(),
+        step_percent: 25,
+    });
+    observed.alarms = vec![Alarm {
+        member_id: 2,
+        kind: AlarmKind::Nospace,
+    }];
     set_recently_compacted(&mut observed);
     for member in &mut observed.members {
         member.defragmented_at = Some(now());
@@ -853,11 +1051,21 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
         response.quota_used_bytes = 9 << 30;
     }
     let expansion = next_action(&spec, &observed);
-    assert!(matches!(expansion, Action::ExpandVolume { .. }), "{expansion:?}");
+    assert!(
+        matches!(expansion, Action::ExpandVolume { .. }),
+        "{expansion:?}"
+    );
     observed.backed_off = vec![expansion];
     let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision) && decision.in_backoff, "{:?}", decision.action);
-    observed.tasks = vec![task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() })];
+    assert!(
+        is_wait(&decision) && decision.in_backoff,
+        "{:?}",
+        decision.action
+    );
+    observed.tasks = vec![task(TaskSpec {
+        defrag: Some(DefragTask {}),
+        ..TaskSpec::default()
+    })];
     let action = next_action(&spec, &observed);
     assert!(matches!(action, Action::Task { .. }), "{action:?}");
     // Clients have deleted keys since the last compaction.
@@ -869,31 +1077,52 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
 #[test]
 fn corrupt_member_is_fenced_and_replaced() {
     let (spec, mut observed) = healthy_cluster(3);
-    observed.alarms = vec![Alarm { member_id: 3, kind: AlarmKind::Corrupt }];
+    observed.alarms = vec![Alarm {
+        member_id: 3,
+        kind: AlarmKind::Corrupt,
+    }];
     // Every member reports that it is not ready while the alarm is raised.
     for member in &mut observed.members {
         member.pod.as_mut().unwrap().is_ready = false;
     }
-    assert_eq!(next_action(&spec, &observed), Action::Fence { name: "m3".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Fence { name: "m3".into() }
+    );
     observed.members[2].is_fenced = true;
     observed.members[2].desired_replicas = 0;
     observed.members[2].pod = None;
     observed.members[2].probe = Probe::Skipped;
-    assert_eq!(next_action(&spec, &observed), Action::Disarm(observed.alarms[0]));
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Disarm(observed.alarms[0])
+    );
     observed.alarms.clear();
     for member in &mut observed.members[..2] {
         member.pod.as_mut().unwrap().is_ready = true;
     }
-    assert_eq!(next_change(&spec, &observed), StateUpdate::ReplacementStarted("m3".into()));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::ReplacementStarted("m3".into())
+    );
     observed.persisted.as_mut().unwrap().replacements = vec![("m3".into(), now())];
-    assert_eq!(next_action(&spec, &observed), Action::RemoveMember { id: 3, name: "m3".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::RemoveMember {
+            id: 3,
+            name: "m3".into()
+        }
+    );
 }
 
 /// At cutover, a live migration raises this alarm in its source cluster to block writes.
 #[test]
 fn alarm_for_an_unknown_member_is_not_disarmed() {
     let (spec, mut observed) = healthy_cluster(3);
-    observed.alarms = vec![Alarm { member_id: 77, kind: AlarmKind::Corrupt }];
+    observed.alarms = vec![Alarm {
+        member_id: 77,
+        kind: AlarmKind::Corrupt,
+    }];
     assert_waits(&spec, &observed);
 }
 
@@ -902,12 +1131,18 @@ fn replacements_are_rate_limited_per_hour() {
     let (spec, mut observed) = with_member_down_for(1000);
     observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     let decision = assert_waits(&spec, &observed);
-    assert_condition(&decision, "AllMembersReady", "False", "ReplacementRateLimited");
+    assert_condition(
+        &decision,
+        "AllMembersReady",
+        "False",
+        "ReplacementRateLimited",
+    );
     observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(4000))];
     assert!(!is_wait(&decide(&spec, &observed, now())));
 }
 
-/// A three-member cluster in which m1 has restarted with a new template and has been down for `seconds`.
+/// A three-member cluster in which m1 has restarted with a new template and has been down for
+/// `seconds`.
 fn with_failing_canary(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observation) {
     let (spec, mut observed) = healthy_cluster(3);
     observed.generation = 4;
@@ -944,10 +1179,19 @@ fn image_pull_error_marks_the_template_bad_and_is_reported() {
     let (spec, observed) = with_failing_canary(pull_error, 121);
     let decision = decide(&spec, &observed, now());
     let bad = bad_template_of(&decision).unwrap();
-    assert_eq!((bad.generation, &bad.template_hash), (4, &BadTemplate::hash(&observed)));
+    assert_eq!(
+        (bad.generation, &bad.template_hash),
+        (4, &BadTemplate::hash(&observed))
+    );
 
-    let grown = Observation { desired_template_hash: "higher quota".into(), ..observed };
-    assert!(bad.matches_desired(&grown), "growing volumes do not fix the template");
+    let grown = Observation {
+        desired_template_hash: "higher quota".into(),
+        ..observed
+    };
+    assert!(
+        bad.matches_desired(&grown),
+        "growing volumes do not fix the template"
+    );
     assert!(bad.message.contains(pull_error), "{}", bad.message);
 }
 
@@ -979,18 +1223,27 @@ fn unschedulable_pod_has_a_longer_rollback_timeout() {
         let (spec, mut observed) = with_failing_canary(reason, seconds);
         observed.members[0].pod.as_mut().unwrap().node = None;
         let decision = decide(&spec, &observed, now());
-        assert_eq!(bad_template_of(&decision).is_some(), rolls_back, "{decision:?}");
+        assert_eq!(
+            bad_template_of(&decision).is_some(),
+            rolls_back,
+            "{decision:?}"
+        );
         assert!(rolls_back || is_wait(&decision), "{decision:?}");
         let message = decision.status.members[0].message.as_deref();
         assert_eq!(message, Some(reason));
     }
 }
 
-/// A replacement would fail too, because it would have the same image and be subject to the same ResourceQuota.
+/// A replacement would fail too, because it would have the same image and be subject to the same
+/// ResourceQuota.
 #[test]
 fn member_is_not_replaced_when_its_pod_cannot_start() {
     let (spec, mut observed) = with_member_down_for(3600);
-    for reason in ["ErrImagePull", "RegistryUnavailable", "SignatureValidationFailed"] {
+    for reason in [
+        "ErrImagePull",
+        "RegistryUnavailable",
+        "SignatureValidationFailed",
+    ] {
         let pod = observed.members[2].pod.as_mut().unwrap();
         pod.waiting_reason = Some(format!("{reason}: metastore:0.1.0"));
         let decision = decide(&spec, &observed, now());
@@ -1004,7 +1257,11 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
     // The new spec may be what exceeds the ResourceQuota.
     observed.serialized_template = "new".into();
     let decision = decide(&spec, &observed, now());
-    assert_eq!(bad_template_of(&decision), None, "other members are serving with this template");
+    assert_eq!(
+        bad_template_of(&decision),
+        None,
+        "other members are serving with this template"
+    );
     for member in &mut observed.members[..2] {
         set_template_hash(member, "old");
     }
@@ -1019,11 +1276,15 @@ fn briefly_unavailable_member_is_not_replaced() {
     assert_eq!(condition_of(&decision, "Available").0, "True");
 }
 
-/// Node maintenance takes a day, and the user has either disabled replacement or paused the cluster.
+/// Node maintenance takes a day, and the user has either disabled replacement or paused the
+/// cluster.
 #[test]
 fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
     let (mut spec, mut observed) = with_member_down_for(86_400);
-    assert_eq!(next_change(&spec, &observed), StateUpdate::ReplacementStarted("m3".into()));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::ReplacementStarted("m3".into())
+    );
     spec.recovery.member_replacement.enabled = false;
     let decision = assert_waits(&spec, &observed);
     let message = &condition(&decision.status, conditions::ALL_MEMBERS_READY).message;
@@ -1068,15 +1329,23 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
         (response.raft_index, response.raft_applied_index) = (index, index);
     }
     let start_replacement = Action::UpdateState(StateUpdate::ReplacementStarted("m2".into()));
-    assert_eq!(next_action(&spec, &observed), start_replacement, "the member is lagging");
+    assert_eq!(
+        next_action(&spec, &observed),
+        start_replacement,
+        "the member is lagging"
+    );
 }
 
-/// A PVC is obsolete if it is being deleted or has the wrong storage class. A PVC's class cannot be changed.
+/// A PVC is obsolete if it is being deleted or has the wrong storage class. A PVC's class cannot be
+/// changed.
 #[test]
 fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     let (mut spec, mut observed) = healthy_cluster(3);
     observed.members[0].claim.as_mut().unwrap().is_deleting = true;
-    assert_eq!(next_change(&spec, &observed), StateUpdate::SetMemberToReplace(Some("m1".into())));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::SetMemberToReplace(Some("m1".into()))
+    );
 
     let (_, mut observed) = healthy_cluster(3);
     spec.storage.storage_class_name = Some("fast".into());
@@ -1084,9 +1353,15 @@ fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
         member.claim.as_mut().unwrap().storage_class = Some("slow".into());
     }
     // The leader goes last.
-    assert_eq!(next_change(&spec, &observed), StateUpdate::SetMemberToReplace(Some("m2".into())));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::SetMemberToReplace(Some("m2".into()))
+    );
     observed.persisted.as_mut().unwrap().member_to_replace = Some("gone".into());
-    assert_eq!(next_change(&spec, &observed), StateUpdate::SetMemberToReplace(None));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::SetMemberToReplace(None)
+    );
 }
 
 #[test]
@@ -1097,7 +1372,11 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
         (Some("m2".into()), Some("m4".into()));
     let mut is_abandoned = |desired: Option<&str>, has_default_class| {
         let mut observed = observed.clone();
-        let learner = ListedMember { name: String::new(), is_learner: true, ..list_entry(4) };
+        let learner = ListedMember {
+            name: String::new(),
+            is_learner: true,
+            ..list_entry(4)
+        };
         observed.member_list.as_mut().unwrap().push(learner);
         let storage_class = Some("old".into());
         observed.members.push(MemberObservation {
@@ -1112,21 +1391,30 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
             ..member(4)
         });
         spec.storage.storage_class_name = desired.map(ToOwned::to_owned);
-        matches!(next_action(&spec, &observed), Action::RemoveMember { id: 4, .. })
+        matches!(
+            next_action(&spec, &observed),
+            Action::RemoveMember { id: 4, .. }
+        )
     };
     assert!(is_abandoned(None, false) && is_abandoned(Some("new"), false));
     assert!(!is_abandoned(Some("old"), false) && !is_abandoned(None, true));
 
     // The member was removed while its StatefulSet was missing.
     observed.orphan_claims = vec!["m4".into()];
-    assert_eq!(next_change(&spec, &observed), StateUpdate::SetPendingMember(None));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::SetPendingMember(None)
+    );
 }
 
 #[test]
 fn lost_passwords_are_reset_even_if_member_list_succeeds() {
     let (spec, mut observed) = healthy_cluster(3);
     observed.login = LoginState::Rejected;
-    assert!(matches!(next_action(&spec, &observed), Action::ResetRootPassword { .. }));
+    assert!(matches!(
+        next_action(&spec, &observed),
+        Action::ResetRootPassword { .. }
+    ));
 }
 
 #[test]
@@ -1173,10 +1461,16 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
 fn move_leader_task_without_a_target_transfers_once() {
     let (spec, mut observed) = healthy_cluster(3);
     let move_leader = Some(MoveLeaderTask::default());
-    observed.tasks = vec![task(TaskSpec { move_leader, ..TaskSpec::default() })];
+    observed.tasks = vec![task(TaskSpec {
+        move_leader,
+        ..TaskSpec::default()
+    })];
     observed.tasks[0].status.phase = JobPhase::Running;
     observed.tasks[0].status.completed_members = vec!["m1".into()];
-    assert!(matches!(next_task_step(&spec, &observed), TaskStep::MoveLeader { from: 1, .. }));
+    assert!(matches!(
+        next_task_step(&spec, &observed),
+        TaskStep::MoveLeader { from: 1, .. }
+    ));
     observed.tasks[0].status.completed_members = vec!["m2".into()];
     let TaskStep::Finish { phase, .. } = next_task_step(&spec, &observed) else {
         panic!("the task transferred leadership twice");
@@ -1226,8 +1520,11 @@ fn external_changes_to_a_member_are_reverted() {
     // The member's ConfigMap is missing, with or without a quorum.
     let (spec, mut observed) = healthy_cluster(3);
     observed.members[1].has_config_drift = true;
-    let rewrite =
-        Action::SetStartMode { name: "m2".into(), start: StartMode::Run, member_id: Some(2) };
+    let rewrite = Action::SetStartMode {
+        name: "m2".into(),
+        start: StartMode::Run,
+        member_id: Some(2),
+    };
     assert_eq!(next_action(&spec, &observed), rewrite);
     lose_quorum(&mut observed);
     assert_eq!(next_action(&spec, &observed), rewrite);
@@ -1236,7 +1533,10 @@ fn external_changes_to_a_member_are_reverted() {
         let (spec, mut observed) = healthy_cluster(3);
         observed.members[1].is_fenced = is_fenced;
         observed.members[1].desired_replicas = actual;
-        let scale = Action::Scale { name: "m2".into(), replicas: desired };
+        let scale = Action::Scale {
+            name: "m2".into(),
+            replicas: desired,
+        };
         assert_eq!(next_action(&spec, &observed), scale);
     }
 }
@@ -1249,11 +1549,17 @@ fn config_of_a_removed_member_is_not_recreated() {
     observed.member_list.as_mut().unwrap().remove(1);
     observed.members[1].has_config_drift = true;
     let action = next_action(&spec, &observed);
-    assert!(matches!(&action, Action::DeleteMember { name, .. } if name == "m2"), "{action:?}");
+    assert!(
+        matches!(&action, Action::DeleteMember { name, .. } if name == "m2"),
+        "{action:?}"
+    );
     // Without a member list, assume that the member still needs to start.
     observed.member_list = None;
     let action = next_action(&spec, &observed);
-    assert!(matches!(&action, Action::SetStartMode { name, .. } if name == "m2"), "{action:?}");
+    assert!(
+        matches!(&action, Action::SetStartMode { name, .. } if name == "m2"),
+        "{action:?}"
+    );
 }
 
 #[test]
@@ -1263,7 +1569,10 @@ fn volume_expansion_precedes_restarts() {
     observed.desired_template_hash = "other".into();
     assert_eq!(
         next_action(&spec, &observed),
-        Action::ExpandVolume { name: "m1".into(), bytes: 20 << 30 }
+        Action::ExpandVolume {
+            name: "m1".into(),
+            bytes: 20 << 30
+        }
     );
 }
 
@@ -1271,27 +1580,41 @@ fn volume_expansion_precedes_restarts() {
 fn restarts_are_sequential_and_respect_the_maintenance_window() {
     let (mut spec, mut observed) = healthy_cluster(3);
     observed.desired_template_hash = "other".into();
-    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m2".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Roll { name: "m2".into() }
+    );
     // m2's Pod still has the old template, so no other member restarts.
     observed.members[1].template_hash = "other".into();
     assert_waits(&spec, &observed);
     observed.members[1].pod.as_mut().unwrap().template_hash = "other".into();
-    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m3".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Roll { name: "m3".into() }
+    );
     spec.maintenance.window = Some(one_hour_window("0 2 * * *")); // `now()` is 08:00.
     assert_waits(&spec, &observed);
-    // A member that is not serving may restart outside the window, so that a bad template can be rolled back.
+    // A member that is not serving may restart outside the window, so that a bad template can be
+    // rolled back.
     fail_member(&mut observed, 3);
-    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m3".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Roll { name: "m3".into() }
+    );
 }
 
-/// Alarms and users belong to the source cluster, where a cutover raises an alarm that must not be disarmed.
+/// Alarms and users belong to the source cluster, where a cutover raises an alarm that must not be
+/// disarmed.
 #[test]
 fn alarms_and_auth_are_left_alone_while_mirroring() {
     let (mut spec, mut observed) = healthy_cluster(3);
     spec.auth.enabled = true;
     observed.is_auth_enabled = Some(false);
     for kind in [AlarmKind::Corrupt, AlarmKind::Nospace] {
-        observed.alarms = vec![Alarm { member_id: 77, kind }];
+        observed.alarms = vec![Alarm {
+            member_id: 77,
+            kind,
+        }];
         assert!(!matches!(next_action(&spec, &observed), Action::Wait(_)));
         let mut mirroring = observed.clone();
         for member in &mut mirroring.members {
@@ -1304,11 +1627,17 @@ fn alarms_and_auth_are_left_alone_while_mirroring() {
 #[test]
 fn auth_is_toggled_only_if_it_differs_from_the_spec() {
     let (mut spec, mut observed) = healthy_cluster(1);
-    spec.auth = AuthSpec { enabled: true, ..AuthSpec::default() };
+    spec.auth = AuthSpec {
+        enabled: true,
+        ..AuthSpec::default()
+    };
     observed.is_auth_enabled = Some(false);
     assert_eq!(next_action(&spec, &observed), Action::EnableAuth);
     observed.is_auth_enabled = None;
-    assert!(is_wait(&decide(&spec, &observed, now())), "the auth status is unknown");
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "the auth status is unknown"
+    );
     observed.is_auth_enabled = Some(true);
     assert_waits(&spec, &observed);
     spec.auth.enabled = false;
@@ -1331,14 +1660,22 @@ fn rollout_waits_for_certificates() {
 #[test]
 fn tasks_run_step_by_step() {
     let (spec, mut observed) = healthy_cluster(3);
-    observed.tasks =
-        vec![task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() })];
+    observed.tasks = vec![task(TaskSpec {
+        compact: Some(CompactTask { revision: 5 }),
+        ..TaskSpec::default()
+    })];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Compact(5));
     let move_leader = Some(MoveLeaderTask { to: "m3".into() });
-    observed.tasks = vec![mark_running(task(TaskSpec { move_leader, ..TaskSpec::default() }))];
-    assert_eq!(next_task_step(&spec, &observed), TaskStep::MoveLeader { from: 1, to: 3 });
+    observed.tasks = vec![mark_running(task(TaskSpec {
+        move_leader,
+        ..TaskSpec::default()
+    }))];
+    assert_eq!(
+        next_task_step(&spec, &observed),
+        TaskStep::MoveLeader { from: 1, to: 3 }
+    );
     // Tasks wait while a member is down.
     fail_member(&mut observed, 2);
     assert_waits(&spec, &observed);
@@ -1348,40 +1685,71 @@ fn tasks_run_step_by_step() {
 fn cutover_is_idempotent_and_prevents_reverting_the_service() {
     let (mut spec, mut observed) = healthy_cluster(3);
     let running_task = |spec| vec![mark_running(task(spec))];
-    let cutover =
-        running_task(TaskSpec { cutover: Some(CutoverTask::default()), ..TaskSpec::default() });
+    let cutover = running_task(TaskSpec {
+        cutover: Some(CutoverTask::default()),
+        ..TaskSpec::default()
+    });
     let revert = running_task(TaskSpec {
-        revert_service: Some(ServiceTask { service: "etcd".into() }),
+        revert_service: Some(ServiceTask {
+            service: "etcd".into(),
+        }),
         ..TaskSpec::default()
     });
     let final_phase = |spec: &ClusterSpec, observed: &Observation| match next_action(spec, observed)
     {
-        Action::Task { step: TaskStep::Finish { phase, .. }, .. } => Some(phase),
+        Action::Task {
+            step: TaskStep::Finish { phase, .. },
+            ..
+        } => Some(phase),
         Action::Task { .. } => None,
         other => panic!("{other:?}"),
     };
     observed.tasks = cutover.clone();
-    assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Failed), "not a mirror");
-    spec.bootstrap =
-        BootstrapSpec { empty: None, restore: None, mirror: Some(MirrorBootstrap::default()) };
-    assert!(is_wait(&decide(&spec, &observed, now())), "the mirror status is unknown");
+    assert_eq!(
+        final_phase(&spec, &observed),
+        Some(JobPhase::Failed),
+        "not a mirror"
+    );
+    spec.bootstrap = BootstrapSpec {
+        empty: None,
+        restore: None,
+        mirror: Some(MirrorBootstrap::default()),
+    };
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "the mirror status is unknown"
+    );
     observed.mirror = Some(MirrorStatus::default());
     assert_eq!(final_phase(&spec, &observed), None);
     observed.tasks = running_task(TaskSpec {
         redirect_service: Some(ServiceTask::default()),
         ..TaskSpec::default()
     });
-    assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Failed), "the source is unreachable");
-    observed.mirror = Some(MirrorStatus { lag_revisions: Some(3), ..MirrorStatus::default() });
+    assert_eq!(
+        final_phase(&spec, &observed),
+        Some(JobPhase::Failed),
+        "the source is unreachable"
+    );
+    observed.mirror = Some(MirrorStatus {
+        lag_revisions: Some(3),
+        ..MirrorStatus::default()
+    });
     assert_eq!(final_phase(&spec, &observed), None);
     observed.tasks = revert.clone();
     assert_eq!(final_phase(&spec, &observed), None);
-    observed.mirror =
-        Some(MirrorStatus { phase: MirrorPhase::RollingBack, ..MirrorStatus::default() });
-    assert!(is_wait(&decide(&spec, &observed, now())), "the rollback may still be aborted");
+    observed.mirror = Some(MirrorStatus {
+        phase: MirrorPhase::RollingBack,
+        ..MirrorStatus::default()
+    });
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "the rollback may still be aborted"
+    );
     // An operator may have completed the cutover just before it crashed.
-    observed.mirror =
-        Some(MirrorStatus { phase: MirrorPhase::Authoritative, ..MirrorStatus::default() });
+    observed.mirror = Some(MirrorStatus {
+        phase: MirrorPhase::Authoritative,
+        ..MirrorStatus::default()
+    });
     observed.tasks = cutover;
     assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Succeeded));
     observed.tasks = revert;
@@ -1394,12 +1762,18 @@ fn task_replaces_an_unhealthy_member() {
     let (mut spec, mut observed) = with_member_down_for(30);
     spec.recovery.member_replacement.enabled = false;
     observed.tasks = vec![replacement_task("m3")];
-    assert!(is_wait(&decide(&spec, &observed, now())), "the member may just be restarting");
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "the member may just be restarting"
+    );
     observed.previous_status.members.clear();
     set_unhealthy_for(&mut observed, "m3", 90);
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
-    let remove = Action::RemoveMember { id: 3, name: "m3".into() };
+    let remove = Action::RemoveMember {
+        id: 3,
+        name: "m3".into(),
+    };
     assert_eq!(next_action(&spec, &observed), remove);
     // The task waits if the removal would lose the quorum.
     fail_member(&mut observed, 2);
@@ -1416,7 +1790,10 @@ fn task_replaces_an_unhealthy_member() {
 #[test]
 fn task_reports_why_it_is_waiting() {
     let (spec, mut observed) = healthy_cluster(3);
-    let defragment = TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() };
+    let defragment = TaskSpec {
+        defrag: Some(DefragTask {}),
+        ..TaskSpec::default()
+    };
     let why = |observed: &Observation| {
         task_wait_reason(&defragment, &decide(&spec, observed, now()).status)
     };
@@ -1433,17 +1810,26 @@ fn defrag_runs_on_one_member_at_a_time_and_is_rate_limited() {
         response.db_size_bytes = 1 << 30;
         response.db_in_use_bytes = 100 << 20;
     }
-    assert_eq!(next_action(&spec, &observed), Action::Defragment { name: "m2".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Defragment { name: "m2".into() }
+    );
     for member in &mut observed.members {
         member.defragmented_at = Some(ago(60));
     }
-    assert!(is_wait(&decide(&spec, &observed, now())), "no second defrag within an hour");
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "no second defrag within an hour"
+    );
 }
 
 #[test]
 fn member_leaves_join_mode_once_it_has_started() {
-    let set_run_mode =
-        Action::SetStartMode { name: "m3".into(), start: StartMode::Run, member_id: Some(3) };
+    let set_run_mode = Action::SetStartMode {
+        name: "m3".into(),
+        start: StartMode::Run,
+        member_id: Some(3),
+    };
     let with_joining_member = || {
         let (spec, mut observed) = healthy_cluster(3);
         observed.members[2].phase = MemberPhase::Joining;
@@ -1453,7 +1839,8 @@ fn member_leaves_join_mode_once_it_has_started() {
     };
     let (spec, mut observed) = with_joining_member();
     assert_eq!(next_action(&spec, &observed), set_run_mode);
-    // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
+    // The member responds, but there is no quorum to list members. It could lose its volume before
+    // the quorum returns.
     observed.member_list = None;
     assert_eq!(next_action(&spec, &observed), set_run_mode);
     // The member responds, but the member list does not have its name yet.
@@ -1485,8 +1872,9 @@ fn with_new_member(
     if !has_started {
         learner.phase = MemberPhase::Joining;
         learner.recorded_id = None;
-        learner.initial_cluster_for_new_member =
-            (1..=4).map(|id| (format!("m{id}"), list_entry(id).peer_urls[0].clone())).collect();
+        learner.initial_cluster_for_new_member = (1..=4)
+            .map(|id| (format!("m{id}"), list_entry(id).peer_urls[0].clone()))
+            .collect();
         entry.name = String::new();
         observed.persisted.as_mut().unwrap().pending_member = Some("m4".into());
     }
@@ -1497,7 +1885,10 @@ fn with_new_member(
 
 #[test]
 fn new_member_on_a_lost_node_is_removed() {
-    let removal = Action::RemoveMember { id: 4, name: "m4".into() };
+    let removal = Action::RemoveMember {
+        id: 4,
+        name: "m4".into(),
+    };
     for has_started in [false, true] {
         // The node has been lost for longer than `unhealthyAfter` (five minutes).
         let (spec, mut observed) = with_new_member(has_started, Some(ago(301)));
@@ -1523,7 +1914,10 @@ fn new_member_is_removed_when_the_scale_out_is_reverted() {
         spec.replicas = 3;
         assert_eq!(
             next_action(&spec, &observed),
-            Action::RemoveMember { id: 4, name: "m4".into() }
+            Action::RemoveMember {
+                id: 4,
+                name: "m4".into()
+            }
         );
     }
 }
@@ -1534,10 +1928,16 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
     let (mut spec, mut observed) = with_new_member(false, None);
     observed.members.pop();
     let creation = next_action(&spec, &observed);
-    assert!(matches!(creation, Action::CreateMember { .. }), "{creation:?}");
+    assert!(
+        matches!(creation, Action::CreateMember { .. }),
+        "{creation:?}"
+    );
     observed.backed_off = vec![creation];
     assert_waits(&spec, &observed);
-    let removal = Action::RemoveMember { id: 4, name: "m4".into() };
+    let removal = Action::RemoveMember {
+        id: 4,
+        name: "m4".into(),
+    };
     let mut voter_down = observed.clone();
     fail_member(&mut voter_down, 3);
     assert_eq!(next_action(&spec, &voter_down), removal);
@@ -1547,7 +1947,8 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
 
 #[test]
 fn new_member_is_kept_while_its_node_may_recover() {
-    // The node will count as unresponsive in 30 s, has been unresponsive for only a minute, or is healthy.
+    // The node will count as unresponsive in 30 s, has been unresponsive for only a minute, or is
+    // healthy.
     let future_deadline = now() + Duration::from_secs(30);
     for node_unresponsive_since in [Some(future_deadline), Some(ago(60)), None] {
         for has_started in [false, true] {
@@ -1560,7 +1961,13 @@ fn new_member_is_kept_while_its_node_may_recover() {
     let (spec, mut observed) = with_new_member(true, Some(ago(10_000)));
     observed.members[3].probe = member(4).probe;
     response_mut(&mut observed.members[3]).is_learner = true;
-    assert_eq!(next_action(&spec, &observed), Action::Promote { id: 4, name: "m4".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Promote {
+            id: 4,
+            name: "m4".into()
+        }
+    );
 }
 
 #[test]
@@ -1571,11 +1978,18 @@ fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
     observed.members[0].recorded_id = None;
     assert_eq!(
         next_action(&spec, &observed),
-        Action::SetStartMode { name: "m1".into(), start: StartMode::Run, member_id: Some(1) }
+        Action::SetStartMode {
+            name: "m1".into(),
+            start: StartMode::Run,
+            member_id: Some(1)
+        }
     );
     observed.members[0].phase = MemberPhase::Running;
     observed.members[0].recorded_id = Some(1);
-    assert_eq!(next_change(&spec, &observed), StateUpdate::RecordClusterId(7));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::RecordClusterId(7)
+    );
 }
 
 /// m4 is a responsive learner that has `entries` of the leader's 1,000 log entries.
@@ -1606,7 +2020,10 @@ fn pending_learner_blocks_rollouts_but_not_certificates_or_volumes() {
         let mut expanding = observed.clone();
         expanding.desired_storage_bytes = 20 << 30;
         for name in ["m1", "m2", "m3", "m4"] {
-            let expansion = Action::ExpandVolume { name: name.into(), bytes: 20 << 30 };
+            let expansion = Action::ExpandVolume {
+                name: name.into(),
+                bytes: 20 << 30,
+            };
             assert_eq!(next_action(&spec, &expanding), expansion);
             let mut members = expanding.members.iter_mut();
             let member = members.find(|member| member.name == name).unwrap();
@@ -1625,7 +2042,13 @@ fn pending_learner_blocks_rollouts_but_not_certificates_or_volumes() {
 #[test]
 fn learner_is_promoted_at_90_percent_of_the_log() {
     let (spec, observed) = with_learner_at(900);
-    assert_eq!(next_action(&spec, &observed), Action::Promote { id: 4, name: "m4".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Promote {
+            id: 4,
+            name: "m4".into()
+        }
+    );
 }
 
 #[test]
@@ -1643,7 +2066,11 @@ fn rate_limited_replacement_does_not_block_volume_expansion() {
 fn bad_template_is_identified_by_generation_and_hash() {
     let to_json = |spec: &ClusterSpec| serde_json::to_string(spec).unwrap();
     let good = ClusterSpec::default();
-    let desired = ClusterSpec { replicas: 5, hibernated: true, ..ClusterSpec::default() };
+    let desired = ClusterSpec {
+        replicas: 5,
+        hibernated: true,
+        ..ClusterSpec::default()
+    };
     let spec_context = SpecContext {
         persisted: Some(PersistedState {
             good_spec: Some(to_json(&good)),
@@ -1676,26 +2103,46 @@ fn bad_template_is_identified_by_generation_and_hash() {
         roll_back_at(now(), generation, hash, spec)
     };
     let ((reason, message), rolled_back) = roll_back(2, "bad", &desired).unwrap();
-    assert_eq!((reason.as_str(), message.as_str()), ("RolledBack", "m1 did not serve"));
+    assert_eq!(
+        (reason.as_str(), message.as_str()),
+        ("RolledBack", "m1 did not serve")
+    );
     assert_eq!(rolled_back.good_template.as_deref(), Some("old"));
     assert_eq!(rolled_back.spec.replicas, good.replicas);
-    assert!(rolled_back.spec.hibernated, "hibernation is not rolled back");
+    assert!(
+        rolled_back.spec.hibernated,
+        "hibernation is not rolled back"
+    );
     assert_eq!(roll_back(2, "fixed", &desired), None);
-    assert_eq!(roll_back(3, "bad", &desired), None, "a new generation is retried");
+    assert_eq!(
+        roll_back(3, "bad", &desired),
+        None,
+        "a new generation is retried"
+    );
     let ((reason, _), _) = roll_back(2, "bad", &good).unwrap();
     assert_eq!(reason, "OperatorRolledBack", "the spec is unchanged");
     let later = now() + Duration::from_secs(3600);
     let is_retried = |spec: &ClusterSpec| roll_back_at(later, 2, "bad", spec).is_none();
-    assert!(is_retried(&good), "a template from an operator upgrade is retried");
-    assert!(!is_retried(&desired), "a bad spec must be fixed by the user");
+    assert!(
+        is_retried(&good),
+        "a template from an operator upgrade is retried"
+    );
+    assert!(
+        !is_retried(&desired),
+        "a bad spec must be fixed by the user"
+    );
 }
 
-/// One spec update both breaks the Pod template and changes the auth, PVC retention and recovery settings.
+/// One spec update both breaks the Pod template and changes the auth, PVC retention and recovery
+/// settings.
 #[test]
 fn rollback_keeps_auth_and_volume_retention_settings() {
     let good = serde_json::to_string(&ClusterSpec::default()).unwrap();
     let spec_context = SpecContext {
-        persisted: Some(PersistedState { good_spec: Some(good), ..PersistedState::default() }),
+        persisted: Some(PersistedState {
+            good_spec: Some(good),
+            ..PersistedState::default()
+        }),
         ..SpecContext::default()
     };
     let mut desired = ClusterSpec::default();
@@ -1709,14 +2156,24 @@ fn rollback_keeps_auth_and_volume_retention_settings() {
             ..Observation::default()
         };
         let effective = EffectiveSpec::new(&desired, &spec_context);
-        effective.roll_back(&observed, &spec_context, now()).unwrap().1.spec
+        effective
+            .roll_back(&observed, &spec_context, now())
+            .unwrap()
+            .1
+            .spec
     };
     let spec = rolled_back(Some(true));
     assert!(spec.auth.enabled);
     assert_eq!(spec.storage.retain, desired.storage.retain);
     assert_eq!(spec.recovery, desired.recovery);
-    assert!(rolled_back(None).auth.enabled, "auth may already be enabled");
-    assert!(!rolled_back(Some(false)).auth.enabled, "enabling auth waits for a good spec");
+    assert!(
+        rolled_back(None).auth.enabled,
+        "auth may already be enabled"
+    );
+    assert!(
+        !rolled_back(Some(false)).auth.enabled,
+        "enabling auth waits for a good spec"
+    );
 }
 
 #[test]
@@ -1727,7 +2184,10 @@ fn effective_spec_reflects_existing_volumes_and_versions() {
         ..ClaimObservation::default()
     };
     let spec_context = SpecContext {
-        persisted: Some(PersistedState { cluster_id: Some(7), ..PersistedState::default() }),
+        persisted: Some(PersistedState {
+            cluster_id: Some(7),
+            ..PersistedState::default()
+        }),
         claims: vec![claim(20, 10), claim(15, 15), claim(20, 0)],
         image_tags: vec!["0.10.0".into(), "0.9.1".into(), "latest".into()],
     };
@@ -1742,7 +2202,8 @@ fn effective_spec_reflects_existing_volumes_and_versions() {
     assert_eq!(effective.spec.storage.size.units(), Some(20 << 30));
 }
 
-/// The previous quota applies until the volumes have grown. Falling back to a lower one could block writes.
+/// The previous quota applies until the volumes have grown. Falling back to a lower one could block
+/// writes.
 #[test]
 fn quota_increase_waits_for_volume_expansion() {
     let quota = |previous_quota: Option<&str>, desired: Option<&str>, volume_gib: u64| {
@@ -1763,7 +2224,10 @@ fn quota_increase_waits_for_volume_expansion() {
             }],
             ..SpecContext::default()
         };
-        let quota = EffectiveSpec::new(&spec(desired), &spec_context).spec.config.quota;
+        let quota = EffectiveSpec::new(&spec(desired), &spec_context)
+            .spec
+            .config
+            .quota;
         quota.map(|quota| quota.0)
     };
     for (previous_quota, desired, volume_gib, expected) in [
@@ -1777,7 +2241,11 @@ fn quota_increase_waits_for_volume_expansion() {
         (None, Some("40Gi"), 10, None),
     ] {
         let actual = quota(previous_quota, desired, volume_gib);
-        assert_eq!(actual.as_deref(), expected, "{desired:?} on {volume_gib} Gi");
+        assert_eq!(
+            actual.as_deref(),
+            expected,
+            "{desired:?} on {volume_gib} Gi"
+        );
     }
 }
 
@@ -1790,8 +2258,10 @@ fn members_accept_plaintext_and_tls_after_the_identity_config_map_is_lost() {
     };
     let new_cluster = SpecContext::default();
     assert_eq!(mode(&new_cluster), TlsMode::Required);
-    let volumes_only =
-        SpecContext { claims: vec![ClaimObservation::default()], ..SpecContext::default() };
+    let volumes_only = SpecContext {
+        claims: vec![ClaimObservation::default()],
+        ..SpecContext::default()
+    };
     assert_eq!(mode(&volumes_only), TlsMode::Preferred);
 }
 
@@ -1799,7 +2269,13 @@ fn members_accept_plaintext_and_tls_after_the_identity_config_map_is_lost() {
 fn with_learner(members: u64) -> (ClusterSpec, Observation) {
     let (mut spec, mut observed) = healthy_cluster(members);
     spec.replicas = 3;
-    observed.member_list.as_mut().unwrap().last_mut().unwrap().is_learner = true;
+    observed
+        .member_list
+        .as_mut()
+        .unwrap()
+        .last_mut()
+        .unwrap()
+        .is_learner = true;
     response_mut(observed.members.last_mut().unwrap()).is_learner = true;
     (spec, observed)
 }
@@ -1807,38 +2283,65 @@ fn with_learner(members: u64) -> (ClusterSpec, Observation) {
 #[test]
 fn learner_over_its_quota_does_not_block_writes() {
     let (spec, mut observed) = with_learner(3);
-    let alarm = Alarm { member_id: 3, kind: AlarmKind::Nospace };
+    let alarm = Alarm {
+        member_id: 3,
+        kind: AlarmKind::Nospace,
+    };
     observed.alarms = vec![alarm];
     set_recently_compacted(&mut observed);
     response_mut(&mut observed.members[2]).quota_used_bytes = 20 << 30;
     assert_eq!(next_action(&spec, &observed), Action::Disarm(alarm));
     response_mut(&mut observed.members[0]).quota_used_bytes = 20 << 30;
-    assert!(matches!(next_action(&spec, &observed), Action::Promote { id: 3, .. }));
+    assert!(matches!(
+        next_action(&spec, &observed),
+        Action::Promote { id: 3, .. }
+    ));
 }
 
 #[test]
 fn unresponsive_learner_does_not_block_auto_grow() {
     let (mut spec, mut observed) = with_learner(3);
     fail_member(&mut observed, 3);
-    spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
-    observed.alarms = vec![Alarm { member_id: 1, kind: AlarmKind::Nospace }];
+    spec.storage.auto_grow = Some(AutoGrow {
+        max_size: "12Gi".into(),
+        step_percent: 15,
+    });
+    observed.alarms = vec![Alarm {
+        member_id: 1,
+        kind: AlarmKind::Nospace,
+    }];
     set_recently_compacted(&mut observed);
     response_mut(&mut observed.members[0]).quota_used_bytes = 9 << 30;
-    assert!(matches!(next_action(&spec, &observed), Action::ExpandVolume { .. }));
+    assert!(matches!(
+        next_action(&spec, &observed),
+        Action::ExpandVolume { .. }
+    ));
 }
 
 #[test]
 fn corrupt_learner_is_fenced_and_removed_in_a_single_voter_cluster() {
     let (spec, mut observed) = with_learner(2);
-    let alarm = Alarm { member_id: 2, kind: AlarmKind::Corrupt };
+    let alarm = Alarm {
+        member_id: 2,
+        kind: AlarmKind::Corrupt,
+    };
     observed.alarms = vec![alarm];
-    assert_eq!(next_action(&spec, &observed), Action::Fence { name: "m2".into() });
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Fence { name: "m2".into() }
+    );
     observed.members[1].is_fenced = true;
     observed.members[1].desired_replicas = 0;
-    assert!(is_wait(&decide(&spec, &observed, now())), "a fenced learner is not promoted");
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "a fenced learner is not promoted"
+    );
     fail_member(&mut observed, 2);
     observed.members[1].pod = None;
     assert_eq!(next_action(&spec, &observed), Action::Disarm(alarm));
     observed.alarms.clear();
-    assert!(matches!(next_action(&spec, &observed), Action::RemoveMember { id: 2, .. }));
+    assert!(matches!(
+        next_action(&spec, &observed),
+        Action::RemoveMember { id: 2, .. }
+    ));
 }

@@ -37,14 +37,26 @@ fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
     observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(60))];
     observed.nodes[1].is_cordoned = true;
     pin_m2_volume(&mut observed, &["n1", "n3"]);
-    assert!(is_wait(&decide(&spec, &observed, now())), "the Pod can move to n3");
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "the Pod can move to n3"
+    );
     pin_m2_volume(&mut observed, &["n1"]);
-    assert_eq!(next_change(&spec, &observed), StateUpdate::Relocate("m2".into()));
+    assert_eq!(
+        next_change(&spec, &observed),
+        StateUpdate::Relocate("m2".into())
+    );
     spec.recovery.member_replacement.enabled = false;
     assert_waits(&spec, &observed);
     spec.recovery.member_replacement.enabled = true;
-    observed.nodes.iter_mut().for_each(|node| node.is_cordoned = true);
-    assert!(is_wait(&decide(&spec, &observed, now())), "no node can host a replacement");
+    observed
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.is_cordoned = true);
+    assert!(
+        is_wait(&decide(&spec, &observed, now())),
+        "no node can host a replacement"
+    );
 }
 
 #[test]
@@ -61,7 +73,10 @@ fn a_single_member_on_a_local_volume_is_replaced_before_it_is_evicted() {
         assert_eq!(observed.min_available(&spec), min_available);
         observed.nodes[1].is_cordoned = true;
         let replace = Action::UpdateState(StateUpdate::Relocate("m1".into()));
-        assert_eq!(next_action(&spec, &observed) == replace, min_available.is_some());
+        assert_eq!(
+            next_action(&spec, &observed) == replace,
+            min_available.is_some()
+        );
         spec.pdb.enabled = false;
         assert_eq!(observed.min_available(&spec), None);
     }
@@ -76,16 +91,28 @@ fn drained_member_is_exempt_from_the_hourly_replacement_limit() {
     observed.members[1].pod.as_mut().unwrap().node = None;
     set_unhealthy_for(&mut observed, "m2", 301);
     let is_removed = |observed: &Observation, now| {
-        matches!(decide(&spec, observed, now).action, Action::RemoveMember { id: 2, .. })
+        matches!(
+            decide(&spec, observed, now).action,
+            Action::RemoveMember { id: 2, .. }
+        )
     };
-    assert!(!is_removed(&observed, now()), "not a drain, so the hourly limit applies");
+    assert!(
+        !is_removed(&observed, now()),
+        "not a drain, so the hourly limit applies"
+    );
     observed.nodes[1].is_cordoned = true;
     assert!(is_removed(&observed, now()));
-    assert!(!is_removed(&observed, ago(10)), "the node may only be rebooting");
+    assert!(
+        !is_removed(&observed, ago(10)),
+        "the node may only be rebooting"
+    );
     observed.nodes.remove(1);
     assert!(is_removed(&observed, now()));
     observed.nodes.clear();
-    assert!(!is_removed(&observed, now()), "nothing is known about nodes");
+    assert!(
+        !is_removed(&observed, now()),
+        "nothing is known about nodes"
+    );
 }
 
 #[test]
@@ -94,7 +121,12 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         (&["a", "b", "c"], [0, 1, 2], "AsExpected", None),
         (&["a", "a", "a"], [0, 1, 2], "AsExpected", None),
         (&["a", "b", "c"], [0, 2, 0], "QuorumOnOneNode", Some("m3")),
-        (&["a", "a", "b", "c"], [0, 1, 2], "QuorumInOneZone", Some("m2")),
+        (
+            &["a", "a", "b", "c"],
+            [0, 1, 2],
+            "QuorumInOneZone",
+            Some("m2"),
+        ),
         (&["a", "a", "b", "b"], [0, 1, 2], "QuorumInOneZone", None),
         (&["a", "a"], [0, 0, 1], "QuorumOnOneNode", None),
         (&[], [0, 0, 1], "QuorumOnOneNode", None),
@@ -102,7 +134,11 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
     for (zones, nodes, reason, member_to_move) in cases {
         let (spec, mut observed) = cluster_on_nodes(zones, nodes);
         let first = decide(&spec, &observed, ago(600));
-        assert_eq!(condition_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
+        assert_eq!(
+            condition_of(&first, "MembersSpread").1,
+            reason,
+            "{zones:?} {nodes:?}"
+        );
         observed.previous_status = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
         let actual = match next_action(&spec, &observed) {
@@ -147,7 +183,10 @@ fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> StateUpd
 fn add_pending_learner(observed: &mut Observation) {
     observed.members.push(member(4));
     fail_member(observed, 4);
-    observed.member_list.as_mut().unwrap().push(ListedMember { is_learner: true, ..list_entry(4) });
+    observed.member_list.as_mut().unwrap().push(ListedMember {
+        is_learner: true,
+        ..list_entry(4)
+    });
 }
 
 #[test]
@@ -166,10 +205,19 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
         }
         apply_next_change(&spec, &mut observed);
         let action = next_action(&spec, &observed);
-        assert_eq!(action, Action::RemoveMember { id: 4, name: "m4".into() });
+        assert_eq!(
+            action,
+            Action::RemoveMember {
+                id: 4,
+                name: "m4".into()
+            }
+        );
         observed.members.pop();
         observed.member_list.as_mut().unwrap().pop();
-        assert!(is_wait(&decide(&spec, &observed, now())), "no other learner is added");
+        assert!(
+            is_wait(&decide(&spec, &observed, now())),
+            "no other learner is added"
+        );
         let later = decide(&spec, &observed, now() + Duration::from_secs(3600)).action;
         assert_eq!(later == Action::UpdateState(start), is_stuck);
     }
@@ -183,23 +231,34 @@ fn rebalance_is_cancelled_when_the_target_node_is_deleted() {
     add_pending_learner(&mut observed);
     assert_waits(&spec, &observed);
     observed.nodes.pop();
-    assert_eq!(apply_next_change(&spec, &mut observed), StateUpdate::SetMemberToReplace(None));
+    assert_eq!(
+        apply_next_change(&spec, &mut observed),
+        StateUpdate::SetMemberToReplace(None)
+    );
 }
 
 #[test]
 fn scale_in_removes_members_from_the_most_crowded_zone() {
     let (mut spec, mut observed) = healthy_cluster(5);
     spec.replicas = 3;
-    observed.nodes = cluster_on_nodes(&["a", "b", "c", "c", "c"], [0, 1, 2]).1.nodes;
+    observed.nodes = cluster_on_nodes(&["a", "b", "c", "c", "c"], [0, 1, 2])
+        .1
+        .nodes;
     for (index, member) in observed.members.iter_mut().enumerate() {
         member.pod.as_mut().unwrap().node = Some(format!("n{index}"));
     }
 
     for _ in 0..2 {
         let action = next_action(&spec, &observed);
-        let Action::RemoveMember { id: id @ 3.., name } = action else { panic!("{action:?}") };
+        let Action::RemoveMember { id: id @ 3.., name } = action else {
+            panic!("{action:?}")
+        };
         observed.members.retain(|member| member.name != name);
-        observed.member_list.as_mut().unwrap().retain(|listed| listed.id != id);
+        observed
+            .member_list
+            .as_mut()
+            .unwrap()
+            .retain(|listed| listed.id != id);
     }
 }
 
@@ -210,19 +269,32 @@ fn with_seed_on_lost_node(seconds: u64) -> (ClusterSpec, Observation) {
     observed.member_list = None;
     observed.persisted.as_mut().unwrap().cluster_id = None;
     observed.members[0].phase = MemberPhase::Bootstrapping;
-    observed.members[0].pod.as_mut().unwrap().node_unresponsive_since = Some(ago(seconds));
+    observed.members[0]
+        .pod
+        .as_mut()
+        .unwrap()
+        .node_unresponsive_since = Some(ago(seconds));
     (spec, observed)
 }
 
 #[test]
 fn first_member_on_a_lost_node_is_replaced() {
     let (spec, mut observed) = with_seed_on_lost_node(300);
-    assert_eq!(apply_next_change(&spec, &mut observed), StateUpdate::ReplaceSeed("c-fresh".into()));
-    let deletion = Action::DeleteMember { name: "m1".into(), deletes_claim: true };
+    assert_eq!(
+        apply_next_change(&spec, &mut observed),
+        StateUpdate::ReplaceSeed("c-fresh".into())
+    );
+    let deletion = Action::DeleteMember {
+        name: "m1".into(),
+        deletes_claim: true,
+    };
     assert_eq!(next_action(&spec, &observed), deletion);
 
     observed.members.clear();
-    let creation = Action::CreateMember { name: "c-fresh".into(), start: StartMode::Bootstrap };
+    let creation = Action::CreateMember {
+        name: "c-fresh".into(),
+        start: StartMode::Bootstrap,
+    };
     assert_eq!(next_action(&spec, &observed), creation);
 }
 
@@ -269,8 +341,10 @@ fn first_member_whose_volume_is_stranded_is_replaced_after_the_unhealthy_timeout
         let (_, mut other) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
         pin_m2_volume(&mut other, &["gone"]);
         (observed.nodes, observed.members[0].claim) = (other.nodes, other.members[1].claim.take());
-        observed.members[0].pod =
-            Some(PodObservation { started_at: Some(ago(seconds)), ..PodObservation::default() });
+        observed.members[0].pod = Some(PodObservation {
+            started_at: Some(ago(seconds)),
+            ..PodObservation::default()
+        });
 
         let replace = Action::UpdateState(StateUpdate::ReplaceSeed("c-fresh".into()));
         assert_eq!(next_action(&spec, &observed) == replace, is_replaced);

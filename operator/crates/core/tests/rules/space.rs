@@ -5,10 +5,13 @@ use metastore_operator_core::{Backoff, HistoryReport, needs_reconcile};
 
 use super::*;
 
-const ALARM: Alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
+const ALARM: Alarm = Alarm {
+    member_id: 2,
+    kind: AlarmKind::Nospace,
+};
 
-/// Sets each member's revision, and its usage to `percent` of the quota. The other sizes are larger, as with
-/// small values.
+/// Sets each member's revision, and its usage to `percent` of the quota. The other sizes are
+/// larger, as with small values.
 fn set_usage(observed: &mut Observation, revision: i64, percent: i64) {
     for response in observed.members.iter_mut().map(response_mut) {
         response.revision = revision;
@@ -37,13 +40,19 @@ fn writes_resume_within_seconds_after_keys_are_deleted() {
         let (spec, mut observed) = healthy_cluster(3);
         observed.alarms = vec![ALARM];
         set_usage(&mut observed, 100, percent);
-        assert_eq!(reconcile(&spec, &mut observed, 0), Action::CompactForSpace { revision: 100 });
+        assert_eq!(
+            reconcile(&spec, &mut observed, 0),
+            Action::CompactForSpace { revision: 100 }
+        );
         let decision = decide(&spec, &observed, now() + Duration::from_secs(20));
         assert_eq!(decision.action, Action::Wait(Duration::from_secs(3)));
         assert_eq!(decision.status.phase, Phase::Degraded);
         assert!(decision.why.contains("delete keys"), "{}", decision.why);
         set_usage(&mut observed, 101, percent);
-        assert_eq!(reconcile(&spec, &mut observed, 23), Action::CompactForSpace { revision: 101 });
+        assert_eq!(
+            reconcile(&spec, &mut observed, 23),
+            Action::CompactForSpace { revision: 101 }
+        );
         set_usage(&mut observed, 101, 94);
         assert_eq!(reconcile(&spec, &mut observed, 24), Action::Disarm(ALARM));
     }
@@ -60,7 +69,10 @@ fn larger_quota_disarms_the_alarm_once_members_apply_it() {
         for response in observed.members.iter_mut().map(response_mut) {
             response.db_quota_bytes = quota;
         }
-        assert_eq!(reconcile(&spec, &mut observed, 0) == Action::Disarm(ALARM), is_disarmed);
+        assert_eq!(
+            reconcile(&spec, &mut observed, 0) == Action::Disarm(ALARM),
+            is_disarmed
+        );
     }
     spec.recovery.alarms.nospace = NospacePolicy::Manual;
     assert_waits(&spec, &observed);
@@ -70,25 +82,44 @@ fn larger_quota_disarms_the_alarm_once_members_apply_it() {
 fn early_compaction_keeps_the_most_recent_revisions() {
     let (mut spec, mut observed) = healthy_cluster(3);
     set_usage(&mut observed, 100, 79);
-    assert!(matches!(reconcile(&spec, &mut observed, 0), Action::Wait(_)));
+    assert!(matches!(
+        reconcile(&spec, &mut observed, 0),
+        Action::Wait(_)
+    ));
     set_usage(&mut observed, 200, 80);
     reconcile(&spec, &mut observed, 0);
     set_usage(&mut observed, 300, 85);
-    assert!(matches!(reconcile(&spec, &mut observed, 29), Action::Wait(_)));
+    assert!(matches!(
+        reconcile(&spec, &mut observed, 29),
+        Action::Wait(_)
+    ));
     let mut observed_copy = observed.clone();
-    assert_eq!(reconcile(&spec, &mut observed, 30), Action::CompactForSpace { revision: 200 });
-    // Most of the data is live, so the next compaction waits until half of the remaining quota is used.
+    assert_eq!(
+        reconcile(&spec, &mut observed, 30),
+        Action::CompactForSpace { revision: 200 }
+    );
+    // Most of the data is live, so the next compaction waits until half of the remaining quota is
+    // used.
     set_usage(&mut observed, 300, 82);
     reconcile(&spec, &mut observed, 31);
     set_usage(&mut observed, 400, 90);
-    assert!(matches!(reconcile(&spec, &mut observed, 600), Action::Wait(_)));
+    assert!(matches!(
+        reconcile(&spec, &mut observed, 600),
+        Action::Wait(_)
+    ));
     set_usage(&mut observed, 500, 91);
     reconcile(&spec, &mut observed, 601);
-    assert_eq!(reconcile(&spec, &mut observed, 631), Action::CompactForSpace { revision: 500 });
+    assert_eq!(
+        reconcile(&spec, &mut observed, 631),
+        Action::CompactForSpace { revision: 500 }
+    );
 
     spec.config.compaction.retention = "0".into();
     reconcile(&spec, &mut observed_copy, 30);
-    assert!(matches!(reconcile(&spec, &mut observed_copy, 600), Action::Wait(_)));
+    assert!(matches!(
+        reconcile(&spec, &mut observed_copy, 600),
+        Action::Wait(_)
+    ));
 }
 
 #[test]
@@ -114,12 +145,24 @@ fn unarchived_revisions_are_compacted_only_under_a_nospace_alarm() {
     let (mut spec, mut observed) = healthy_cluster(3);
     spec.history = serde_json::from_value(serde_json::json!({"storeRef": {"name": "s"}})).unwrap();
     set_usage(&mut observed, 200, 85);
-    assert!(matches!(reconcile(&spec, &mut observed, 0), Action::Wait(_)));
-    observed.history.reports = vec![HistoryReport { revision: 150, ..HistoryReport::default() }];
+    assert!(matches!(
+        reconcile(&spec, &mut observed, 0),
+        Action::Wait(_)
+    ));
+    observed.history.reports = vec![HistoryReport {
+        revision: 150,
+        ..HistoryReport::default()
+    }];
     reconcile(&spec, &mut observed, 0);
-    assert_eq!(reconcile(&spec, &mut observed, 30), Action::CompactForSpace { revision: 150 });
+    assert_eq!(
+        reconcile(&spec, &mut observed, 30),
+        Action::CompactForSpace { revision: 150 }
+    );
     observed.alarms = vec![ALARM];
-    assert_eq!(reconcile(&spec, &mut observed, 31), Action::CompactForSpace { revision: 200 });
+    assert_eq!(
+        reconcile(&spec, &mut observed, 31),
+        Action::CompactForSpace { revision: 200 }
+    );
 }
 
 #[test]
@@ -130,8 +173,14 @@ fn alarm_is_disarmed_only_below_95_percent_of_the_quota() {
     let in_flight = StateUpdate::PlanCompaction(Some(100));
     apply_change(&mut observed, &in_flight, now());
     set_usage(&mut observed, 100, 95);
-    assert_eq!(reconcile(&spec, &mut observed, 5), Action::CompactForSpace { revision: 100 });
-    assert!(matches!(reconcile(&spec, &mut observed, 6), Action::Wait(_)));
+    assert_eq!(
+        reconcile(&spec, &mut observed, 5),
+        Action::CompactForSpace { revision: 100 }
+    );
+    assert!(matches!(
+        reconcile(&spec, &mut observed, 6),
+        Action::Wait(_)
+    ));
     set_usage(&mut observed, 100, 94);
     assert_eq!(reconcile(&spec, &mut observed, 7), Action::Disarm(ALARM));
 }
@@ -151,7 +200,10 @@ fn learner_is_neither_counted_toward_the_quota_nor_defragmented() {
 fn defrag_task_reports_the_size_of_each_member() {
     let (spec, mut observed) = healthy_cluster(1);
     set_usage(&mut observed, 100, 1);
-    let mut defrag = task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() });
+    let mut defrag = task(TaskSpec {
+        defrag: Some(DefragTask {}),
+        ..TaskSpec::default()
+    });
     defrag.status.phase = JobPhase::Running;
     defrag.status.completed_members = vec!["m1".into()];
     observed.tasks = vec![defrag];
@@ -163,17 +215,27 @@ fn defrag_task_reports_the_size_of_each_member() {
 
 #[test]
 fn volumes_grow_before_writes_stop() {
-    for (used, after_compaction, grows) in
-        [(79, 79, false), (80, 80, true), (89, 50, false), (90, 50, true)]
-    {
+    for (used, after_compaction, grows) in [
+        (79, 79, false),
+        (80, 80, true),
+        (89, 50, false),
+        (90, 50, true),
+    ] {
         let (mut spec, mut observed) = healthy_cluster(3);
-        spec.storage.auto_grow = Some(AutoGrow { max_size: "20Gi".into(), step_percent: 25 });
+        spec.storage.auto_grow = Some(AutoGrow {
+            max_size: "20Gi".into(),
+            step_percent: 25,
+        });
         set_usage(&mut observed, 100, used);
         let persisted = observed.persisted.as_mut().unwrap();
         (persisted.compacted_revision, persisted.live_data_percent) = (100, after_compaction);
 
         let action = next_action(&spec, &observed);
-        assert_eq!(matches!(action, Action::ExpandVolume { .. }), grows, "{used}%: {action:?}");
+        assert_eq!(
+            matches!(action, Action::ExpandVolume { .. }),
+            grows,
+            "{used}%: {action:?}"
+        );
     }
 }
 
@@ -201,7 +263,10 @@ fn filling_store_gets_its_higher_quota_outside_the_maintenance_window() {
             decision.action
         );
         let capacity = decision.status.capacity.unwrap();
-        assert_eq!((capacity.quota_bytes, capacity.quota_used_percent), (9 << 30, percent));
+        assert_eq!(
+            (capacity.quota_bytes, capacity.quota_used_percent),
+            (9 << 30, percent)
+        );
     }
 }
 
@@ -221,7 +286,10 @@ fn lower_quota_is_rejected_if_the_data_does_not_fit() {
         // Members that do not respond still have their data.
         observed.previous_status = decision.status;
         (1..=3).for_each(|id| fail_member(&mut observed, id));
-        assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").1, reason);
+        assert_eq!(
+            condition_of(&decide(&spec, &observed, now()), "Accepted").1,
+            reason
+        );
     }
 }
 
@@ -232,10 +300,24 @@ fn alarm_or_rising_usage_triggers_a_reconciliation() {
         db_quota_bytes: 100,
         ..ProbeResponse::default()
     };
-    for (before, now, expected) in
-        [(10, 79, false), (10, 80, true), (85, 86, false), (85, 87, true), (99, 50, false)]
-    {
-        assert_eq!(needs_reconcile(&at(before), &at(now)), expected, "{before} to {now}");
+    for (before, now, expected) in [
+        (10, 79, false),
+        (10, 80, true),
+        (85, 86, false),
+        (85, 87, true),
+        (99, 50, false),
+    ] {
+        assert_eq!(
+            needs_reconcile(&at(before), &at(now)),
+            expected,
+            "{before} to {now}"
+        );
     }
-    assert!(needs_reconcile(&at(99), &ProbeResponse { alarms: vec![ALARM], ..at(99) }));
+    assert!(needs_reconcile(
+        &at(99),
+        &ProbeResponse {
+            alarms: vec![ALARM],
+            ..at(99)
+        }
+    ));
 }

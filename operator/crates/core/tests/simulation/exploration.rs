@@ -1,10 +1,11 @@
 //! Exhaustive fault injection: every fault at every step.
 //!
-//! Each test runs the operator from an initial state until it converges. At each step, every possible fault is
-//! injected into a copy of the world, which must converge too. Faults include an operator crash after each call.
+//! Each test runs the operator from an initial state until it converges. At each step, every
+//! possible fault is injected into a copy of the world, which must converge too. Faults include an
+//! operator crash after each call.
 //!
-//! `METASTORE_EXPLORATION_WINDOW=STEPS` injects a second fault at each of the `STEPS` steps after the first fault. A
-//! non-zero window takes minutes; the default is 0.
+//! `METASTORE_EXPLORATION_WINDOW=STEPS` injects a second fault at each of the `STEPS` steps after
+//! the first fault. A non-zero window takes minutes; the default is 0.
 
 use metastore_operator_api::TlsMode;
 
@@ -42,11 +43,16 @@ impl Fault {
             ]
         };
         let members = world.sets.keys().flat_map(member_faults);
-        let cluster_faults = [Self::NewTemplate, Self::OperatorCrash(0), Self::OperatorCrash(1)];
+        let cluster_faults = [
+            Self::NewTemplate,
+            Self::OperatorCrash(0),
+            Self::OperatorCrash(1),
+        ];
         members.chain(cluster_faults).collect()
     }
 
-    /// Injects the fault. Returns false if it does not apply, or if no operator could recover from it.
+    /// Injects the fault. Returns false if it does not apply, or if no operator could recover from
+    /// it.
     fn inject(&self, world: &mut World) -> bool {
         world.log(&format!("{self:?}"));
         match self {
@@ -110,7 +116,10 @@ fn converged_world(replicas: i32) -> World {
 fn assert_survives_faults(label: &str, world: &World) {
     let started = std::time::Instant::now();
     let paths = explore(label, world, 2, CONVERGENCE_STEPS);
-    eprintln!("{label}: {paths} paths, {:.1} s", started.elapsed().as_secs_f64());
+    eprintln!(
+        "{label}: {paths} paths, {:.1} s",
+        started.elapsed().as_secs_f64()
+    );
     assert!(paths > 10, "{label}: only {paths} paths");
 }
 
@@ -159,7 +168,10 @@ fn quorum_recovery_survives_crashes_at_every_step() {
     let mut world = start;
     for _ in 0..CONVERGENCE_STEPS {
         for fault in Fault::all(&world) {
-            if !matches!(fault, Fault::Down(..) | Fault::OperatorCrash(_) | Fault::NewTemplate) {
+            if !matches!(
+                fault,
+                Fault::Down(..) | Fault::OperatorCrash(_) | Fault::NewTemplate
+            ) {
                 continue;
             }
             let mut branch = world.clone();

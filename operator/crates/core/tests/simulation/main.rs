@@ -1,9 +1,10 @@
-//! Runs the operator's decisions against a small model of Kubernetes and a cluster, with fault injection.
+//! Runs the operator's decisions against a small model of Kubernetes and a cluster, with fault
+//! injection.
 //!
-//! Each step observes, decides and performs one action. Between steps, members crash or lose their data or their
-//! StatefulSet, users change the spec, and the operator crashes in the middle of an action.
-//! Safety: the operator never breaks the quorum, bootstraps twice or deletes the volume of a current member.
-//! Liveness: once the faults stop, the cluster converges to the desired state.
+//! Each step observes, decides and performs one action. Between steps, members crash or lose their
+//! data or their StatefulSet, users change the spec, and the operator crashes in the middle of an
+//! action. Safety: the operator never breaks the quorum, bootstraps twice or deletes the volume of
+//! a current member. Liveness: once the faults stop, the cluster converges to the desired state.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
@@ -27,7 +28,11 @@ fn trace_on_panic(label: &str, world: &mut World, run: impl FnOnce(&mut World)) 
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(world)));
     if let Err(panic) = outcome {
         let from = world.trace.len().saturating_sub(60);
-        eprintln!("{}\nlist: {:?}\n{label}", world.trace[from..].join("\n"), world.member_list);
+        eprintln!(
+            "{}\nlist: {:?}\n{label}",
+            world.trace[from..].join("\n"),
+            world.member_list
+        );
         std::panic::resume_unwind(panic);
     }
 }
@@ -91,8 +96,11 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
             world.log("enabling peer TLS");
         }
         _ => {
-            world.spec.storage.retain.when_replaced =
-                if random.random_bool(0.5) { RetainPolicy::Retain } else { RetainPolicy::Delete };
+            world.spec.storage.retain.when_replaced = if random.random_bool(0.5) {
+                RetainPolicy::Retain
+            } else {
+                RetainPolicy::Delete
+            };
         }
     }
 }
@@ -102,7 +110,9 @@ fn for_each_seed(runs: u64, sizes: &[i32], scenario: impl Fn(&mut World, &mut St
     for seed in metastore_mutations::seeds(runs).with_regressions(&[57]) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new(sizes[(seed % sizes.len() as u64) as usize]);
-        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| scenario(world, &mut random));
+        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
+            scenario(world, &mut random)
+        });
     }
 }
 
@@ -118,7 +128,8 @@ fn random_faults_preserve_the_quorum_and_converge() {
     });
 }
 
-/// The model asserts that a repairing member is not restarted, and that no other member is removed meanwhile.
+/// The model asserts that a repairing member is not restarted, and that no other member is removed
+/// meanwhile.
 #[test]
 fn only_stalled_repairs_are_interrupted() {
     for_each_seed(RUNS / 2, &[3, 5], |world, random| {
@@ -146,7 +157,12 @@ fn members_leave_cordoned_nodes_despite_faults() {
         run_with_faults(world, random, 0.1);
         world.fix_template();
         world.converge();
-        assert!(!world.cordoned.iter().any(|name| world.sets.contains_key(name)));
+        assert!(
+            !world
+                .cordoned
+                .iter()
+                .any(|name| world.sets.contains_key(name))
+        );
     });
 }
 
@@ -159,7 +175,8 @@ fn lost_quorum_is_recovered_from_the_survivor() {
             return;
         }
         for _ in 0..model::CONVERGENCE_STEPS {
-            // The operator may crash between any two calls, and members may crash, but no further data is lost.
+            // The operator may crash between any two calls, and members may crash, but no further
+            // data is lost.
             if random.random_bool(0.05)
                 && let Some(set) = world.sets.values_mut().next()
             {
@@ -189,7 +206,8 @@ fn in_place_restore_succeeds_from_any_state() {
     });
 }
 
-/// Only the volumes and the spec are left. The spec requires peer TLS, even if the members ran without it.
+/// Only the volumes and the spec are left. The spec requires peer TLS, even if the members ran
+/// without it.
 #[test]
 fn cluster_recovers_from_volumes_alone() {
     for_each_seed(RUNS / 4, &[1, 3, 5], |world, random| {
@@ -218,31 +236,50 @@ fn step_until(world: &mut World, what: &str, steps: usize, condition: impl Fn(&W
         world.step();
     }
     let from = world.trace.len().saturating_sub(60);
-    panic!("timed out after {steps} steps waiting for {what}\n{}", world.trace[from..].join("\n"));
+    panic!(
+        "timed out after {steps} steps waiting for {what}\n{}",
+        world.trace[from..].join("\n")
+    );
 }
 
-/// A new member loses its node before it starts or while it is catching up. Its replacement is added long before
-/// `learnerStuckAfter` (one hour, or 360 steps).
+/// A new member loses its node before it starts or while it is catching up. Its replacement is
+/// added long before `learnerStuckAfter` (one hour, or 360 steps).
 #[test]
 fn learner_on_a_lost_node_is_replaced_after_the_unhealthy_timeout() {
     for has_started in [false, true] {
         let mut world = World::new(3);
-        step_until(&mut world, "three voters", 60, |world| world.voters().len() == 3);
+        step_until(&mut world, "three voters", 60, |world| {
+            world.voters().len() == 3
+        });
         let old_members: Vec<_> = world.sets.keys().cloned().collect();
         world.spec.replicas = 5;
         let new_member = |world: &World| {
-            let has_data =
-                |name: &str| world.volumes.get(name).is_some_and(|v| v.member_id.is_some());
+            let has_data = |name: &str| {
+                world
+                    .volumes
+                    .get(name)
+                    .is_some_and(|v| v.member_id.is_some())
+            };
             let mut names = world.sets.keys();
-            names.find(|name| !old_members.contains(name) && has_data(name) == has_started).cloned()
+            names
+                .find(|name| !old_members.contains(name) && has_data(name) == has_started)
+                .cloned()
         };
-        step_until(&mut world, "a new member", 30, |world| new_member(world).is_some());
+        step_until(&mut world, "a new member", 30, |world| {
+            new_member(world).is_some()
+        });
         let lost_member = new_member(&world).unwrap();
-        assert!(world.lose_node(&lost_member), "failed to inject the node loss");
+        assert!(
+            world.lose_node(&lost_member),
+            "failed to inject the node loss"
+        );
         step_until(&mut world, "five voters", 60, |world| {
             world.voters().len() == 5 && world.sets.len() == 5
         });
-        assert!(!world.sets.contains_key(&lost_member), "the lost member is cleaned up");
+        assert!(
+            !world.sets.contains_key(&lost_member),
+            "the lost member is cleaned up"
+        );
     }
 }
 
@@ -260,8 +297,9 @@ fn cluster_bootstraps_and_scales_without_faults() {
     assert_eq!(world.bootstraps, 1);
 }
 
-/// The spec or an operator release has a typo in the image name, so the first member to restart does not come back.
-/// That member is rolled back and keeps its volume. The next spec change is rolled out normally.
+/// The spec or an operator release has a typo in the image name, so the first member to restart
+/// does not come back. That member is rolled back and keeps its volume. The next spec change is
+/// rolled out normally.
 #[test]
 fn bad_template_is_rolled_back_without_losing_volumes() {
     for (replicas, is_operator_change) in [(1, false), (3, false), (5, false), (1, true), (3, true)]
@@ -276,7 +314,9 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
                 world.generation += 1
             }
             world.bad_generation = Some(world.generation);
-            let restarts = (0..60).filter(|_| matches!(world.step(), Action::Roll { .. })).count();
+            let restarts = (0..60)
+                .filter(|_| matches!(world.step(), Action::Roll { .. }))
+                .count();
             assert_eq!(restarts, 2, "one member is updated and rolled back");
             assert_eq!(classify(&world.observe()), ClusterHealth::Healthy);
             world.generation += 1;
@@ -286,8 +326,8 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
     }
 }
 
-/// The Pod template of a new operator release is retried after a rollback. Without retries, a transient failure would
-/// block the rollout until the next spec change or operator release.
+/// The Pod template of a new operator release is retried after a rollback. Without retries, a
+/// transient failure would block the rollout until the next spec change or operator release.
 #[test]
 fn bad_operator_template_is_retried_with_backoff() {
     let mut world = World::new(3);
@@ -297,8 +337,14 @@ fn bad_operator_template_is_retried_with_backoff() {
         world.upgrade_operator();
         world.bad_generation = Some(world.generation);
         // Seven hours.
-        let restarts = (0..7 * 360).filter(|_| matches!(world.step(), Action::Roll { .. })).count();
-        assert_eq!(restarts, 2 * 4, "tried immediately, then after 1, 2 and 4 hours");
+        let restarts = (0..7 * 360)
+            .filter(|_| matches!(world.step(), Action::Roll { .. }))
+            .count();
+        assert_eq!(
+            restarts,
+            2 * 4,
+            "tried immediately, then after 1, 2 and 4 hours"
+        );
         assert_eq!(world.effective_hash(), old_hash);
         world.bad_generation = None;
         for _ in 0..2 * 360 {
@@ -320,12 +366,20 @@ fn rollout_restarts_the_leader_last_after_a_leadership_transfer() {
     let mut restarts = Vec::new();
     for _ in 0..60 {
         if let Action::Roll { name } = world.step() {
-            restarts.push((name.clone(), world.volumes[&name].member_id.unwrap(), world.leader));
+            restarts.push((
+                name.clone(),
+                world.volumes[&name].member_id.unwrap(),
+                world.leader,
+            ));
         }
     }
     assert_eq!(restarts.len(), 3, "each member restarts once");
     assert_eq!(restarts[2].1, leader, "the old leader is the last one");
-    assert_ne!(restarts[2].2, Some(leader), "leadership was transferred first");
+    assert_ne!(
+        restarts[2].2,
+        Some(leader),
+        "leadership was transferred first"
+    );
 }
 
 /// Members first accept both protocols, then dial with TLS, and finally reject plaintext.

@@ -50,8 +50,8 @@ pub struct Volume {
     /// The ID of the member whose data is on this volume, or `None` if the volume is empty.
     pub member_id: Option<u64>,
     retired: bool,
-    /// Steps left in the storage repair. Until the repair finishes, the member neither serves clients nor counts toward
-    /// the quorum.
+    /// Steps left in the storage repair. Until the repair finishes, the member neither serves
+    /// clients nor counts toward the quorum.
     repair_steps: u32,
 }
 
@@ -77,7 +77,8 @@ pub struct World {
     pub member_list: Vec<ListedMember>,
     pub leader: Option<u64>,
     pub bootstraps: u32,
-    /// First members that were replaced. What they bootstrapped does not count, since nothing joins it.
+    /// First members that were replaced. What they bootstrapped does not count, since nothing
+    /// joins it.
     former_seeds: Vec<String>,
     next_id: u64,
     next_name: u64,
@@ -86,7 +87,8 @@ pub struct World {
     restores: u32,
     test_restore: JobState,
     safety_backup: Option<JobPhase>,
-    /// The operator crashes after the API call with this zero-based index. It never crashes after an action's last call.
+    /// The operator crashes after the API call with this zero-based index. It never crashes after
+    /// an action's last call.
     pub crash_after: Option<u32>,
     operator_crashes: u32,
     /// Members whose local volumes are on cordoned nodes.
@@ -96,7 +98,10 @@ pub struct World {
 
 impl World {
     pub fn new(replicas: i32) -> Self {
-        let mut spec = ClusterSpec { replicas, ..ClusterSpec::default() };
+        let mut spec = ClusterSpec {
+            replicas,
+            ..ClusterSpec::default()
+        };
         spec.recovery.member_replacement.unhealthy_after = DurationText::from("1m");
         spec.recovery.member_replacement.max_per_hour = 100;
         Self {
@@ -112,7 +117,8 @@ impl World {
         self.trace.push(text.into());
     }
 
-    /// Returns the generation and TLS mode of the effective spec, which after a rollback is the last known good one.
+    /// Returns the generation and TLS mode of the effective spec, which after a rollback is the
+    /// last known good one.
     pub fn effective_spec(&self) -> (u64, TlsMode) {
         let good = self.last_good_spec().filter(|_| self.is_rolled_back());
         good.unwrap_or_else(|| self.desired_spec())
@@ -140,7 +146,8 @@ impl World {
         format!("{}{}", hash_prefix(self.generation), schemes.join("+"))
     }
 
-    /// Returns the hash of the effective template, which after a rollback is the last known good one.
+    /// Returns the hash of the effective template, which after a rollback is the last known good
+    /// one.
     pub fn effective_hash(&self) -> String {
         match self.persisted.as_ref().filter(|_| self.is_rolled_back()) {
             Some(persisted) => persisted.good_template.clone().unwrap(),
@@ -177,7 +184,9 @@ impl World {
     }
 
     fn is_bootstrapped(&self) -> bool {
-        self.persisted.as_ref().is_some_and(|persisted| persisted.cluster_id.is_some())
+        self.persisted
+            .as_ref()
+            .is_some_and(|persisted| persisted.cluster_id.is_some())
     }
 
     /// Returns the member ID on the member's volume, or `None` if the volume is empty or lost.
@@ -187,18 +196,23 @@ impl World {
 
     /// Returns the member's ID if it is running with intact data.
     fn serving_id(&self, name: &str) -> Option<u64> {
-        self.running_id(name).filter(|_| self.volumes[name].repair_steps == 0)
+        self.running_id(name)
+            .filter(|_| self.volumes[name].repair_steps == 0)
     }
 
     /// Whether the member is a running voter whose storage repair is in progress and will finish.
     fn is_repairing(&self, name: &str) -> bool {
-        let is_voter = self.running_id(name).is_some_and(|id| self.voters().contains(&id));
+        let is_voter = self
+            .running_id(name)
+            .is_some_and(|id| self.voters().contains(&id));
         is_voter && (1..=LONG_REPAIR_STEPS).contains(&self.volumes[name].repair_steps)
     }
 
     /// Corrupts a voter's storage, unless that could lose the quorum permanently.
     pub fn corrupt(&mut self, name: &str, steps: u32) -> bool {
-        let is_voter = self.serving_id(name).is_some_and(|id| self.voters().contains(&id));
+        let is_voter = self
+            .serving_id(name)
+            .is_some_and(|id| self.voters().contains(&id));
         let is_injected = is_voter && self.has_quorum_without(name);
         if is_injected {
             self.volumes.get_mut(name).unwrap().repair_steps = steps;
@@ -221,7 +235,8 @@ impl World {
     }
 
     fn has_bad_image(&self, set: &StatefulSet) -> bool {
-        self.bad_generation.is_some_and(|bad| set.pod_hash.contains(&hash_prefix(bad)))
+        self.bad_generation
+            .is_some_and(|bad| set.pod_hash.contains(&hash_prefix(bad)))
     }
 
     fn is_up(&self, id: u64) -> bool {
@@ -229,8 +244,8 @@ impl World {
         sets.any(|(name, set)| self.serving_id(name) == Some(id) && self.can_reach_peers(id, set))
     }
 
-    /// Whether the member and its peers accept each other's URL schemes. A member with certificates can dial http and
-    /// https.
+    /// Whether the member and its peers accept each other's URL schemes. A member with certificates
+    /// can dial http and https.
     fn can_reach_peers(&self, id: u64, set: &StatefulSet) -> bool {
         let is_tls = |listed: &ListedMember| listed.peer_urls[0].starts_with("https");
         let schemes = set.pod_hash.rsplit('-').next().unwrap();
@@ -245,7 +260,11 @@ impl World {
     }
 
     pub fn voters(&self) -> Vec<u64> {
-        self.member_list.iter().filter(|m| !m.is_learner).map(|m| m.id).collect()
+        self.member_list
+            .iter()
+            .filter(|m| !m.is_learner)
+            .map(|m| m.id)
+            .collect()
     }
 
     pub fn has_quorum(&self) -> bool {
@@ -261,7 +280,11 @@ impl World {
             self.volumes.get(*name).is_some_and(|v| v.repair_steps > 0)
                 && self.running_id(name).is_some()
         });
-        for name in repairing.filter(|_| self.has_quorum()).cloned().collect::<Vec<_>>() {
+        for name in repairing
+            .filter(|_| self.has_quorum())
+            .cloned()
+            .collect::<Vec<_>>()
+        {
             let volume = self.volumes.get_mut(&name).unwrap();
             volume.repair_steps = volume.repair_steps.saturating_sub(1);
         }
@@ -284,7 +307,10 @@ impl World {
             .map(|(name, set)| (name.clone(), set.start.clone()))
             .collect();
         for (name, start) in starts {
-            let is_empty = self.volumes.get(&name).is_some_and(|v| v.member_id.is_none());
+            let is_empty = self
+                .volumes
+                .get(&name)
+                .is_some_and(|v| v.member_id.is_none());
             if is_empty {
                 self.start_empty(&name, &start);
             }
@@ -294,11 +320,18 @@ impl World {
                 continue;
             };
             let survivor = self.persisted.as_ref().and_then(|i| i.survivor.as_ref());
-            assert_eq!(survivor, Some(name), "forced a new cluster without a recovery task");
+            assert_eq!(
+                survivor,
+                Some(name),
+                "forced a new cluster without a recovery task"
+            );
             self.member_list.retain(|listed| listed.id == id);
             self.member_list[0].is_learner = false;
         }
-        if !self.leader.is_some_and(|id| self.is_up(id) && self.voters().contains(&id)) {
+        if !self
+            .leader
+            .is_some_and(|id| self.is_up(id) && self.voters().contains(&id))
+        {
             self.leader = self.voters().into_iter().find(|id| self.is_up(*id));
         }
         if !self.has_quorum() {
@@ -310,7 +343,12 @@ impl World {
     fn add_member(&mut self, name: &str, peer_url: String, is_learner: bool) -> u64 {
         let (id, name) = (self.next_id, name.to_owned());
         self.next_id += 1;
-        self.member_list.push(ListedMember { id, name, peer_urls: vec![peer_url], is_learner });
+        self.member_list.push(ListedMember {
+            id,
+            name,
+            peer_urls: vec![peer_url],
+            is_learner,
+        });
         id
     }
 
@@ -320,14 +358,20 @@ impl World {
             StartMode::Bootstrap if self.former_seeds.iter().any(|seed| seed == name) => return,
             StartMode::Bootstrap => {
                 self.bootstraps += 1;
-                let peer_url =
-                    format!("{}://{}", self.effective_spec().1.schemes()[0], address(name));
+                let peer_url = format!(
+                    "{}://{}",
+                    self.effective_spec().1.schemes()[0],
+                    address(name)
+                );
                 self.member_list.clear();
                 self.add_member(name, peer_url, false)
             }
             StartMode::Join(initial_cluster) => {
-                let mut urls: Vec<_> =
-                    self.member_list.iter().map(|m| m.peer_urls[0].clone()).collect();
+                let mut urls: Vec<_> = self
+                    .member_list
+                    .iter()
+                    .map(|m| m.peer_urls[0].clone())
+                    .collect();
                 let mut initial_cluster: Vec<_> =
                     initial_cluster.iter().map(|(_, url)| url.clone()).collect();
                 urls.sort();
@@ -390,7 +434,11 @@ impl World {
                 requested_bytes: 10 << 30,
                 capacity_bytes: 10 << 30,
                 // An empty selector matches no node.
-                node_affinity: self.cordoned.iter().any(|m| m == name).then(Default::default),
+                node_affinity: self
+                    .cordoned
+                    .iter()
+                    .any(|m| m == name)
+                    .then(Default::default),
                 ..ClaimObservation::default()
             }),
             probe,
@@ -401,7 +449,11 @@ impl World {
     pub fn observe(&mut self) -> Observation {
         self.next_name += 1;
         let has_quorum = self.has_quorum();
-        let members = self.sets.keys().map(|name| self.observe_member(name, has_quorum)).collect();
+        let members = self
+            .sets
+            .keys()
+            .map(|name| self.observe_member(name, has_quorum))
+            .collect();
         Observation {
             cluster: "c".into(),
             namespace: "n".into(),
@@ -419,7 +471,9 @@ impl World {
             serialized_template: self.effective_hash(),
             serialized_spec: self.serialized_spec(),
             generation: i64::try_from(self.spec_generation()).unwrap(),
-            rollback: self.is_rolled_back().then(|| ("RolledBack".to_owned(), String::new())),
+            rollback: self
+                .is_rolled_back()
+                .then(|| ("RolledBack".to_owned(), String::new())),
             desired_storage_bytes: 10 << 30,
             quota_bytes: 9 << 30,
             next_member_name: format!("c-{:05}", self.next_name),
@@ -430,13 +484,22 @@ impl World {
                 let has_started = record.is_some_and(|record| record.task == task.name);
                 (!has_started).then(|| RestoreObservation {
                     task: task.name.clone(),
-                    source: Ok(request.source.as_ref().unwrap().resolve(BackupStore::default())),
+                    source: Ok(request
+                        .source
+                        .as_ref()
+                        .unwrap()
+                        .resolve(BackupStore::default())),
                     test_restore: self.test_restore.clone(),
                     claim_rejection: None,
                     safety_backup: self.safety_backup,
                 })
             }),
-            tasks: self.task.iter().filter(|task| !is_finished(task)).cloned().collect(),
+            tasks: self
+                .task
+                .iter()
+                .filter(|task| !is_finished(task))
+                .cloned()
+                .collect(),
             ..Observation::default()
         }
     }
@@ -447,8 +510,10 @@ impl World {
             Action::Wait(_) | Action::ApplySharedObjects | Action::SetFinalizer { .. } => {}
             Action::CreateState { seed } => {
                 assert!(self.persisted.is_none() && self.bootstraps == 0);
-                self.persisted =
-                    Some(PersistedState { seed: seed.clone(), ..PersistedState::default() });
+                self.persisted = Some(PersistedState {
+                    seed: seed.clone(),
+                    ..PersistedState::default()
+                });
             }
             Action::RecreateState { cluster_id } => {
                 self.persisted = Some(PersistedState {
@@ -458,7 +523,11 @@ impl World {
             }
             Action::UpdateState(change) => self.change_state(observed, change),
             Action::CreateMember { name, start } => self.create(observed, name, start),
-            Action::SetStartMode { name, start, member_id } => {
+            Action::SetStartMode {
+                name,
+                start,
+                member_id,
+            } => {
                 let set = self.sets.get_mut(name).unwrap();
                 // The ConfigMap is written first.
                 set.start = start.clone();
@@ -480,27 +549,40 @@ impl World {
                 set.replicas = *replicas;
                 set.down_steps = 1;
             }
-            Action::DeleteMember { name, deletes_claim } => {
+            Action::DeleteMember {
+                name,
+                deletes_claim,
+            } => {
                 self.assert_not_a_member(name, *deletes_claim);
                 self.retire(name, *deletes_claim);
                 if !self.crashes_here() {
                     self.sets.remove(name);
                 }
             }
-            Action::RetireClaim { name, deletes_claim } => {
+            Action::RetireClaim {
+                name,
+                deletes_claim,
+            } => {
                 self.assert_not_a_member(name, *deletes_claim);
                 self.retire(name, *deletes_claim);
             }
             Action::AddLearner { peer_url, .. } => {
                 let all_up = self.voters().iter().all(|id| self.is_up(*id));
                 if self.has_quorum() && all_up {
-                    assert!(!self.member_list.iter().any(|m| m.is_learner), "two learners");
+                    assert!(
+                        !self.member_list.iter().any(|m| m.is_learner),
+                        "two learners"
+                    );
                     self.add_member("", peer_url.clone(), true);
                 }
             }
             Action::Promote { id, .. } => {
                 if self.has_quorum() && self.is_up(*id) {
-                    self.member_list.iter_mut().find(|m| m.id == *id).unwrap().is_learner = false;
+                    self.member_list
+                        .iter_mut()
+                        .find(|m| m.id == *id)
+                        .unwrap()
+                        .is_learner = false;
                 }
             }
             Action::UpdatePeerUrl { id, peer_url, .. } => {
@@ -632,9 +714,14 @@ impl World {
         let id = self.serving_id(name).filter(|_| self.has_quorum());
         if let Some(id) = id.filter(|id| self.voters().contains(id)) {
             let voters = self.voters();
-            let others_up = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
-            let other_pods_current =
-                self.sets.iter().all(|(other, set)| other == name || set.hash == set.pod_hash);
+            let others_up = voters
+                .iter()
+                .filter(|v| **v != id && self.is_up(**v))
+                .count();
+            let other_pods_current = self
+                .sets
+                .iter()
+                .all(|(other, set)| other == name || set.hash == set.pod_hash);
             assert!(
                 voters.len() == 1 || others_up >= quorum(voters.len()),
                 "a restart broke the quorum"
@@ -662,7 +749,10 @@ impl World {
                 );
             }
             let voters = self.voters();
-            let up = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
+            let up = voters
+                .iter()
+                .filter(|v| **v != id && self.is_up(**v))
+                .count();
             assert!(
                 voters.len() > 1 && up >= quorum(voters.len() - 1),
                 "a removal broke the quorum"
@@ -671,12 +761,15 @@ impl World {
         self.member_list.retain(|m| m.id != id);
     }
 
-    /// Asserts that the volume does not belong to a current member. Quorum recovery and in-place restores may retire a
-    /// current member's volume (mark it as unused), but never delete it.
+    /// Asserts that the volume does not belong to a current member. Quorum recovery and in-place
+    /// restores may retire a current member's volume (mark it as unused), but never delete it.
     fn assert_not_a_member(&self, name: &str, deletes_claim: bool) {
         let persisted = self.persisted.as_ref().unwrap();
         let survivor = persisted.survivor.clone();
-        let is_restoring = persisted.restore.as_ref().is_some_and(|r| r.is_retiring_members);
+        let is_restoring = persisted
+            .restore
+            .as_ref()
+            .is_some_and(|r| r.is_retiring_members);
         if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes_claim {
             return;
         }
@@ -733,8 +826,8 @@ impl World {
         self.log(&format!("StatefulSet of {name} deleted"));
     }
 
-    /// Takes down a member's node, and with it the member's data. The first member is exempt once the operator has
-    /// seen it serve, until it has peers.
+    /// Takes down a member's node, and with it the member's data. The first member is exempt once
+    /// the operator has seen it serve, until it has peers.
     pub fn lose_node(&mut self, name: &str) -> bool {
         let has_data = self.stored_id(name).is_some();
         let is_lost = if self.is_bootstrapped() {
@@ -768,7 +861,10 @@ impl World {
             .filter(|v| **v != id)
             .filter(|v| {
                 self.volumes.iter().any(|(name, volume)| {
-                    let is_lost = self.sets.get(name).is_some_and(|set| set.node_lost_at.is_some());
+                    let is_lost = self
+                        .sets
+                        .get(name)
+                        .is_some_and(|set| set.node_lost_at.is_some());
                     volume.member_id == Some(**v) && !is_lost && volume.repair_steps == 0
                 })
             })
@@ -785,7 +881,10 @@ impl World {
         self.status = decision.status.clone();
         self.assert_conditions_are_true();
         self.act(&observed, &decision.action);
-        assert!(self.bootstraps <= 1 + self.restores, "bootstrapped too many times");
+        assert!(
+            self.bootstraps <= 1 + self.restores,
+            "bootstrapped too many times"
+        );
         // An injected crash applies to this step only.
         self.crash_after = None;
         decision.action
@@ -798,10 +897,23 @@ impl World {
             i32::try_from(voters.len()) == Ok(self.spec.replicas)
                 && voters.iter().all(|id| self.is_up(*id))
         };
-        let is_updated = || self.sets.values().all(|set| set.hash == self.effective_hash());
-        let running = || self.sets.keys().filter(|name| self.running_id(name).is_some());
+        let is_updated = || {
+            self.sets
+                .values()
+                .all(|set| set.hash == self.effective_hash())
+        };
+        let running = || {
+            self.sets
+                .keys()
+                .filter(|name| self.running_id(name).is_some())
+        };
 
-        for condition in self.status.conditions.iter().filter(|it| it.status == "True") {
+        for condition in self
+            .status
+            .conditions
+            .iter()
+            .filter(|it| it.status == "True")
+        {
             let is_true = match condition.type_.as_str() {
                 "Available" => self.is_bootstrapped() && self.has_quorum(),
                 "AllMembersReady" => is_complete(),
@@ -832,7 +944,8 @@ impl World {
         should_crash
     }
 
-    /// Whether the next action makes enough calls for `crash_after = Some(calls)` to crash the operator.
+    /// Whether the next action makes enough calls for `crash_after = Some(calls)` to crash the
+    /// operator.
     pub fn can_crash_after(&self, calls: u32) -> bool {
         let mut copy = self.clone();
         copy.crash_after = Some(calls);
@@ -844,24 +957,40 @@ impl World {
     pub fn converge(&mut self) {
         let mut idle_steps = 0;
         for _ in 0..CONVERGENCE_STEPS {
-            idle_steps = if self.step_and_check_idle() { idle_steps + 1 } else { 0 };
+            idle_steps = if self.step_and_check_idle() {
+                idle_steps + 1
+            } else {
+                0
+            };
             if idle_steps == IDLE_STEPS {
                 break;
             }
         }
         let observed = self.observe();
-        assert_eq!(classify(&observed), ClusterHealth::Healthy, "the cluster did not converge");
+        assert_eq!(
+            classify(&observed),
+            ClusterHealth::Healthy,
+            "the cluster did not converge"
+        );
         let desired = usize::try_from(self.spec.replicas).unwrap();
         assert_eq!(self.voters().len(), desired, "wrong number of voters");
         assert_eq!(self.member_list.len(), desired);
         assert_eq!(self.sets.len(), desired);
-        assert!(self.sets.values().all(|set| set.hash == self.effective_hash()));
+        assert!(
+            self.sets
+                .values()
+                .all(|set| set.hash == self.effective_hash())
+        );
         assert!(self.is_rolled_back() || self.effective_spec().1 == self.tls);
-        assert!(self.task.as_ref().is_none_or(is_finished), "the task has not finished");
+        assert!(
+            self.task.as_ref().is_none_or(is_finished),
+            "the task has not finished"
+        );
     }
 
-    /// Takes one step and returns whether the operator was idle and the cluster healthy. Idleness alone is not enough:
-    /// the operator also waits while a member is down, until `unhealthyAfter` expires.
+    /// Takes one step and returns whether the operator was idle and the cluster healthy. Idleness
+    /// alone is not enough: the operator also waits while a member is down, until
+    /// `unhealthyAfter` expires.
     pub fn step_and_check_idle(&mut self) -> bool {
         let action = self.step();
         let is_idle =
@@ -869,12 +998,18 @@ impl World {
         is_idle && classify(&self.observe()) == ClusterHealth::Healthy
     }
 
-    /// Deletes the volumes of all voters but one, and creates a `recoverQuorum` task for that survivor.
-    /// Returns false if no voter has data.
+    /// Deletes the volumes of all voters but one, and creates a `recoverQuorum` task for that
+    /// survivor. Returns false if no voter has data.
     pub fn lose_quorum(&mut self) -> bool {
         let voters = self.voters();
         let is_voter = |name: &&String| self.stored_id(name).is_some_and(|id| voters.contains(&id));
-        let mut names = self.sets.keys().filter(is_voter).cloned().collect::<Vec<_>>().into_iter();
+        let mut names = self
+            .sets
+            .keys()
+            .filter(is_voter)
+            .cloned()
+            .collect::<Vec<_>>()
+            .into_iter();
         let Some(survivor) = names.next() else {
             return false;
         };
@@ -886,15 +1021,25 @@ impl World {
             self.volumes.remove(&other);
             self.log(&format!("volume of {other} lost"));
         }
-        let request =
-            RecoverQuorumTask { accept_data_loss: "7".into(), survivor: survivor.clone() };
-        let spec = TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() };
-        self.task = Some(TaskObservation { name: "recover".into(), spec, ..Default::default() });
+        let request = RecoverQuorumTask {
+            accept_data_loss: "7".into(),
+            survivor: survivor.clone(),
+        };
+        let spec = TaskSpec {
+            recover_quorum: Some(request),
+            ..TaskSpec::default()
+        };
+        self.task = Some(TaskObservation {
+            name: "recover".into(),
+            spec,
+            ..Default::default()
+        });
         self.log(&format!("quorum recovery from {survivor} requested"));
         true
     }
 
-    /// Requests an in-place restore, optionally after losing all volumes. Returns false if there is no cluster yet.
+    /// Requests an in-place restore, optionally after losing all volumes. Returns false if there is
+    /// no cluster yet.
     pub fn restore_in_place(&mut self, lose_all_volumes: bool) -> bool {
         if !self.is_bootstrapped() {
             return false;
@@ -909,12 +1054,22 @@ impl World {
         self.restores += 1;
         let request = RestoreInPlaceTask {
             accept_data_loss: "7".into(),
-            source: Some(RestoreSourceSpec { artifact: Some("a".into()), ..Default::default() }),
+            source: Some(RestoreSourceSpec {
+                artifact: Some("a".into()),
+                ..Default::default()
+            }),
             safety_backup: true,
             ..RestoreInPlaceTask::default()
         };
-        let spec = TaskSpec { restore_in_place: Some(request), ..TaskSpec::default() };
-        self.task = Some(TaskObservation { name: "restore".into(), spec, ..Default::default() });
+        let spec = TaskSpec {
+            restore_in_place: Some(request),
+            ..TaskSpec::default()
+        };
+        self.task = Some(TaskObservation {
+            name: "restore".into(),
+            spec,
+            ..Default::default()
+        });
         self.log("in-place restore requested");
         true
     }

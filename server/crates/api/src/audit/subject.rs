@@ -26,8 +26,15 @@ const TEXT_BYTES_MAX: usize = 1024;
 /// Longer lists, such as of peer URLs, are cut off.
 const LIST_ITEMS_MAX: usize = 16;
 /// The string and bytes fields of such requests that may be logged.
-const PUBLIC_FIELDS: [&str; 7] =
-    ["name", "user", "role", "key", "range_end", "peerURLs", "version"];
+const PUBLIC_FIELDS: [&str; 7] = [
+    "name",
+    "user",
+    "role",
+    "key",
+    "range_end",
+    "peerURLs",
+    "version",
+];
 /// Lease and member IDs, which etcdctl prints in hexadecimal.
 const ID_FIELDS: [&str; 4] = ["ID", "lease", "memberID", "targetID"];
 
@@ -54,7 +61,11 @@ pub(super) enum Subject {
 
 pub(super) enum Operation {
     Range(KeyRange),
-    Txn { compares: Vec<Operation>, success: Vec<Operation>, failure: Vec<Operation> },
+    Txn {
+        compares: Vec<Operation>,
+        success: Vec<Operation>,
+        failure: Vec<Operation>,
+    },
 }
 
 pub(super) struct KeyRange {
@@ -79,28 +90,32 @@ impl Operation {
     }
 
     fn from_request(request: &dyn Any) -> Option<Self> {
-        Some(if let Some(range) = request.downcast_ref::<RangeRequest>() {
-            Self::new("get", &range.key, &range.range_end, 0)
-        } else if let Some(put) = request.downcast_ref::<PutRequest>() {
-            Self::new("put", &put.key, b"", put.lease)
-        } else if let Some(delete) = request.downcast_ref::<DeleteRangeRequest>() {
-            Self::new("delete", &delete.key, &delete.range_end, 0)
-        } else if let Some(watch) = request.downcast_ref::<WatchCreateRequest>() {
-            Self::new("watch", &watch.key, &watch.range_end, 0)
-        } else if let Some(unlock) = request.downcast_ref::<UnlockRequest>() {
-            Self::new("delete", &unlock.key, b"", 0)
-        } else if let Some(resign) = request.downcast_ref::<ResignRequest>() {
-            Self::new("delete", &resign.leader.as_ref()?.key, b"", 0)
-        } else if let Some(proclaim) = request.downcast_ref::<ProclaimRequest>() {
-            Self::new("put", &proclaim.leader.as_ref()?.key, b"", 0)
-        } else {
-            Self::from_txn(request.downcast_ref()?)
-        })
+        Some(
+            if let Some(range) = request.downcast_ref::<RangeRequest>() {
+                Self::new("get", &range.key, &range.range_end, 0)
+            } else if let Some(put) = request.downcast_ref::<PutRequest>() {
+                Self::new("put", &put.key, b"", put.lease)
+            } else if let Some(delete) = request.downcast_ref::<DeleteRangeRequest>() {
+                Self::new("delete", &delete.key, &delete.range_end, 0)
+            } else if let Some(watch) = request.downcast_ref::<WatchCreateRequest>() {
+                Self::new("watch", &watch.key, &watch.range_end, 0)
+            } else if let Some(unlock) = request.downcast_ref::<UnlockRequest>() {
+                Self::new("delete", &unlock.key, b"", 0)
+            } else if let Some(resign) = request.downcast_ref::<ResignRequest>() {
+                Self::new("delete", &resign.leader.as_ref()?.key, b"", 0)
+            } else if let Some(proclaim) = request.downcast_ref::<ProclaimRequest>() {
+                Self::new("put", &proclaim.leader.as_ref()?.key, b"", 0)
+            } else {
+                Self::from_txn(request.downcast_ref()?)
+            },
+        )
     }
 
     fn from_txn(txn: &TxnRequest) -> Self {
         let branch = |operations: &[RequestOp]| {
-            let requests = operations.iter().filter_map(|operation| operation.request.as_ref());
+            let requests = operations
+                .iter()
+                .filter_map(|operation| operation.request.as_ref());
             let operations = requests.filter_map(|request| match request {
                 RequestOperation::RequestRange(range) => Self::from_request(range),
                 RequestOperation::RequestPut(put) => Self::from_request(put),
@@ -111,7 +126,9 @@ impl Operation {
         };
         let compares = txn.compare.iter();
         Self::Txn {
-            compares: compares.map(|it| Self::new("compare", &it.key, &it.range_end, 0)).collect(),
+            compares: compares
+                .map(|it| Self::new("compare", &it.key, &it.range_end, 0))
+                .collect(),
             success: branch(&txn.success),
             failure: branch(&txn.failure),
         }
@@ -121,14 +138,21 @@ impl Operation {
     fn complete(&mut self, response: &dyn Any) {
         match self {
             Self::Range(range) => {
-                range.deleted = response.downcast_ref::<DeleteRangeResponse>().map(|it| it.deleted);
+                range.deleted = response
+                    .downcast_ref::<DeleteRangeResponse>()
+                    .map(|it| it.deleted);
             }
-            Self::Txn { success, failure, .. } => {
+            Self::Txn {
+                success, failure, ..
+            } => {
                 let Some(txn) = response.downcast_ref::<TxnResponse>() else {
                     return;
                 };
-                let (executed, skipped) =
-                    if txn.succeeded { (success, failure) } else { (failure, success) };
+                let (executed, skipped) = if txn.succeeded {
+                    (success, failure)
+                } else {
+                    (failure, success)
+                };
                 skipped.clear();
 
                 for (operation, response) in executed.iter_mut().zip(&txn.responses) {
@@ -145,7 +169,11 @@ impl Operation {
     fn flatten<'a>(&'a self, ranges: &mut Vec<&'a KeyRange>) {
         match self {
             Self::Range(range) => ranges.push(range),
-            Self::Txn { compares, success, failure } => {
+            Self::Txn {
+                compares,
+                success,
+                failure,
+            } => {
                 for operation in compares.iter().chain(success).chain(failure) {
                     operation.flatten(ranges);
                 }
@@ -164,7 +192,10 @@ impl KeyRange {
         fields.extend(
             (self.lease != 0).then(|| ("lease".into(), format!("{:x}", self.lease).into())),
         );
-        fields.extend(self.deleted.map(|deleted| ("deleted".into(), deleted.into())));
+        fields.extend(
+            self.deleted
+                .map(|deleted| ("deleted".into(), deleted.into())),
+        );
         fields.into()
     }
 }
@@ -202,15 +233,27 @@ impl Subject {
                 let mut ranges = Vec::new();
                 operation.flatten(&mut ranges);
                 let omitted = ranges.len().saturating_sub(ranges_max);
-                let keys = ranges.iter().take(ranges_max).map(|range| range.to_json()).collect();
-                vec![("keys", Some(keys)), ("omitted_keys", (omitted > 0).then(|| omitted.into()))]
+                let keys = ranges
+                    .iter()
+                    .take(ranges_max)
+                    .map(|range| range.to_json())
+                    .collect();
+                vec![
+                    ("keys", Some(keys)),
+                    ("omitted_keys", (omitted > 0).then(|| omitted.into())),
+                ]
             }
             Self::Request(encoded) => {
                 let method = rpc.and_then(|rpc| descriptors::method(rpc.path()));
                 let message =
                     method.and_then(|it| DynamicMessage::decode(it.input(), &encoded[..]).ok());
                 let request = message.as_ref().map(public_fields);
-                vec![("request", request.filter(|fields| !fields.is_empty()).map(Value::Object))]
+                vec![(
+                    "request",
+                    request
+                        .filter(|fields| !fields.is_empty())
+                        .map(Value::Object),
+                )]
             }
         }
     }
@@ -232,8 +275,10 @@ fn public_fields(message: &DynamicMessage) -> Map<String, Value> {
 fn public_value(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option<Value> {
     use prost_reflect::Value as Field;
 
-    let (is_public, is_id) =
-        (PUBLIC_FIELDS.contains(&field.name()), ID_FIELDS.contains(&field.name()));
+    let (is_public, is_id) = (
+        PUBLIC_FIELDS.contains(&field.name()),
+        ID_FIELDS.contains(&field.name()),
+    );
     Some(match value {
         Field::I64(id) if is_id => format!("{id:x}").into(),
         Field::U64(id) if is_id => format!("{id:x}").into(),
@@ -241,9 +286,11 @@ fn public_value(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option
         Field::Bool(flag) => (*flag).into(),
         Field::EnumNumber(number) => field.kind().as_enum()?.get_value(*number)?.name().into(),
         Field::String(text) if is_public => truncate(text).into(),
-        Field::List(items) => {
-            items.iter().take(LIST_ITEMS_MAX).filter_map(|item| public_value(field, item)).collect()
-        }
+        Field::List(items) => items
+            .iter()
+            .take(LIST_ITEMS_MAX)
+            .filter_map(|item| public_value(field, item))
+            .collect(),
         Field::Message(message) => public_fields(message).into(),
         _ => return None,
     })
@@ -251,8 +298,12 @@ fn public_value(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option
 
 /// The level of a request that only reads, although its RPC can also change something.
 pub(super) fn level(request: &dyn Any) -> Option<AuditLevel> {
-    let is_read = request.downcast_ref::<TxnRequest>().is_some_and(validate::is_read_only)
-        || request.downcast_ref::<AlarmRequest>().is_some_and(|it| it.action() == AlarmAction::Get);
+    let is_read = request
+        .downcast_ref::<TxnRequest>()
+        .is_some_and(validate::is_read_only)
+        || request
+            .downcast_ref::<AlarmRequest>()
+            .is_some_and(|it| it.action() == AlarmAction::Get);
     is_read.then_some(AuditLevel::Reads)
 }
 
@@ -278,14 +329,19 @@ pub(super) fn revision(rpc: &Rpc, response: &dyn AnyMessage) -> Option<i64> {
     } else {
         AnyResponse::decode(&response.encoded()[..]).ok()?.header
     };
-    header.map(|header| header.revision).filter(|revision| *revision > 0)
+    header
+        .map(|header| header.revision)
+        .filter(|revision| *revision > 0)
 }
 
 /// Sets `name` to the key as text, which sorts as the key does. Other keys also get `NAME_base64`.
 fn insert_key(fields: &mut Map<String, Value>, name: &str, key: &[u8]) {
     let start = &key[..key.len().min(TEXT_BYTES_MAX)];
     let ellipsis = if start.len() < key.len() { "…" } else { "" };
-    fields.insert(name.to_owned(), format!("{}{ellipsis}", String::from_utf8_lossy(start)).into());
+    fields.insert(
+        name.to_owned(),
+        format!("{}{ellipsis}", String::from_utf8_lossy(start)).into(),
+    );
     if std::str::from_utf8(start).is_err() {
         fields.insert(format!("{name}_base64"), STANDARD.encode(start).into());
     }

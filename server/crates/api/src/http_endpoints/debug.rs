@@ -9,7 +9,11 @@ use metastore_telemetry::metrics::process;
 use serde_json::json;
 
 pub(super) async fn profile(request: &Request<()>) -> HttpResponse {
-    let name = request.uri().path().strip_prefix(profiles::PATH).unwrap_or_default();
+    let name = request
+        .uri()
+        .path()
+        .strip_prefix(profiles::PATH)
+        .unwrap_or_default();
     profiles::handle(name, request.uri().query().unwrap_or_default()).await
 }
 
@@ -18,8 +22,14 @@ pub(super) fn variables(member: &Member) -> HttpResponse {
     let status = member.replication.status();
     let to_etcd_index = |index: u64| index + 1;
     let applied = member.applied_index();
-    let committed = status.committed.map_or(0, |last| to_etcd_index(last.index.0));
-    let state = match (member.replication.is_leader(), status.is_learner, status.leader) {
+    let committed = status
+        .committed
+        .map_or(0, |last| to_etcd_index(last.index.0));
+    let state = match (
+        member.replication.is_leader(),
+        status.is_learner,
+        status.leader,
+    ) {
         (true, _, _) => "StateLeader",
         (_, true, _) => "StateLearner",
         (_, _, None) => "StateCandidate",
@@ -50,5 +60,9 @@ pub(super) fn variables(member: &Member) -> HttpResponse {
             "progress": progress,
         },
     });
-    text(StatusCode::OK, "application/json; charset=utf-8", format!("{body:#}\n"))
+    text(
+        StatusCode::OK,
+        "application/json; charset=utf-8",
+        format!("{body:#}\n"),
+    )
 }

@@ -22,8 +22,12 @@ enum Check {
 /// Liveness checks: a failure means that the process should be restarted.
 const LIVENESS_CHECKS: &[Check] = &[Check::SerializableRead];
 /// Readiness checks: a failure means that clients should use another member.
-const READINESS_CHECKS: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+const READINESS_CHECKS: &[Check] = &[
+    Check::DataCorruption,
+    Check::SerializableRead,
+    Check::LinearizableRead,
+    Check::NonLearner,
+];
 
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
@@ -53,7 +57,11 @@ impl Check {
                 if alarms(member).contains(&AlarmType::Corrupt) {
                     return Err(CheckError::CorruptAlarm);
                 }
-                member.health.problem().map(CheckError::Storage).map_or(Ok(()), Err)
+                member
+                    .health
+                    .problem()
+                    .map(CheckError::Storage)
+                    .map_or(Ok(()), Err)
             }
             Self::SerializableRead => read(member, true).await.map_err(CheckError::Read),
             Self::LinearizableRead => read(member, false).await.map_err(CheckError::Read),
@@ -76,11 +84,17 @@ async fn read(member: &Member, serializable: bool) -> Result<(), RequestError> {
         }
         member.keyspace.linearize().await?;
         if member.is_pending_voter() {
-            return Err(RequestError::Unavailable("this member cannot vote yet".to_owned()));
+            return Err(RequestError::Unavailable(
+                "this member cannot vote yet".to_owned(),
+            ));
         }
     }
-    let request =
-        RangeRequest { limit: 1, keys_only: true, serializable: true, ..Default::default() };
+    let request = RangeRequest {
+        limit: 1,
+        keys_only: true,
+        serializable: true,
+        ..Default::default()
+    };
     member.keyspace.reader().range(&request)?;
     Ok(())
 }
@@ -130,7 +144,10 @@ fn warn_about_unknown_checks(checks: &[Check], excluded: &BTreeSet<String>) {
         .collect();
     if !unknown.is_empty() {
         let unknown = unknown.join(",");
-        tracing::warn!("missing-health-checks" = unknown, "some health checks cannot be excluded");
+        tracing::warn!(
+            "missing-health-checks" = unknown,
+            "some health checks cannot be excluded"
+        );
     }
 }
 
@@ -146,9 +163,15 @@ fn check_for_path(path: &str) -> Option<&'static [Check]> {
 
 /// Counts one check of `/livez` or `/readyz`, like etcd's `recordMetrics`.
 fn count_check(kind: &str, name: &str, success: bool) {
-    METRICS.health_check.with_label_values(&[kind, name]).set(i64::from(success));
+    METRICS
+        .health_check
+        .with_label_values(&[kind, name])
+        .set(i64::from(success));
     let status = if success { "success" } else { "error" };
-    METRICS.health_checks.with_label_values(&[kind, name, status]).inc();
+    METRICS
+        .health_checks
+        .with_label_values(&[kind, name, status])
+        .inc();
 }
 
 async fn run_checks<B>(
@@ -157,7 +180,11 @@ async fn run_checks<B>(
     checks: &[Check],
     excluded: &BTreeSet<String>,
 ) -> HttpResponse {
-    let kind = if request.uri().path().starts_with("/livez") { "livez" } else { "readyz" };
+    let kind = if request.uri().path().starts_with("/livez") {
+        "livez"
+    } else {
+        "readyz"
+    };
     let mut report = String::new();
     let mut failed = false;
     for check in checks {
@@ -179,16 +206,22 @@ async fn run_checks<B>(
     if failed {
         let code = StatusCode::SERVICE_UNAVAILABLE.as_u16();
         // Only a warning: waiting for a leader is not an error.
-        tracing::warn!(path, reason = report, "status-code" = code, "Health check error");
+        tracing::warn!(
+            path,
+            reason = report,
+            "status-code" = code,
+            "Health check error"
+        );
         return error(StatusCode::SERVICE_UNAVAILABLE, &report);
     }
     if parameters(request, "verbose").is_empty() {
         report.clear();
     }
     let mut response = text(StatusCode::OK, PLAIN_TEXT, report + "ok\n");
-    response
-        .headers_mut()
-        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response.headers_mut().insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
     response
 }
 
@@ -199,13 +232,16 @@ async fn health<B>(member: &Member, request: &Request<B>) -> HttpResponse {
     let serializable = form_urlencoded::parse(query.as_bytes())
         .find(|(key, _)| key == "serializable")
         .is_some_and(|(_, value)| value == "true");
-    let alarm = alarms(member).into_iter().find(|alarm| !excluded.contains(alarm.as_str_name()));
+    let alarm = alarms(member)
+        .into_iter()
+        .find(|alarm| !excluded.contains(alarm.as_str_name()));
     let reason = if let Some(alarm) = alarm {
         let alarm = alarm.as_str_name();
         tracing::warn!(alarm, "serving /health false due to an alarm");
         Some(format!("ALARM {alarm}"))
     } else if let Some(problem) = member.health.problem().filter(|_| !serializable) {
-        // `?serializable=true` is a liveness probe, so it ignores storage problems: a restart would not fix them.
+        // `?serializable=true` is a liveness probe, so it ignores storage problems: a restart would
+        // not fix them.
         tracing::warn!(problem, "serving /health false due to a storage problem");
         Some(problem)
     } else if !serializable && member.replication.leader().is_none() {
@@ -223,7 +259,11 @@ async fn health<B>(member: &Member, request: &Request<B>) -> HttpResponse {
         Some(_) => METRICS.health_failures.inc(),
     }
     match reason {
-        None => text(StatusCode::OK, PLAIN_TEXT, r#"{"health":"true","reason":""}"#),
+        None => text(
+            StatusCode::OK,
+            PLAIN_TEXT,
+            r#"{"health":"true","reason":""}"#,
+        ),
         Some(reason) => {
             let reason = serde_json::Value::String(reason);
             let body = format!(r#"{{"health":"false","reason":{reason}}}"#);

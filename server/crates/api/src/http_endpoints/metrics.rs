@@ -10,17 +10,21 @@ use metastore_store::EngineError;
 use metastore_telemetry::metrics::{self, Families, METRICS, runtimes};
 use tokio::sync::Semaphore;
 
-/// Runs on the blocking pool, because a scrape queries the storage engine's size and may visit many watch
-/// streams.
+/// Runs on the blocking pool, because a scrape queries the storage engine's size and may visit many
+/// watch streams.
 pub(super) async fn handle(member: Arc<Member>) -> HttpResponse {
     let in_flight = InFlight::start();
     let response = scrape(member).await;
     drop(in_flight);
-    METRICS.scrapes.with_label_values(&[response.status().as_str()]).inc();
+    METRICS
+        .scrapes
+        .with_label_values(&[response.status().as_str()])
+        .inc();
     response
 }
 
-/// Counts a scrape as in flight until dropped, so that a cancelled scrape also decrements the gauge.
+/// Counts a scrape as in flight until dropped, so that a cancelled scrape also decrements the
+/// gauge.
 struct InFlight;
 
 impl InFlight {
@@ -47,8 +51,16 @@ async fn scrape(member: Arc<Member>) -> HttpResponse {
     });
     match rendered.await {
         Ok(Ok(body)) => text(StatusCode::OK, metrics::CONTENT_TYPE, body),
-        Ok(Err(error)) => text(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, format!("{error}\n")),
-        Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, "the member is stopping\n"),
+        Ok(Err(error)) => text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            PLAIN_TEXT,
+            format!("{error}\n"),
+        ),
+        Err(_) => text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            PLAIN_TEXT,
+            "the member is stopping\n",
+        ),
     }
 }
 

@@ -1,4 +1,5 @@
-//! A member's plain HTTP endpoints: health, metrics, debugging, version, web UI data and etcd's peer endpoints.
+//! A member's plain HTTP endpoints: health, metrics, debugging, version, web UI data and etcd's
+//! peer endpoints.
 
 mod debug;
 mod health;
@@ -46,7 +47,11 @@ pub struct HttpMember {
     #[serde(rename = "peerURLs", default)]
     pub peer_urls: Vec<String>,
     /// Whether the member is a learner.
-    #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(
+        rename = "isLearner",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub is_learner: bool,
     /// Name; empty before the member has started.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -93,14 +98,18 @@ impl HttpEndpoints {
     pub async fn rejection(&self, callers: Callers, request: &Request<()>) -> Option<HttpResponse> {
         let credentials = credentials(request.headers(), request.extensions());
         let admitted = callers.admit(&self.member.keyspace, &credentials).await;
-        admitted.err().map(|error| ui_data::respond(Err(error.into())))
+        admitted
+            .err()
+            .map(|error| ui_data::respond(Err(error.into())))
     }
 
     /// Handles a request that [`HttpEndpoints::rejection`] has let through.
     pub async fn handle(&self, endpoint: Endpoint, request: &Request<()>) -> HttpResponse {
         let member = &self.member;
         match endpoint {
-            Endpoint::Health => health::handle(member, request).await.unwrap_or_else(not_found),
+            Endpoint::Health => health::handle(member, request)
+                .await
+                .unwrap_or_else(not_found),
             Endpoint::Metrics => metrics::handle(Arc::clone(member)).await,
             Endpoint::Profiles => debug::profile(request).await,
             Endpoint::Probing => {
@@ -123,7 +132,11 @@ impl HttpEndpoints {
             Endpoint::Members => self.members(),
             Endpoint::RepairSource => {
                 let leader = member.find_repair_source().await;
-                text(StatusCode::OK, "application/json", serde_json::json!(leader).to_string())
+                text(
+                    StatusCode::OK,
+                    "application/json",
+                    serde_json::json!(leader).to_string(),
+                )
             }
         }
     }
@@ -134,14 +147,19 @@ impl HttpEndpoints {
         if let Ok(id) = format!("{:x}", self.member.keyspace.cluster_id()).parse() {
             headers.insert(CLUSTER_ID_HEADER, id);
         }
-        headers
-            .insert(SERVER_VERSION_HEADER, header::HeaderValue::from_static(version::ETCD_VERSION));
+        headers.insert(
+            SERVER_VERSION_HEADER,
+            header::HeaderValue::from_static(version::ETCD_VERSION),
+        );
         response
     }
 
     fn version(&self) -> HttpResponse {
         let member_list = self.member.member_list.current();
-        let cluster = member_list.cluster_version.as_deref().unwrap_or("not_decided");
+        let cluster = member_list
+            .cluster_version
+            .as_deref()
+            .unwrap_or("not_decided");
         let body = format!(
             r#"{{"etcdserver":"{}","etcdcluster":"{cluster}","storage":"{}"}}"#,
             version::ETCD_VERSION,
@@ -152,8 +170,9 @@ impl HttpEndpoints {
         text(StatusCode::OK, "application/json", body)
     }
 
-    /// Responds from local state. etcd does a linearizable read first, which times out while a second member is
-    /// joining, because the cluster has no quorum until that member has started.
+    /// Responds from local state. etcd does a linearizable read first, which times out while a
+    /// second member is joining, because the cluster has no quorum until that member has
+    /// started.
     fn downgrade_enabled(&self) -> HttpResponse {
         let member_list = self.member.member_list.current();
         let enabled = member_list.downgrade_target.is_some().to_string();
@@ -165,7 +184,10 @@ impl HttpEndpoints {
         let is_formed = !self.member.member_list.current().members.is_empty();
         let read = self.member.replication.catch_up_with_leader();
         let is_current = is_formed
-            && matches!(tokio::time::timeout(MEMBERS_READ_TIMEOUT, read).await, Ok(Ok(())));
+            && matches!(
+                tokio::time::timeout(MEMBERS_READ_TIMEOUT, read).await,
+                Ok(Ok(()))
+            );
 
         let mut response = self.members();
         if !is_current {

@@ -1,5 +1,5 @@
-//! Data for the web UI that no etcd RPC provides: `/recent.json`, `/prefixes.json`, `/names.json`, `/deletion.json` and
-//! `/history.json`.
+//! Data for the web UI that no etcd RPC provides: `/recent.json`, `/prefixes.json`, `/names.json`,
+//! `/deletion.json` and `/history.json`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -43,7 +43,9 @@ pub(super) fn respond(result: Result<Value, RequestError>) -> HttpResponse {
 /// Decodes a query parameter. Empty if it is missing or invalid.
 fn parameter<B>(request: &Request<B>, name: &str) -> Vec<u8> {
     let query = request.uri().query().unwrap_or_default();
-    let value = query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
+    let value = query
+        .split('&')
+        .find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
     let value = key_encoding::decode(value.unwrap_or_default());
     value.unwrap_or_default().into()
 }
@@ -53,8 +55,9 @@ pub(super) async fn recent<B>(
     request: &Request<B>,
 ) -> Result<Value, RequestError> {
     let credentials = credentials(request.headers(), request.extensions());
-    // Allow anonymous clients: logging in needs a quorum, and the status must remain visible when quorum is lost.
-    // Until the member is ready, it may not even know that authentication is enabled.
+    // Allow anonymous clients: logging in needs a quorum, and the status must remain visible when
+    // quorum is lost. Until the member is ready, it may not even know that authentication is
+    // enabled.
     let is_ready = *member.ready.borrow();
     let is_anonymous = !is_ready
         || match member.keyspace.check_authenticated(&credentials).await {
@@ -64,15 +67,19 @@ pub(super) async fn recent<B>(
 
     let seconds = String::from_utf8(parameter(request, "seconds")).ok();
     let seconds = seconds.and_then(|seconds| seconds.parse().ok());
-    // Without the `seconds` parameter, return all the recent activity that the members have retained.
-    let mut recent = member.cluster_overview(seconds.unwrap_or(u32::MAX), is_anonymous).await?;
+    // Without the `seconds` parameter, return all the recent activity that the members have
+    // retained.
+    let mut recent = member
+        .cluster_overview(seconds.unwrap_or(u32::MAX), is_anonymous)
+        .await?;
     recent["is_anonymous"] = is_anonymous.into();
     let is_admin = !is_anonymous && member.keyspace.check_admin(&credentials).await.is_ok();
     recent["is_admin"] = is_admin.into();
     Ok(recent)
 }
 
-/// Returns the result of `read`, if the client may read the range and permissions did not change during the read.
+/// Returns the result of `read`, if the client may read the range and permissions did not change
+/// during the read.
 async fn read_authorized<B, T>(
     member: &Member,
     request: &Request<B>,
@@ -84,7 +91,9 @@ async fn read_authorized<B, T>(
     let credentials = credentials(request.headers(), request.extensions());
     let identity = member
         .keyspace
-        .authorize(&credentials, |state, identity| state.check_range(identity, key, range_end))
+        .authorize(&credentials, |state, identity| {
+            state.check_range(identity, key, range_end)
+        })
         .await?;
     let result = read.await?;
     member.keyspace.check_auth_unchanged(identity.as_ref())?;
@@ -108,7 +117,9 @@ pub(super) async fn history<B>(
     request: &Request<B>,
 ) -> Result<Value, RequestError> {
     let key = parameter(request, "key");
-    let before = String::from_utf8_lossy(&parameter(request, "before")).parse().unwrap_or(0);
+    let before = String::from_utf8_lossy(&parameter(request, "before"))
+        .parse()
+        .unwrap_or(0);
     let read = async {
         let report = member.archivers.look_up(key.clone().into(), before).await;
         report.map_err(|error| RequestError::Unavailable(error.to_string()))
@@ -154,9 +165,13 @@ async fn scan<B>(
 ) -> Result<Value, RequestError> {
     let after = parameter(request, "after");
     let words = parameter(request, "words").to_ascii_lowercase();
-    let permit = SCAN_PERMITS.acquire().await.map_err(|_| EtcdError::Stopped)?;
+    let permit = SCAN_PERMITS
+        .acquire()
+        .await
+        .map_err(|_| EtcdError::Stopped)?;
     let reader = member.keyspace.reader();
-    // The web UI cancels its search request on each keystroke. That drops `_receiver`, which stops the key search.
+    // The web UI cancels its search request on each keystroke. That drops `_receiver`, which stops
+    // the key search.
     let (sender, _receiver) = oneshot::channel::<()>();
     let work = tokio::task::spawn_blocking(move || {
         // Hold the permit here, since the scan may outlive the request.

@@ -34,7 +34,8 @@ use crate::policy::credentials;
 /// The memory that each connection may use even if a pool is exhausted. So a connection with a few
 /// small requests is never rejected.
 pub(crate) const ALLOWANCE_BYTES: u64 = 128 << 10;
-/// The memory of a call: the HTTP/2 stream and the task. It also covers a small request and response.
+/// The memory of a call: the HTTP/2 stream and the task. It also covers a small request and
+/// response.
 pub(crate) const CALL_BYTES: u64 = 8 << 10;
 
 /// The memory of a stream besides its watches.
@@ -130,8 +131,8 @@ impl Resource {
         }
     }
 
-    /// How much of its timeout a request may spend waiting. Under overload, every request waits this
-    /// long, so the rest must suffice to serve it. Otherwise all work would be wasted.
+    /// How much of its timeout a request may spend waiting. Under overload, every request waits
+    /// this long, so the rest must suffice to serve it. Otherwise all work would be wasted.
     fn patience(self, timeout: Duration) -> Duration {
         match self {
             Self::ListMemory | Self::LongReads | Self::Snapshots => timeout / 2,
@@ -173,19 +174,27 @@ impl Throttle {
         connection: Connection,
         bytes: u64,
     ) -> Result<Permit, EtcdError> {
-        self.pool(resource).try_acquire(connection, bytes).ok_or_else(|| self.reject(resource))
+        self.pool(resource)
+            .try_acquire(connection, bytes)
+            .ok_or_else(|| self.reject(resource))
     }
 
     /// Counts and logs a rejection, and returns its error.
     pub fn reject(&self, resource: Resource) -> EtcdError {
-        METRICS.throttled_requests.with_label_values(&[resource.name(), "rejected"]).inc();
+        METRICS
+            .throttled_requests
+            .with_label_values(&[resource.name(), "rejected"])
+            .inc();
         self.log(resource, "rejected");
         EtcdError::RequestTooManyRequests
     }
 
     fn record_wait(&self, resource: Resource, waited: Duration) {
         if waited > DELAY_COUNTED {
-            METRICS.throttled_requests.with_label_values(&[resource.name(), "delayed"]).inc();
+            METRICS
+                .throttled_requests
+                .with_label_values(&[resource.name(), "delayed"])
+                .inc();
         }
         if waited > DELAY_LOGGED {
             self.log(resource, "delayed");
@@ -202,9 +211,16 @@ impl Throttle {
             *last_logged = Some(Instant::now());
         }
 
-        let Some(client) = self.pool(resource).heaviest_connection() else { return };
+        let Some(client) = self.pool(resource).heaviest_connection() else {
+            return;
+        };
         let resource = resource.name();
-        tracing::warn!(resource, outcome, "heaviest-client" = client, "throttling requests");
+        tracing::warn!(
+            resource,
+            outcome,
+            "heaviest-client" = client,
+            "throttling requests"
+        );
         let text =
             format!("Requests are {outcome} for {resource}; the heaviest client is {client}");
         event(Level::Warn, text);
@@ -237,7 +253,8 @@ impl Client<'_> {
     }
 
     fn end_of_patience(&self, resource: Resource) -> Option<Instant> {
-        self.arrived.checked_add(resource.patience(precheck::timeout(self.headers)?))
+        self.arrived
+            .checked_add(resource.patience(precheck::timeout(self.headers)?))
     }
 
     /// Waits for a permit.
@@ -245,7 +262,11 @@ impl Client<'_> {
     /// # Errors
     /// `too many requests` if too little of the request's timeout is left.
     pub async fn acquire(&self, resource: Resource, amount: u64) -> Result<Permit, EtcdError> {
-        match self.throttle().pool(resource).try_acquire(self.connection, amount) {
+        match self
+            .throttle()
+            .pool(resource)
+            .try_acquire(self.connection, amount)
+        {
             Some(permit) => Ok(permit),
             None => Box::pin(self.wait_with_patience(resource, amount)).await,
         }
@@ -267,7 +288,9 @@ impl Client<'_> {
         let user = auth.is_enabled().then(user).flatten();
 
         let (pool, started) = (self.throttle().pool(resource), Instant::now());
-        let permit = pool.acquire(self.connection, user, self.arrived, amount).await;
+        let permit = pool
+            .acquire(self.connection, user, self.arrived, amount)
+            .await;
         self.throttle().record_wait(resource, started.elapsed());
         permit
     }

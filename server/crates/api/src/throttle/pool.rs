@@ -1,9 +1,9 @@
 //! A weighted semaphore that is fair between clients, and between the connections of a client.
 //!
 //! No connection can hold more than three quarters of a pool. Waiting connections are served by
-//! self-clocked fair queueing: the first waiter of each connection gets a virtual finish time, which
-//! grows with its amount and with the number of its client's waiting connections. So small requests
-//! overtake large ones, and more connections do not give a client a larger share.
+//! self-clocked fair queueing: the first waiter of each connection gets a virtual finish time,
+//! which grows with its amount and with the number of its client's waiting connections. So small
+//! requests overtake large ones, and more connections do not give a client a larger share.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -68,7 +68,13 @@ struct Waiter {
 
 impl Pool {
     pub fn new(capacity: u64, allowance: u64) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::new(State { capacity, allowance, ..State::default() }) })
+        Arc::new(Self {
+            state: Mutex::new(State {
+                capacity,
+                allowance,
+                ..State::default()
+            }),
+        })
     }
 
     pub fn capacity(&self) -> u64 {
@@ -103,7 +109,12 @@ impl Pool {
 
     /// Returns a permit for nothing, which can grow.
     pub fn empty_permit(self: &Arc<Self>, connection: Connection) -> Permit {
-        Permit { pool: Arc::clone(self), connection, amount: 0, has_waited: false }
+        Permit {
+            pool: Arc::clone(self),
+            connection,
+            amount: 0,
+            has_waited: false,
+        }
     }
 
     /// Returns a permit if that is possible without waiting and without overtaking a waiter.
@@ -129,39 +140,59 @@ impl Pool {
             let ticket = (arrived, state.next_ticket);
             state.enqueue(connection, owner, ticket, Waiter { amount, grant });
             self.dispatch(state, connection);
-            Waiting { pool: self, connection, ticket }
+            Waiting {
+                pool: self,
+                connection,
+                ticket,
+            }
         };
 
-        granted.await.expect("a waiter is only removed to grant its permit, or by this future")
+        granted
+            .await
+            .expect("a waiter is only removed to grant its permit, or by this future")
     }
 
     /// Names the connection that holds and awaits the most, for people.
     pub fn heaviest_connection(&self) -> Option<String> {
         let state = self.state.lock();
         let demand = |connection: &&Connection| {
-            let waiters = state.queues.get(*connection).map(|queue| queue.waiters.values());
+            let waiters = state
+                .queues
+                .get(*connection)
+                .map(|queue| queue.waiters.values());
             let amounts = waiters.into_iter().flatten().map(|waiter| waiter.amount);
             amounts.fold(state.held(**connection), u64::saturating_add)
         };
-        let connection =
-            state.by_connection.keys().chain(state.queues.keys()).max_by_key(demand)?;
+        let connection = state
+            .by_connection
+            .keys()
+            .chain(state.queues.keys())
+            .max_by_key(demand)?;
 
         let name = connection.map_or("a Unix socket".to_owned(), |address| address.to_string());
-        Some(match state.queues.get(connection).map(|queue| &queue.owner) {
-            Some(Owner::User(user)) => format!("user {user:?} at {name}"),
-            _ => name,
-        })
+        Some(
+            match state.queues.get(connection).map(|queue| &queue.owner) {
+                Some(Owner::User(user)) => format!("user {user:?} at {name}"),
+                _ => name,
+            },
+        )
     }
 
     /// Grants what fits after a change on the connection `changed`, and unlocks the state.
     fn dispatch(self: &Arc<Self>, mut state: MutexGuard<'_, State>, changed: Connection) {
         let mut grants = Vec::new();
-        while let Some((connection, waiter)) =
-            state.dequeue_within_allowance(changed).or_else(|| state.dequeue())
+        while let Some((connection, waiter)) = state
+            .dequeue_within_allowance(changed)
+            .or_else(|| state.dequeue())
         {
             let amount = waiter.amount.min(state.amount_max());
             state.change(connection, 0, amount);
-            let permit = Permit { pool: Arc::clone(self), connection, amount, has_waited: true };
+            let permit = Permit {
+                pool: Arc::clone(self),
+                connection,
+                amount,
+                has_waited: true,
+            };
             grants.push((waiter.grant, permit));
         }
         drop(state);
@@ -203,7 +234,14 @@ impl State {
 
         adjust(&mut self.owners, owner.clone(), 0, 1);
         let waiters = BTreeMap::from([(ticket, waiter)]);
-        self.schedule(connection, Queue { owner, finish_time: 0, waiters });
+        self.schedule(
+            connection,
+            Queue {
+                owner,
+                finish_time: 0,
+                waiters,
+            },
+        );
     }
 
     /// Gives the queue's first waiter its place in the order, or drops an empty queue.
@@ -233,7 +271,11 @@ impl State {
         for &(finish_time, connection) in &self.order {
             let (&ticket, waiter) = self.queues[&connection].waiters.first_key_value()?;
             let held = self.held(connection);
-            if self.fits(held, waiter.amount.min(self.amount_max()), CONNECTION_FACTOR) {
+            if self.fits(
+                held,
+                waiter.amount.min(self.amount_max()),
+                CONNECTION_FACTOR,
+            ) {
                 next = Some((finish_time, connection, ticket));
                 break;
             }
@@ -343,7 +385,12 @@ impl Permit {
 
     /// Whether another connection is waiting for this permit's pool.
     pub fn is_contended(&self) -> bool {
-        self.pool.state.lock().queues.keys().any(|waiting| *waiting != self.connection)
+        self.pool
+            .state
+            .lock()
+            .queues
+            .keys()
+            .any(|waiting| *waiting != self.connection)
     }
 }
 
@@ -368,7 +415,9 @@ mod tests {
 
     /// Starts to wait for a permit, which must not be available yet.
     fn wait(pool: &Arc<Pool>, from: Connection, amount: u64) -> LocalBoxFuture<'_, Permit> {
-        let mut waiting = pool.acquire(from, None, Instant::now(), amount).boxed_local();
+        let mut waiting = pool
+            .acquire(from, None, Instant::now(), amount)
+            .boxed_local();
         assert!((&mut waiting).now_or_never().is_none());
         waiting
     }
@@ -377,13 +426,17 @@ mod tests {
     fn order_of_service(requests: &[(Connection, u64)]) -> Vec<usize> {
         let pool = Pool::new(1, 0);
         let blocker = pool.try_acquire(None, 1);
-        let waiters = requests.iter().map(|(from, amount)| wait(&pool, *from, *amount));
+        let waiters = requests
+            .iter()
+            .map(|(from, amount)| wait(&pool, *from, *amount));
         let mut waiters: Vec<_> = waiters.enumerate().collect();
         drop(blocker);
 
         let mut order = Vec::new();
         while !waiters.is_empty() {
-            let served = waiters.iter_mut().position(|(_, it)| it.now_or_never().is_some());
+            let served = waiters
+                .iter_mut()
+                .position(|(_, it)| it.now_or_never().is_some());
             order.push(waiters.remove(served.expect("the pool is not idle")).0);
         }
         order
@@ -412,7 +465,9 @@ mod tests {
         let first = take_all(connection(1, 0));
         assert_eq!(first.len(), 1200);
 
-        let more: Vec<_> = (1..100).flat_map(|port| take_all(connection(1, port))).collect();
+        let more: Vec<_> = (1..100)
+            .flat_map(|port| take_all(connection(1, port)))
+            .collect();
         assert_eq!(first.len() + more.len(), 1500);
         assert!(pool.try_acquire(connection(2, 0), 100).is_some());
     }
@@ -434,12 +489,16 @@ mod tests {
     #[test]
     fn a_connection_at_its_limit_does_not_block_others() {
         let pool = Pool::new(100, 0);
-        let held = pool.try_acquire(connection(1, 1), 75).expect("the pool is unused");
+        let held = pool
+            .try_acquire(connection(1, 1), 75)
+            .expect("the pool is unused");
         let flood = wait(&pool, connection(1, 1), 1);
         assert_eq!(pool.heaviest_connection().as_deref(), Some("10.0.0.1:1"));
         assert!(!held.is_contended());
 
-        let other = pool.acquire(connection(1, 2), None, Instant::now(), 20).now_or_never();
+        let other = pool
+            .acquire(connection(1, 2), None, Instant::now(), 20)
+            .now_or_never();
         assert!(other.is_some());
         drop(held);
         assert!(flood.now_or_never().is_some());

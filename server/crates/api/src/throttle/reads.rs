@@ -122,7 +122,9 @@ impl Client<'_> {
             return Ok(None);
         }
         let pool = self.throttle().pool(Resource::ResponseMemory);
-        pool.try_acquire(self.connection, bytes).map(Some).ok_or(bytes)
+        pool.try_acquire(self.connection, bytes)
+            .map(Some)
+            .ok_or(bytes)
     }
 
     /// Returns `None` if the read is not short.
@@ -138,9 +140,13 @@ impl Client<'_> {
         };
 
         loop {
-            let (memory, thread) =
-                self.wait_for_turn(Resource::ResponseMemory, memory_needed, threads).await?;
-            let (read, keyspace) = (Arc::clone(read), Arc::clone(&self.services.member().keyspace));
+            let (memory, thread) = self
+                .wait_for_turn(Resource::ResponseMemory, memory_needed, threads)
+                .await?;
+            let (read, keyspace) = (
+                Arc::clone(read),
+                Arc::clone(&self.services.member().keyspace),
+            );
             let attempt = run_blocking(thread, move |_| {
                 let started = Instant::now();
                 let attempt = attempt_short(&*read);
@@ -151,7 +157,9 @@ impl Client<'_> {
             });
 
             let (attempt, mut memory) = attempt.await?;
-            let Some((response, bytes)) = attempt? else { return Ok(None) };
+            let Some((response, bytes)) = attempt? else {
+                return Ok(None);
+            };
             if memory_needed > 0 {
                 // The values may have grown since the first attempt, but only within the budget.
                 memory.resize(bytes);
@@ -169,7 +177,11 @@ impl Client<'_> {
         read: &Arc<dyn Read<T>>,
     ) -> Result<(T, Permit), RequestError> {
         // An HTTP handler also holds a copy of the response, and its JSON.
-        let copies = if self.extensions.get::<ResponseSlot>().is_some() { 4 } else { 1 };
+        let copies = if self.extensions.get::<ResponseSlot>().is_some() {
+            4
+        } else {
+            1
+        };
         let limits = ListLimits {
             permit_bytes: self.throttle().pool(Resource::ListMemory).amount_max(),
             response_bytes: self.throttle().response_bytes_max / copies,
@@ -204,7 +216,8 @@ impl Client<'_> {
             return Ok((memory, self.acquire(threads, 1).await?));
         }
 
-        // The wait for memory may have used up the request's patience. Giving up now would waste it.
+        // The wait for memory may have used up the request's patience. Giving up now would waste
+        // it.
         let memory = self.acquire(memory, bytes).await?;
         Ok((memory, self.wait(threads, 1).await))
     }
@@ -232,7 +245,9 @@ fn attempt_long<T>(
     let memory = RefCell::new(memory);
     let may_continue = |bytes: u64| {
         let mut memory = memory.borrow_mut();
-        let wanted = bytes.next_multiple_of(RESERVE_STEP_BYTES).min(limits.permit_bytes);
+        let wanted = bytes
+            .next_multiple_of(RESERVE_STEP_BYTES)
+            .min(limits.permit_bytes);
         let has_memory =
             bytes.min(limits.permit_bytes) <= memory.amount() || memory.try_resize(wanted);
         has_memory && bytes <= limits.response_bytes && !is_cancelled()

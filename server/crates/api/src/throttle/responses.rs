@@ -35,10 +35,19 @@ pub(crate) fn hold(body: ResponseBody, memory: Permit) -> ResponseBody {
     }
 
     let size_hint = body.size_hint();
-    let unsent = Unsent { body, rest: Bytes::new(), memory, sent_bytes: 0 };
+    let unsent = Unsent {
+        body,
+        rest: Bytes::new(),
+        memory,
+        sent_bytes: 0,
+    };
     let unsent = Arc::new(Mutex::new(Some(unsent)));
     let watchdog = tokio::spawn(drop_if_stalled(Arc::downgrade(&unsent))).abort_handle();
-    ResponseBody::streaming(RevocableBody { unsent, size_hint, watchdog })
+    ResponseBody::streaming(RevocableBody {
+        unsent,
+        size_hint,
+        watchdog,
+    })
 }
 
 struct Unsent {
@@ -54,7 +63,9 @@ struct Unsent {
 async fn drop_if_stalled(unsent: Weak<Mutex<Option<Unsent>>>) {
     loop {
         tokio::time::sleep(STALL_TIMEOUT).await;
-        let Some(unsent) = unsent.upgrade() else { return };
+        let Some(unsent) = unsent.upgrade() else {
+            return;
+        };
 
         let is_stalled = |it: &mut Unsent| {
             let expected = PROGRESS_BYTES.min(it.memory.amount() / 8);
@@ -62,7 +73,10 @@ async fn drop_if_stalled(unsent: Weak<Mutex<Option<Unsent>>>) {
         };
         if let Some(dropped) = unsent.lock().take_if(is_stalled) {
             let bytes = dropped.memory.amount();
-            return tracing::warn!(bytes, "dropped a response because its client stopped reading");
+            return tracing::warn!(
+                bytes,
+                "dropped a response because its client stopped reading"
+            );
         }
     }
 }
@@ -88,7 +102,9 @@ impl Body for RevocableBody {
 
         if unsent.rest.is_empty() {
             let frame = ready!(Pin::new(&mut unsent.body).poll_frame(context));
-            let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            let data = frame
+                .as_ref()
+                .and_then(|frame| frame.as_ref().ok()?.data_ref());
             match data {
                 Some(data) if data.len() > CHUNK_BYTES => unsent.rest = data.clone(),
                 _ => {

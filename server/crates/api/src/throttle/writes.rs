@@ -1,8 +1,9 @@
 //! Admits writes by their cost, and limits the cost in flight by the delay that it causes.
 //!
-//! The Raft log is first in, first out, and linearizable reads wait for it too. So writes queue here
-//! instead, where the queue is fair and a rejection has no effect. Like TCP Vegas, the limit grows
-//! while the latency stays near the lowest one seen, so a slow disk or link is no reason to throttle.
+//! The Raft log is first in, first out, and linearizable reads wait for it too. So writes queue
+//! here instead, where the queue is fair and a rejection has no effect. Like TCP Vegas, the limit
+//! grows while the latency stays near the lowest one seen, so a slow disk or link is no reason to
+//! throttle.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -66,7 +67,11 @@ impl WriteCost {
         let mut cost = Self::default();
         cost.add_txn(txn);
 
-        if let [RequestOp { request: Some(Request::RequestRange(get)) }] = &txn.failure[..]
+        if let [
+            RequestOp {
+                request: Some(Request::RequestRange(get)),
+            },
+        ] = &txn.failure[..]
             && get.range_end.is_empty()
         {
             cost.get_on_conflict = cost.reads.pop();
@@ -81,21 +86,37 @@ impl WriteCost {
     fn add_put(&mut self, put: &PutRequest) {
         self.operations += 1;
         if put.prev_kv || put.ignore_value {
-            self.reads.push(RangeRequest { key: put.key.clone(), ..RangeRequest::default() });
+            self.reads.push(RangeRequest {
+                key: put.key.clone(),
+                ..RangeRequest::default()
+            });
         }
     }
 
     fn add_delete(&mut self, delete: &DeleteRangeRequest) {
         self.operations += 1;
         if delete.prev_kv || !delete.range_end.is_empty() {
-            let DeleteRangeRequest { key, range_end, prev_kv } = delete.clone();
+            let DeleteRangeRequest {
+                key,
+                range_end,
+                prev_kv,
+            } = delete.clone();
             let count_only = !prev_kv;
-            self.reads.push(RangeRequest { key, range_end, count_only, ..RangeRequest::default() });
+            self.reads.push(RangeRequest {
+                key,
+                range_end,
+                count_only,
+                ..RangeRequest::default()
+            });
         }
     }
 
     fn add_txn(&mut self, txn: &TxnRequest) {
-        for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty()) {
+        for compare in txn
+            .compare
+            .iter()
+            .filter(|compare| !compare.range_end.is_empty())
+        {
             let (key, range_end) = (compare.key.clone(), compare.range_end.clone());
             self.reads.push(RangeRequest {
                 key,
@@ -121,13 +142,16 @@ impl WriteCost {
         self.operations += 1;
         // A lock's owner is found by sorting. That scans all keys, and returns one.
         let is_scan = range.limit == 1 && range.sort_order != 0;
-        self.reads.push(RangeRequest { count_only: range.count_only || is_scan, ..range.clone() });
+        self.reads.push(RangeRequest {
+            count_only: range.count_only || is_scan,
+            ..range.clone()
+        });
     }
 }
 
 impl Client<'_> {
-    /// Waits until a write may be proposed. `request_bytes` is the size of its request. Also returns
-    /// the memory for its response, if that is large.
+    /// Waits until a write may be proposed. `request_bytes` is the size of its request. Also
+    /// returns the memory for its response, if that is large.
     ///
     /// # Errors
     /// `too many requests`, or an error if the response would not fit into the member's memory. The
@@ -138,10 +162,13 @@ impl Client<'_> {
         request_bytes: u64,
     ) -> Result<(InFlight, Option<Permit>), RequestError> {
         let is_busy = || {
-            self.throttle().pool(Resource::RequestMemory).held(self.connection)
+            self.throttle()
+                .pool(Resource::RequestMemory)
+                .held(self.connection)
                 > BUSY_CONNECTION_BYTES
         };
-        cost.reads.extend(cost.get_on_conflict.take().filter(|_| is_busy()));
+        cost.reads
+            .extend(cost.get_on_conflict.take().filter(|_| is_busy()));
 
         let mut total = PROPOSAL_COST + cost.operations + request_bytes / BYTES_PER_COST;
         let mut memory = None;
@@ -157,14 +184,22 @@ impl Client<'_> {
             None => Box::pin(self.wait_for_write(total)).await?,
         };
         let services = self.services.clone();
-        Ok((InFlight { services, permit: Some(permit), admitted: Instant::now() }, memory))
+        Ok((
+            InFlight {
+                services,
+                permit: Some(permit),
+                admitted: Instant::now(),
+            },
+            memory,
+        ))
     }
 
     async fn wait_for_write(&self, cost: u64) -> Result<Permit, RequestError> {
         let replication = &self.services.member().replication;
         let timeout = Instant::now() + replication.request_timeout();
-        let patience =
-            self.end_of_patience(Resource::Writes).map_or(timeout, |end| end.min(timeout));
+        let patience = self
+            .end_of_patience(Resource::Writes)
+            .map_or(timeout, |end| end.min(timeout));
 
         let mut wait = pin!(self.wait(Resource::Writes, cost));
         match with_deadline(Some(patience), &mut wait).await {
@@ -173,7 +208,9 @@ impl Client<'_> {
                 Err(self.throttle().reject(Resource::Writes).into())
             }
             // This is not overload, so fail as etcd does.
-            None => with_deadline(Some(timeout), wait).await.ok_or(RequestError::NotProposed),
+            None => with_deadline(Some(timeout), wait)
+                .await
+                .ok_or(RequestError::NotProposed),
         }
     }
 
@@ -188,17 +225,28 @@ impl Client<'_> {
         let keep_permitted = |state: &AuthState, identity: Option<&Identity>| {
             state.check_authenticated(identity)?;
             reads.retain(|read| {
-                read.count_only || state.check_range(identity, &read.key, &read.range_end).is_ok()
+                read.count_only
+                    || state
+                        .check_range(identity, &read.key, &read.range_end)
+                        .is_ok()
             });
             Ok(())
         };
-        if keyspace.authorize(&credentials, keep_permitted).await.is_err() {
+        if keyspace
+            .authorize(&credentials, keep_permitted)
+            .await
+            .is_err()
+        {
             // Applying the write reports this.
             return Ok((0, None));
         }
 
         let is_point = matches!(&reads[..], [read] if read.range_end.is_empty());
-        let kind = if is_point { ReadKind::Point } else { ReadKind::Range };
+        let kind = if is_point {
+            ReadKind::Point
+        } else {
+            ReadKind::Range
+        };
         let reader = keyspace.reader();
         let preview = self.read(kind, move |budget: &ReadBudget<'_>| {
             let keys = reader.try_preview(&reads, budget)?;
@@ -254,7 +302,10 @@ fn observe(services: &Services, admitted: Instant) {
     let pool = throttle.pool(Resource::Writes);
     let usage = || (pool.capacity(), pool.has_waiters());
 
-    if let Some(limit) = throttle.write_limit.observe(admitted, Instant::now(), usage) {
+    if let Some(limit) = throttle
+        .write_limit
+        .observe(admitted, Instant::now(), usage)
+    {
         pool.set_capacity(limit);
     }
 }
@@ -275,9 +326,16 @@ struct LimitState {
 impl WriteLimit {
     pub fn new(budget_bytes: u64) -> Self {
         let now = Instant::now();
-        let state = LimitState { base_latency: Duration::MAX, probed: now, adjusted: now };
+        let state = LimitState {
+            base_latency: Duration::MAX,
+            probed: now,
+            adjusted: now,
+        };
         let limit_max = (budget_bytes / 16 / BYTES_PER_COST).max(LIMIT_MIN);
-        Self { limit_max, state: Mutex::new(state) }
+        Self {
+            limit_max,
+            state: Mutex::new(state),
+        }
     }
 
     /// Records an applied write, and returns the new limit if it is time to adjust it. `usage`
@@ -327,10 +385,15 @@ mod tests {
         while now - start < duration {
             let latency = base_latency.max(Duration::from_micros(limit * 10));
             (applied, slowest) = (applied + limit, slowest.max(latency));
-            limit = limiter.observe(now, now + latency, || (limit, true)).unwrap_or(limit);
+            limit = limiter
+                .observe(now, now + latency, || (limit, true))
+                .unwrap_or(limit);
             now += latency;
         }
-        (slowest, applied as f64 / 100.0 / duration.as_millis() as f64)
+        (
+            slowest,
+            applied as f64 / 100.0 / duration.as_millis() as f64,
+        )
     }
 
     #[tokio::test]
@@ -350,8 +413,15 @@ mod tests {
 
     #[test]
     fn the_writes_of_kubernetes_need_no_preview() {
-        let operation = |request| vec![RequestOp { request: Some(request) }];
-        let get = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+        let operation = |request| {
+            vec![RequestOp {
+                request: Some(request),
+            }]
+        };
+        let get = RangeRequest {
+            key: "a".into(),
+            ..RangeRequest::default()
+        };
         let mut txn = TxnRequest {
             success: operation(Request::RequestPut(PutRequest::default())),
             failure: operation(Request::RequestRange(get.clone())),
@@ -359,8 +429,10 @@ mod tests {
         };
         assert!(WriteCost::of_txn(&txn).reads.is_empty());
 
-        txn.failure =
-            operation(Request::RequestRange(RangeRequest { range_end: "b".into(), ..get }));
+        txn.failure = operation(Request::RequestRange(RangeRequest {
+            range_end: "b".into(),
+            ..get
+        }));
         assert_eq!(WriteCost::of_txn(&txn).reads.len(), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! AppendEntries and heartbeats, pipelined with in-order responses.
 //!
-//! A connection carries successive sessions, one per call to openraft's `stream_append`. Responses to an earlier
-//! session may still arrive, so each response carries its session number.
+//! A connection carries successive sessions, one per call to openraft's `stream_append`. Responses
+//! to an earlier session may still arrive, so each response carries its session number.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ type Result<T> = std::result::Result<T, RPCError<TypeConfig>>;
 type Request = AppendEntriesRequest<TypeConfig>;
 type Response = AppendResult<TypeConfig>;
 
-/// Maps connection errors to `Unreachable`, which makes openraft back off. After a `Network` error, openraft would
-/// retry immediately.
+/// Maps connection errors to `Unreachable`, which makes openraft back off. After a `Network` error,
+/// openraft would retry immediately.
 pub(crate) fn unreachable(reason: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
@@ -63,8 +63,11 @@ struct AppendConnection {
 impl AppendConnection {
     fn is_usable(&mut self) -> bool {
         // Drain late responses to earlier sessions, and detect EOF.
-        while let Some(response) =
-            self.connection.reader.next::<peer::AppendResponse>().now_or_never()
+        while let Some(response) = self
+            .connection
+            .reader
+            .next::<peer::AppendResponse>()
+            .now_or_never()
         {
             self.reusable &= matches!(response, Ok(Some(_)));
             if !self.reusable {
@@ -83,24 +86,31 @@ enum Event {
     Aborted,
 }
 
-/// Pools the connection for this member's next term as leader, in case DNS or a firewall prevents dialing then.
+/// Pools the connection for this member's next term as leader, in case DNS or a firewall prevents
+/// dialing then.
 impl Drop for AppendClient {
     fn drop(&mut self) {
         if let Some(idle) = self.connection.get_mut().take()
             && idle.reusable
         {
-            self.link.idle_append_connections.lock().push((idle.connection, idle.session));
+            self.link
+                .idle_append_connections
+                .lock()
+                .push((idle.connection, idle.session));
         }
     }
 }
 
 impl AppendClient {
     pub(crate) fn new(link: Arc<PeerLink>) -> Self {
-        Self { link, connection: Mutex::new(None) }
+        Self {
+            link,
+            connection: Mutex::new(None),
+        }
     }
 
-    /// Sends requests as they arrive and yields the responses in order. Ends after the last response or the first
-    /// rejection.
+    /// Sends requests as they arrive and yields the responses in order. Ends after the last
+    /// response or the first rejection.
     pub(crate) async fn stream<'s, S>(
         &'s mut self,
         mut input: S,
@@ -128,21 +138,31 @@ impl AppendClient {
 
     async fn connect(&mut self) -> std::result::Result<(), DialError> {
         let current = self.connection.get_mut();
-        if current.as_mut().is_some_and(|connection| connection.is_usable()) {
+        if current
+            .as_mut()
+            .is_some_and(|connection| connection.is_usable())
+        {
             return Ok(());
         }
         *current = None;
         let link = &self.link;
         while let Some((connection, session)) = link.idle_append_connections.lock().pop() {
-            let mut pooled = AppendConnection { connection, session, reusable: true };
+            let mut pooled = AppendConnection {
+                connection,
+                session,
+                reusable: true,
+            };
             if pooled.is_usable() {
                 *current = Some(pooled);
                 return Ok(());
             }
         }
         let connection = link.dialer.dial(link.member, peer::Channel::Append).await?;
-        *self.connection.get_mut() =
-            Some(AppendConnection { connection, session: 0, reusable: true });
+        *self.connection.get_mut() = Some(AppendConnection {
+            connection,
+            session: 0,
+            reusable: true,
+        });
         Ok(())
     }
 
@@ -157,7 +177,11 @@ impl AppendClient {
         let link = self.link.clone();
         let timeout = link.progress_timeout();
         let bytes_max = link.dialer.append_bytes_max;
-        let connection = self.connection.get_mut().as_mut().expect("the caller has just connected");
+        let connection = self
+            .connection
+            .get_mut()
+            .as_mut()
+            .expect("the caller has just connected");
         connection.session += 1;
         let session = connection.session;
         let term = first.vote.leader_id.term;
@@ -276,7 +300,10 @@ impl PeerLink {
                     );
                     self.reset_matched();
                 }
-                Ok(Err(AppendError::Conflict { log_id: conflict, hint: None }))
+                Ok(Err(AppendError::Conflict {
+                    log_id: conflict,
+                    hint: None,
+                }))
             }
             Some(Outcome::HigherVote(vote)) => {
                 Ok(Err(AppendError::HigherVote(vote_from_message(vote))))
@@ -349,13 +376,18 @@ fn request_from_message(
 fn response_to_message(session: u64, response: Response) -> peer::AppendResponse {
     use peer::append_response::Result as Outcome;
     let result = match response {
-        Ok(matched) => Outcome::Matched(peer::Matched { position: matched.map(log_id_to_message) }),
-        Err(AppendError::Conflict { log_id: conflict, .. }) => {
-            Outcome::Conflict(log_id_to_message(conflict))
-        }
+        Ok(matched) => Outcome::Matched(peer::Matched {
+            position: matched.map(log_id_to_message),
+        }),
+        Err(AppendError::Conflict {
+            log_id: conflict, ..
+        }) => Outcome::Conflict(log_id_to_message(conflict)),
         Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_message(&vote)),
     };
-    peer::AppendResponse { session, result: Some(result) }
+    peer::AppendResponse {
+        session,
+        result: Some(result),
+    }
 }
 
 /// The receiving side: passes requests to openraft until the connection closes.
@@ -388,7 +420,10 @@ pub(crate) async fn serve_appends(
         if !recovery.can_acknowledge_leader() {
             let result = Some(recovery.rejection());
             if responses
-                .send(peer::AppendResponse { session: session_number, result })
+                .send(peer::AppendResponse {
+                    session: session_number,
+                    result,
+                })
                 .await
                 .is_err()
             {
@@ -454,17 +489,25 @@ async fn serve_session(
         });
     let mut results = std::pin::pin!(raft.stream_append(input));
     let has_pending_appends = |_: &_| in_flight.load(Ordering::Relaxed) > 0;
-    while let Some(result) =
-        next_with_keepalive(&mut results, has_pending_appends, || send_keepalive(&responses)).await
+    while let Some(result) = next_with_keepalive(&mut results, has_pending_appends, || {
+        send_keepalive(&responses)
+    })
+    .await
     {
         in_flight.fetch_sub(1, Ordering::Relaxed);
-        if let Ok(Err(AppendError::Conflict { log_id: missing, .. })) = &result {
-            recovery.detect_lost_entries(missing.index, acknowledged).await;
+        if let Ok(Err(AppendError::Conflict {
+            log_id: missing, ..
+        })) = &result
+        {
+            recovery
+                .detect_lost_entries(missing.index, acknowledged)
+                .await;
         }
         let response = match result {
-            _ if !recovery.can_acknowledge_leader() => {
-                peer::AppendResponse { session, result: Some(recovery.rejection()) }
-            }
+            _ if !recovery.can_acknowledge_leader() => peer::AppendResponse {
+                session,
+                result: Some(recovery.rejection()),
+            },
             Ok(response) => {
                 if response.is_ok() {
                     contact.record_contact(leader.voted_for, leader.term);

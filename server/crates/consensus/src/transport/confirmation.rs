@@ -10,8 +10,8 @@ use super::control::{self, method};
 use crate::apply::RaftNode;
 use crate::raft_types::{RaftVote, log_id_to_message, vote_to_message};
 
-/// Confirms this leader's `vote` with a quorum, and sends the confirmation to `member`. On failure, the member's next
-/// append response triggers a retry.
+/// Confirms this leader's `vote` with a quorum, and sends the confirmation to `member`. On failure,
+/// the member's next append response triggers a retry.
 pub(crate) async fn confirm_recovery(
     raft: RaftNode,
     peers: Arc<Peers>,
@@ -22,8 +22,8 @@ pub(crate) async fn confirm_recovery(
     let state = raft.with_raft_state(move |state| {
         let membership = state.membership_state.effective().clone();
         let committed = state.local_committed().copied();
-        // Confirm only when no membership change can be pending. During a change, the old and the new quorum might
-        // overlap only in the recovering member.
+        // Confirm only when no membership change can be pending. During a change, the old and the
+        // new quorum might overlap only in the recovering member.
         let is_membership_stable = committed
             .is_some_and(|last| last.leader_id.term == vote.leader_id.term)
             && *membership.log_id() <= committed;
@@ -34,7 +34,10 @@ pub(crate) async fn confirm_recovery(
         return;
     };
     // The recovering member does not count towards this quorum.
-    if !peers.quorum_confirms(&membership, vote, method::CONFIRM_LEADER, timeout).await {
+    if !peers
+        .quorum_confirms(&membership, vote, method::CONFIRM_LEADER, timeout)
+        .await
+    {
         return;
     }
     let confirmation = peer::RecoveryConfirmation {
@@ -44,7 +47,10 @@ pub(crate) async fn confirm_recovery(
     };
     let link = peers.link(member);
     let request = control::encode(&confirmation);
-    if let Err(error) = link.control(method::CONFIRM_RECOVERY, request, 4 * timeout).await {
+    if let Err(error) = link
+        .control(method::CONFIRM_RECOVERY, request, 4 * timeout)
+        .await
+    {
         tracing::debug!(peer = format_args!("{member:x}"), %error, "cannot confirm a recovery");
     }
 }

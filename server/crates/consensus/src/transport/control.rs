@@ -33,7 +33,8 @@ pub(crate) mod method {
     pub(crate) const CONFIRM_LEADER: u32 = 6;
     /// Handled by `LeaderLossDetector`.
     pub(crate) const LEADER_LOSS: u32 = 7;
-    /// An extra heartbeat. openraft keeps only one heartbeat in flight, which is too few on a slow link.
+    /// An extra heartbeat. openraft keeps only one heartbeat in flight, which is too few on a slow
+    /// link.
     pub(crate) const HEARTBEAT: u32 = 8;
     pub(crate) const CONFIRM_RECOVERY: u32 = 12;
 }
@@ -54,12 +55,17 @@ impl ControlService {
             {
                 Err(Recovering)
             }
-            method::CONFIRM_RECOVERY => {
-                self.recovery.confirm(&self.raft, decode(body)?).await.map(|()| Bytes::new())
-            }
+            method::CONFIRM_RECOVERY => self
+                .recovery
+                .confirm(&self.raft, decode(body)?)
+                .await
+                .map(|()| Bytes::new()),
             method::VOTE | method::PRE_VOTE => {
                 let request = vote_request_from_message(decode(body)?, self.leadership.vote())?;
-                if !self.recovery.can_vote_for(request.last_log_id.map(position)) {
+                if !self
+                    .recovery
+                    .can_vote_for(request.last_log_id.map(position))
+                {
                     return Err(Recovering);
                 }
                 let result = if method == method::VOTE {
@@ -251,7 +257,10 @@ fn read_index_to_message(response: Result<ReadIndex, ReadIndexError>) -> peer::R
         index: response
             .ok()
             .and_then(|read| read.index)
-            .map(|index| peer::LogPosition { term: index.term.0, index: index.index.0 }),
+            .map(|index| peer::LogPosition {
+                term: index.term.0,
+                index: index.index.0,
+            }),
     }
 }
 
@@ -261,7 +270,9 @@ pub(crate) fn read_index_from_message(
     use peer::read_index_response::Outcome;
     match message.outcome() {
         Outcome::Ok => Ok(ReadIndex {
-            index: message.index.map(|index| position(log_id_from_message(index))),
+            index: message
+                .index
+                .map(|index| position(log_id_from_message(index))),
             term: Term(message.term),
         }),
         Outcome::NoLeader => Err(ReadIndexError::NoLeader),

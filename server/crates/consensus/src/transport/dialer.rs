@@ -1,9 +1,9 @@
 //! Dials peers and performs the handshake.
 //!
-//! A failover needs additional connections, and opening them may be impossible by then: DNS may be down, or a firewall
-//! may pass only established connections. So each member keeps standby connections to every peer. A standby
-//! connection's first `Hello` names no channel. A second `Hello` assigns the channel, and the reply proves that the
-//! connection still works.
+//! A failover needs additional connections, and opening them may be impossible by then: DNS may be
+//! down, or a firewall may pass only established connections. So each member keeps standby
+//! connections to every peer. A standby connection's first `Hello` names no channel. A second
+//! `Hello` assigns the channel, and the reply proves that the connection still works.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +23,8 @@ use crate::error::PeerError;
 use crate::peers::{PeerAddress, PeerHandler, PeerResolver};
 use crate::recovery::StorageHealth;
 
-/// Standby connections per peer: for entries, heartbeats, control calls, large calls and a snapshot.
+/// Standby connections per peer: for entries, heartbeats, control calls, large calls and a
+/// snapshot.
 const STANDBY_CONNECTIONS: usize = 5;
 /// How long to wait for a standby connection before racing a new connection against it.
 const STANDBY_HEAD_START: Duration = Duration::from_millis(250);
@@ -32,8 +33,8 @@ const STANDBY_HEAD_START: Duration = Duration::from_millis(250);
 pub(crate) struct Timeouts {
     /// Timeout for the TCP, TLS and peer handshakes together, which take four round trips.
     pub(crate) connect: Duration,
-    /// Maximum silence from a peer with a request in flight, on top of the round trip. Peers send keepalives while
-    /// receiving and syncing.
+    /// Maximum silence from a peer with a request in flight, on top of the round trip. Peers send
+    /// keepalives while receiving and syncing.
     pub(crate) progress: Duration,
     /// The highest round-trip time at which members can still elect a leader.
     pub(crate) round_trip_max: Duration,
@@ -72,9 +73,10 @@ pub(crate) enum DialError {
 impl DialError {
     pub(crate) fn to_peer_error(&self, member: u64) -> PeerError {
         match self {
-            Self::Unreachable(reason) => {
-                PeerError::Unreachable { member: MemberId(member), reason: reason.clone() }
-            }
+            Self::Unreachable(reason) => PeerError::Unreachable {
+                member: MemberId(member),
+                reason: reason.clone(),
+            },
             Self::Removed => PeerError::Removed,
         }
     }
@@ -120,7 +122,9 @@ impl Dialer {
 
     /// Replenishes the standby connections to `members`, and closes those to other peers.
     pub(crate) async fn refill_standby(&self, members: &[u64]) {
-        self.standby.lock().retain(|member, _| members.contains(member));
+        self.standby
+            .lock()
+            .retain(|member, _| members.contains(member));
         let refill = async |member: u64| {
             let count = self.with_standby(member, |open| open.len());
             for _ in count..STANDBY_CONNECTIONS {
@@ -158,7 +162,9 @@ impl Dialer {
             return dial_new.await;
         };
         let timeout = self.progress_timeout(member);
-        let mut activate = self.handshake(member, channel, &address, connection, timeout).boxed();
+        let mut activate = self
+            .handshake(member, channel, &address, connection, timeout)
+            .boxed();
         match tokio::time::timeout(STANDBY_HEAD_START, &mut activate).await {
             Ok(Err(DialError::Unreachable(_))) => dial_new.await,
             Ok(result) => result,
@@ -203,7 +209,8 @@ impl Dialer {
         let (reader, mut writer) = split(stream, self.counters.peer(member));
         writer.put_raw(MAGIC);
         let connection = Connection { reader, writer };
-        self.handshake(member, channel, &address, connection, self.timeouts.connect).await
+        self.handshake(member, channel, &address, connection, self.timeouts.connect)
+            .await
     }
 
     fn unreachable(&self, error: &io::Error) -> DialError {
@@ -216,7 +223,10 @@ impl Dialer {
         member: u64,
         channel: peer::Channel,
         address: &PeerAddress,
-        Connection { mut reader, mut writer }: Connection,
+        Connection {
+            mut reader,
+            mut writer,
+        }: Connection,
         timeout: Duration,
     ) -> Result<Connection, DialError> {
         let unreachable = |error: io::Error| self.unreachable(&error);
@@ -270,7 +280,10 @@ impl Dialer {
                     their_member = format_args!("{:x}", welcome.member),
                     "a peer rejected this member: check the peer URLs and the data directories"
                 );
-                Err(DialError::Unreachable(format!("refused ({rejection:?}): {}", welcome.reason)))
+                Err(DialError::Unreachable(format!(
+                    "refused ({rejection:?}): {}",
+                    welcome.reason
+                )))
             }
         }
     }

@@ -5,8 +5,8 @@
 //! frame      = length u32 LE, crc32c u32 LE of the message, message (protobuf)
 //! ```
 //!
-//! The client's first frame is a `Hello`, and the server's a `Welcome`. The rest depends on the channel that the
-//! `Hello` names (`proto/internal/peer.proto`).
+//! The client's first frame is a `Hello`, and the server's a `Welcome`. The rest depends on the
+//! channel that the `Hello` names (`proto/internal/peer.proto`).
 
 use std::future::poll_fn;
 use std::io;
@@ -25,14 +25,14 @@ use tokio_util::codec::{Decoder, FramedRead};
 use crate::counters::PeerCounters;
 use crate::peers::BoxedStream;
 
-/// The first bytes of every peer connection. They are unambiguous on this port: HTTP starts with an uppercase method,
-/// and TLS with 0x16.
+/// The first bytes of every peer connection. They are unambiguous on this port: HTTP starts with an
+/// uppercase method, and TLS with 0x16.
 pub(crate) const MAGIC: &[u8] = b"metastore-peer\n";
 
 pub(crate) const PROTOCOL_VERSION: u32 = 1;
 
-/// Maximum message size. Anything larger comes from a faulty or non-peer sender: a batch is at most 1 MiB or one entry,
-/// and the request size limit bounds an entry.
+/// Maximum message size. Anything larger comes from a faulty or non-peer sender: a batch is at most
+/// 1 MiB or one entry, and the request size limit bounds an entry.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Maximum message size before the handshake.
@@ -45,7 +45,8 @@ const HTTP_RESPONSE: &str = "an HTTP server responded instead of a MetaStore mem
     speak HTTP to each other, so the peer URL must lead to a member's peer port, directly or \
     through a TCP proxy";
 
-/// How often a busy member sends a keepalive. Must be below the shortest progress timeout of the waiting peer.
+/// How often a busy member sends a keepalive. Must be below the shortest progress timeout of the
+/// waiting peer.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Awaits `work`, calling `keepalive` every [`KEEPALIVE_INTERVAL`].
@@ -59,7 +60,8 @@ pub(crate) async fn with_keepalive<T>(work: impl Future<Output = T>, keepalive: 
     }
 }
 
-/// Awaits the next item, calling `keepalive` every [`KEEPALIVE_INTERVAL`] while `is_busy`. No timer runs when idle.
+/// Awaits the next item, calling `keepalive` every [`KEEPALIVE_INTERVAL`] while `is_busy`. No timer
+/// runs when idle.
 pub(crate) async fn next_with_keepalive<S: Stream + Unpin>(
     stream: &mut S,
     mut is_busy: impl FnMut(&S) -> bool,
@@ -88,7 +90,10 @@ pub struct FrameDecoder {
 
 impl Default for FrameDecoder {
     fn default() -> Self {
-        Self { counters: Arc::default(), message_bytes_max: MESSAGE_BYTES_MAX }
+        Self {
+            counters: Arc::default(),
+            message_bytes_max: MESSAGE_BYTES_MAX,
+        }
     }
 }
 
@@ -118,7 +123,9 @@ impl Decoder for FrameDecoder {
         if crc32c::crc32c(&message) != checksum {
             return Err(invalid("frame checksum mismatch".into()));
         }
-        self.counters.bytes_received.fetch_add((HEADER_BYTES + length) as u64, Ordering::Relaxed);
+        self.counters
+            .bytes_received
+            .fetch_add((HEADER_BYTES + length) as u64, Ordering::Relaxed);
         Ok(Some(message))
     }
 }
@@ -151,7 +158,9 @@ impl FrameReader {
         let Some(message) = message.transpose()? else {
             return Ok(None);
         };
-        M::decode(message).map(Some).map_err(|error| invalid(error.to_string()))
+        M::decode(message)
+            .map(Some)
+            .map_err(|error| invalid(error.to_string()))
     }
 
     /// Reads the client's first message.
@@ -228,7 +237,9 @@ impl FrameWriter {
         tokio::time::timeout(timeout, self.stream.flush()).await??;
 
         let sent = std::mem::take(&mut self.sent);
-        self.counters.bytes_sent.fetch_add(sent as u64, Ordering::Relaxed);
+        self.counters
+            .bytes_sent
+            .fetch_add(sent as u64, Ordering::Relaxed);
         if self.buffer.capacity() > BUFFER_RETAINED_BYTES_MAX {
             self.buffer = BytesMut::new();
         } else {
@@ -271,9 +282,17 @@ pub(crate) fn split(
         FrameReader {
             frames: FramedRead::new(
                 reader,
-                FrameDecoder { counters: counters.clone(), ..FrameDecoder::default() },
+                FrameDecoder {
+                    counters: counters.clone(),
+                    ..FrameDecoder::default()
+                },
             ),
         },
-        FrameWriter { stream: writer, buffer: BytesMut::new(), sent: 0, counters },
+        FrameWriter {
+            stream: writer,
+            buffer: BytesMut::new(),
+            sent: 0,
+            counters,
+        },
     )
 }

@@ -1,11 +1,12 @@
 //! Fast failover: replaces a crashed leader without waiting for the election timeout.
 //!
-//! The kernel closes a dead process's connections immediately. A follower that loses its connection to the leader
-//! probes the leader's address, and "connection refused" means that the process has exited. The follower campaigns only
-//! if a quorum has detected the exit too. So a leader is not replaced if only one member cannot reach it, or if the
-//! leader has reconnected.
+//! The kernel closes a dead process's connections immediately. A follower that loses its connection
+//! to the leader probes the leader's address, and "connection refused" means that the process has
+//! exited. The follower campaigns only if a quorum has detected the exit too. So a leader is not
+//! replaced if only one member cannot reach it, or if the leader has reconnected.
 //!
-//! After a network failure, probes time out instead of being refused, so the normal election timeout applies.
+//! After a network failure, probes time out instead of being refused, so the normal election
+//! timeout applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -29,7 +30,8 @@ use crate::recovery::RecoveryGate;
 /// Probes per lost connection. The leader's listener may close slightly after its connections.
 const PROBES_MAX: usize = 3;
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
-/// Members campaign in turns to avoid split votes. Each turn lasts this long, plus the time to poll the others.
+/// Members campaign in turns to avoid split votes. Each turn lasts this long, plus the time to poll
+/// the others.
 const CAMPAIGN_STAGGER: Duration = Duration::from_millis(15);
 /// Attempts to campaign before falling back to the election timeout.
 const CAMPAIGN_ATTEMPTS_MAX: usize = 3;
@@ -64,7 +66,8 @@ impl LeaderLossDetector {
         if role.leader != Some(sender) || self.is_connected(sender) {
             return;
         }
-        // Check again after the probe: a live leader with a wrong peer URL may have reconnected meanwhile.
+        // Check again after the probe: a live leader with a wrong peer URL may have reconnected
+        // meanwhile.
         if !self.has_exited(sender).await || self.is_connected(sender) {
             return;
         }
@@ -73,7 +76,10 @@ impl LeaderLossDetector {
             term = role.term,
             "the leader's process has exited; electing a new leader"
         );
-        *self.last_loss.lock() = Some(peer::LeaderLossRequest { leader: sender, term: role.term });
+        *self.last_loss.lock() = Some(peer::LeaderLossRequest {
+            leader: sender,
+            term: role.term,
+        });
         self.campaign(sender, role.term).await;
     }
 
@@ -82,7 +88,8 @@ impl LeaderLossDetector {
         self.last_loss.lock().as_ref() == Some(request) && !self.is_connected(request.leader)
     }
 
-    /// Campaigns to replace the dead leader, until the term changes, the leader reconnects, or the attempts run out.
+    /// Campaigns to replace the dead leader, until the term changes, the leader reconnects, or the
+    /// attempts run out.
     async fn campaign(&self, leader: u64, term: u64) {
         let membership = self.leadership.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().filter(|id| *id != leader).collect();
@@ -93,16 +100,19 @@ impl LeaderLossDetector {
         for _ in 0..CAMPAIGN_ATTEMPTS_MAX {
             tokio::time::sleep(CAMPAIGN_STAGGER).await;
             let started = Instant::now();
-            let is_confirmed = self.quorum_confirms_leader_loss(&voters, leader, term).await;
-            // A turn allows twice the time that this member took to poll the voters, because a member with an earlier
-            // turn may have to reconnect to them first.
+            let is_confirmed = self
+                .quorum_confirms_leader_loss(&voters, leader, term)
+                .await;
+            // A turn allows twice the time that this member took to poll the voters, because a
+            // member with an earlier turn may have to reconnect to them first.
             let turn = CAMPAIGN_STAGGER + 2 * started.elapsed();
             tokio::time::sleep(turn * rank as u32).await;
             if should_stop() {
                 return;
             }
             if is_confirmed && self.recovery.can_campaign() {
-                // Campaign as in a leadership transfer, so that voters do not wait for the leader lease to expire.
+                // Campaign as in a leadership transfer, so that voters do not wait for the leader
+                // lease to expire.
                 let vote = RaftVote::new_committed(term, leader);
                 let transfer = TransferLeaderRequest::new(vote, self.member, None);
                 // Fails only when openraft has stopped.
@@ -115,7 +125,8 @@ impl LeaderLossDetector {
         }
     }
 
-    /// Polls the other voters. Returns whether a quorum, including this member, has lost the leader.
+    /// Polls the other voters. Returns whether a quorum, including this member, has lost the
+    /// leader.
     async fn quorum_confirms_leader_loss(
         &self,
         voters: &BTreeSet<u64>,
@@ -124,8 +135,9 @@ impl LeaderLossDetector {
     ) -> bool {
         let request = peer::LeaderLossRequest { leader, term };
         let others = voters.iter().filter(|id| **id != self.member);
-        let mut responses: FuturesUnordered<_> =
-            others.map(|id| self.peers.confirms_leader_loss(*id, &request)).collect();
+        let mut responses: FuturesUnordered<_> = others
+            .map(|id| self.peers.confirms_leader_loss(*id, &request))
+            .collect();
         let voter_count_including_leader = voters.len() + 1;
         let quorum = voter_count_including_leader / 2 + 1;
         let mut confirmations = 1;
@@ -139,7 +151,10 @@ impl LeaderLossDetector {
     }
 
     fn is_connected(&self, sender: u64) -> bool {
-        self.connections.lock().get(&sender).is_some_and(|open_count| *open_count > 0)
+        self.connections
+            .lock()
+            .get(&sender)
+            .is_some_and(|open_count| *open_count > 0)
     }
 
     async fn has_exited(&self, member: u64) -> bool {

@@ -1,7 +1,7 @@
 //! The peer transport.
 //!
-//! To avoid head-of-line blocking, each pair of members has separate connections for appends, heartbeats, control
-//! calls, snapshots and application calls:
+//! To avoid head-of-line blocking, each pair of members has separate connections for appends,
+//! heartbeats, control calls, snapshots and application calls:
 //!
 //! | channel | carries | module |
 //! |---|---|---|
@@ -10,8 +10,8 @@
 //! | snapshot | one snapshot, which the leader sends or a damaged member fetches | [`snapshot`] |
 //! | application | forwarded proposals and other calls; separate connections for small and large ones | [`rpc`] |
 //!
-//! [`Connector`] and [`Listener`] abstract the network. [`tcp`] implements plain TCP, the application adds TLS and
-//! Unix sockets, and tests use a simulated network.
+//! [`Connector`] and [`Listener`] abstract the network. [`tcp`] implements plain TCP, the
+//! application adds TLS and Unix sockets, and tests use a simulated network.
 
 pub(crate) mod append;
 pub(crate) mod confirmation;
@@ -48,14 +48,14 @@ pub trait Connector: Send + Sync + 'static {
     }
 }
 
-/// Protocol detection on an accepted connection. Resolves to the stream, positioned after [`PEER_MAGIC`], or to `None`
-/// if the client does not use the peer protocol.
+/// Protocol detection on an accepted connection. Resolves to the stream, positioned after
+/// [`PEER_MAGIC`], or to `None` if the client does not use the peer protocol.
 pub type Negotiation = BoxFuture<'static, io::Result<Option<BoxedStream>>>;
 
 /// Accepts peer connections.
 pub trait Listener: Send + 'static {
-    /// Accepts the next connection. Must be cancel safe. The returned [`Negotiation`] runs in its own task under a
-    /// timeout, so slow steps such as the TLS handshake belong there.
+    /// Accepts the next connection. Must be cancel safe. The returned [`Negotiation`] runs in its
+    /// own task under a timeout, so slow steps such as the TLS handshake belong there.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Negotiation>>;
 
     /// Waits until the process is below its connection limit. Must be cancel safe.

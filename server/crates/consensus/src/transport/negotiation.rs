@@ -8,7 +8,8 @@ use tokio::io::AsyncReadExt;
 use super::frame::MAGIC;
 use crate::peers::{BoxedStream, PeerHandler};
 
-/// Returns the stream if it starts with the peer protocol's magic bytes. Passes any other connection to `handler`.
+/// Returns the stream if it starts with the peer protocol's magic bytes. Passes any other
+/// connection to `handler`.
 ///
 /// # Errors
 /// An I/O error if reading fails. Drop the connection.

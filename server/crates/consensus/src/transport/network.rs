@@ -39,11 +39,18 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> PeerNetwork {
         let link = self.peers.link(target);
-        PeerNetwork { append: AppendClient::new(link.clone()), link, is_replication: true }
+        PeerNetwork {
+            append: AppendClient::new(link.clone()),
+            link,
+            is_replication: true,
+        }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &EmptyNode) -> PeerNetwork {
-        PeerNetwork { is_replication: false, ..self.new_client(target, node).await }
+        PeerNetwork {
+            is_replication: false,
+            ..self.new_client(target, node).await
+        }
     }
 }
 
@@ -63,7 +70,11 @@ impl PeerNetwork {
         timeout: Duration,
     ) -> Result<M, RPCError<TypeConfig>> {
         let body = control::encode(request);
-        let response = self.link.control(method, body, timeout).await.map_err(unreachable)?;
+        let response = self
+            .link
+            .control(method, body, timeout)
+            .await
+            .map_err(unreachable)?;
         control::decode(response).map_err(unreachable)
     }
 }
@@ -78,7 +89,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let input = Box::pin(futures::stream::once(async { rpc }));
         let mut responses = self.append.stream(input).await?;
-        responses.next().await.ok_or_else(|| unreachable("the append got no response"))?
+        responses
+            .next()
+            .await
+            .ok_or_else(|| unreachable("the append got no response"))?
     }
 
     fn stream_append<'s, S>(
@@ -98,10 +112,18 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let counters = &self.link.counters;
         let increment = u64::from(self.is_replication);
         let count = move |_: &RPCError<TypeConfig>| {
-            counters.replication_failures.fetch_add(increment, Ordering::Relaxed);
+            counters
+                .replication_failures
+                .fetch_add(increment, Ordering::Relaxed);
         };
         let responses = self.append.stream(input);
-        Box::pin(async move { Ok(responses.await.inspect_err(count)?.inspect_err(count).boxed()) })
+        Box::pin(async move {
+            Ok(responses
+                .await
+                .inspect_err(count)?
+                .inspect_err(count)
+                .boxed())
+        })
     }
 
     async fn vote(
@@ -110,7 +132,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::vote_request_to_message(&rpc);
-        let response = self.control(method::VOTE, &request, vote_timeout(&option)).await?;
+        let response = self
+            .control(method::VOTE, &request, vote_timeout(&option))
+            .await?;
         control::vote_response_from_message(response).map_err(unreachable)
     }
 
@@ -120,7 +144,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::vote_request_to_message(&rpc);
-        let response = self.control(method::PRE_VOTE, &request, vote_timeout(&option)).await?;
+        let response = self
+            .control(method::PRE_VOTE, &request, vote_timeout(&option))
+            .await?;
         control::vote_response_from_message(response).map_err(unreachable)
     }
 
@@ -144,13 +170,16 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::transfer_request_to_message(&req);
         let timeout = self.link.dialer.timeouts.transfer;
-        let response = self.control(method::TRANSFER_LEADER, &request, timeout).await?;
+        let response = self
+            .control(method::TRANSFER_LEADER, &request, timeout)
+            .await?;
         control::transfer_response_from_message(response).map_err(unreachable)
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let delays =
-            std::iter::successors(Some(BACKOFF_MIN), |delay| Some((*delay * 2).min(BACKOFF_MAX)));
+        let delays = std::iter::successors(Some(BACKOFF_MIN), |delay| {
+            Some((*delay * 2).min(BACKOFF_MAX))
+        });
         Some(Backoff::new(delays))
     }
 }

@@ -36,9 +36,11 @@ pub(crate) struct PeerLink {
     /// Idle append connections from earlier terms, each with the number of its last session.
     pub(crate) idle_append_connections: Mutex<Vec<(Connection, u64)>>,
     matched: Mutex<MatchedEntry>,
-    /// Aborts the current append session, so that openraft can purge the entries that the session pins.
+    /// Aborts the current append session, so that openraft can purge the entries that the session
+    /// pins.
     pub(crate) abort_replication: Notify,
-    /// The peer's nonce, if it is waiting for the leader to confirm its [recovery](crate::recovery).
+    /// The peer's nonce, if it is waiting for the leader to confirm its
+    /// [recovery](crate::recovery).
     pub(crate) recovery_nonce: Mutex<Option<u64>>,
     /// Consecutive snapshots that the peer has rejected as corrupt.
     pub(crate) rejected_snapshots: AtomicU32,
@@ -100,7 +102,11 @@ pub(crate) struct Peers {
 impl Peers {
     /// Connection tasks run on `runtime`.
     pub(crate) fn new(dialer: Arc<Dialer>, runtime: Handle) -> Self {
-        Self { dialer, runtime, links: Mutex::new(BTreeMap::new()) }
+        Self {
+            dialer,
+            runtime,
+            links: Mutex::new(BTreeMap::new()),
+        }
     }
 
     pub(crate) fn link(&self, member: u64) -> Arc<PeerLink> {
@@ -152,7 +158,9 @@ impl Peers {
 
     /// Drops the links to removed members.
     pub(crate) fn prune_removed(&self) {
-        self.links.lock().retain(|member, _| !self.dialer.resolver.is_removed(MemberId(*member)));
+        self.links
+            .lock()
+            .retain(|member, _| !self.dialer.resolver.is_removed(MemberId(*member)));
     }
 
     pub(crate) async fn call(
@@ -163,12 +171,16 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         let link = self.link(member);
-        let client =
-            if body.len() > SMALL_CALL_BYTES_MAX { &link.large_calls } else { &link.application };
+        let client = if body.len() > SMALL_CALL_BYTES_MAX {
+            &link.large_calls
+        } else {
+            &link.application
+        };
         client.call(method, body, timeout).await
     }
 
-    /// Pings a peer. If the peer reports that this member was removed, the application's handler is notified.
+    /// Pings a peer. If the peer reports that this member was removed, the application's handler is
+    /// notified.
     pub(crate) async fn ping(&self, member: u64) {
         let link = self.link(member);
         let timeout = link.progress_timeout();
@@ -202,8 +214,8 @@ impl Peers {
         let leader = vote.leader_id.voted_for;
         let confirm = async |voter| {
             let link = self.link(voter);
-            // Bypass `PeerLink::control`, which resets the connection on a timeout: the voter may just have a slow
-            // disk.
+            // Bypass `PeerLink::control`, which resets the connection on a timeout: the voter may
+            // just have a slow disk.
             let response = link.control.call(method, body.clone(), timeout).await;
             let response: peer::ConfirmLeaderResponse = control::decode(response.ok()?).ok()?;
             response.is_confirmed.then_some(voter)
@@ -233,7 +245,8 @@ impl Peers {
         timeout: Duration,
     ) -> Result<ReadIndex, ReadIndexError> {
         let link = self.link(leader);
-        // Bypass `PeerLink::control`, which resets the connection on a timeout: the leader may just be distant or busy.
+        // Bypass `PeerLink::control`, which resets the connection on a timeout: the leader may just
+        // be distant or busy.
         let response = link.control.call(method::READ_INDEX, Bytes::new(), timeout);
         match response.await {
             Ok(body) => control::decode(body)

@@ -1,6 +1,7 @@
 //! Multiplexed calls on one connection, with responses in any order.
 //!
-//! Frames are coalesced into one write, so under load a call costs a fraction of a system call on each side.
+//! Frames are coalesced into one write, so under load a call costs a fraction of a system call on
+//! each side.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,12 +25,14 @@ use crate::peers::PeerHandler;
 const WRITE_BATCH_BYTES: usize = 256 * 1024;
 /// How long a write may stall before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Capacity of the send queue. When it is full, a caller waits until there is room or its call times out.
+/// Capacity of the send queue. When it is full, a caller waits until there is room or its call
+/// times out.
 const SEND_QUEUE_CAPACITY: usize = 1024;
-/// Request bytes that the server processes concurrently per connection. Beyond this, it stops reading.
+/// Request bytes that the server processes concurrently per connection. Beyond this, it stops
+/// reading.
 const IN_FLIGHT_BYTES_MAX: u32 = 64 << 20;
-/// Each call counts as at least this many bytes toward [`IN_FLIGHT_BYTES_MAX`], to cover the memory of its task and
-/// response.
+/// Each call counts as at least this many bytes toward [`IN_FLIGHT_BYTES_MAX`], to cover the memory
+/// of its task and response.
 const CALL_BYTES_MIN: u32 = 16 << 10;
 /// The method number of a ping, which the transport handles itself.
 const PING: u32 = u32::MAX;
@@ -55,7 +58,12 @@ impl RpcClient {
     pub(crate) fn start(dialer: Arc<Dialer>, member: u64, channel: peer::Channel) -> Self {
         let (calls, receiver) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let reset = Arc::new(Notify::new());
-        let client = Client { dialer, member, channel, reset: reset.clone() };
+        let client = Client {
+            dialer,
+            member,
+            channel,
+            reset: reset.clone(),
+        };
         tokio::spawn(client.run(receiver));
         Self { calls, reset }
     }
@@ -68,16 +76,23 @@ impl RpcClient {
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         let (response, receiver) = oneshot::channel();
-        let call = Call { method, body, response };
+        let call = Call {
+            method,
+            body,
+            response,
+        };
         let exchange = async {
             let sent = self.calls.send(call).await;
             sent.map_err(|_| PeerError::Stopped)?;
             receiver.await.unwrap_or(Err(PeerError::ConnectionLost))
         };
-        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(PeerError::TimedOut))
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .unwrap_or(Err(PeerError::TimedOut))
     }
 
-    /// Closes a connection that seems dead, unless the connection is younger than the connect timeout.
+    /// Closes a connection that seems dead, unless the connection is younger than the connect
+    /// timeout.
     pub(crate) fn reset(&self) {
         self.reset.notify_waiters();
     }
@@ -188,8 +203,8 @@ enum Event {
     Tick,
 }
 
-/// Distinguishes a slow handler from a dead connection. A client that is waiting for a response sends a ping after one
-/// silent interval, and closes the connection after two.
+/// Distinguishes a slow handler from a dead connection. A client that is waiting for a response
+/// sends a ping after one silent interval, and closes the connection after two.
 #[derive(Default)]
 pub struct Liveness {
     frames_received: u64,
@@ -229,7 +244,11 @@ fn enqueue(writer: &mut FrameWriter, pending: &PendingCalls, last_id: &mut u64, 
         return;
     }
     *last_id += 1;
-    writer.put(&peer::CallRequest { id: *last_id, method: call.method, body: call.body });
+    writer.put(&peer::CallRequest {
+        id: *last_id,
+        method: call.method,
+        body: call.body,
+    });
     let mut pending = pending.lock();
     if pending.len() >= PRUNE_THRESHOLD && pending.len().is_power_of_two() {
         pending.retain(|_, response| !response.is_closed());
@@ -246,8 +265,9 @@ async fn read_responses(
     let record_received = || {
         frames_received.fetch_add(1, Ordering::Relaxed);
     };
-    while let Ok(Some(response)) =
-        reader.next_with_keepalive::<peer::CallResponse>(record_received).await
+    while let Ok(Some(response)) = reader
+        .next_with_keepalive::<peer::CallResponse>(record_received)
+        .await
     {
         record_received();
         let Some(caller) = pending.lock().remove(&response.id) else {
@@ -275,7 +295,8 @@ pub(crate) type CallHandler =
 /// The server side: handles calls until the connection closes.
 pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let Connection { mut reader, writer } = connection;
-    // Each response holds at least `CALL_BYTES_MIN` permits, which bounds the number of queued responses.
+    // Each response holds at least `CALL_BYTES_MIN` permits, which bounds the number of queued
+    // responses.
     let (responses, receiver) = mpsc::channel((IN_FLIGHT_BYTES_MAX / CALL_BYTES_MIN) as usize);
     let mut writer_task = tokio::spawn(write_responses(writer, receiver));
     let permits = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX as usize));
@@ -314,8 +335,12 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
         };
         tokio::spawn(async move {
             let result = work.await;
-            // Hold the permit until the response is written, as backpressure on a client that does not read.
-            let response = peer::CallResponse { id: request.id, result: Some(result) };
+            // Hold the permit until the response is written, as backpressure on a client that does
+            // not read.
+            let response = peer::CallResponse {
+                id: request.id,
+                result: Some(result),
+            };
             let _ = responses.send((response, Some(permit))).await;
         });
     }

@@ -26,7 +26,8 @@ use crate::recovery::RecoveryGate;
 
 /// How long a connection may take to identify itself.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum concurrent handshakes. The oldest are evicted, so that idle clients cannot lock out peers.
+/// Maximum concurrent handshakes. The oldest are evicted, so that idle clients cannot lock out
+/// peers.
 const NEGOTIATIONS_MAX: usize = 1024;
 /// Delay after a failed accept, most likely due to file descriptor exhaustion.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -45,7 +46,8 @@ pub(crate) struct PeerServer {
 impl PeerServer {
     /// Runs the accept loop for the lifetime of the runtime.
     pub(crate) async fn accept(self: Arc<Self>, mut listener: Box<dyn Listener>) {
-        // One channel sender per connection that is still negotiating. Dropping the sender cancels the negotiation.
+        // One channel sender per connection that is still negotiating. Dropping the sender cancels
+        // the negotiation.
         let mut negotiating = VecDeque::with_capacity(NEGOTIATIONS_MAX);
         loop {
             evict_negotiations(&mut *listener, &mut negotiating).await;
@@ -100,7 +102,10 @@ impl PeerServer {
     async fn respond_to_hello(&self, hello: &peer::Hello, writer: &mut FrameWriter) -> Option<()> {
         let (rejection, reason) = self.validate_hello(hello);
         if rejection != peer::Rejection::Accepted {
-            self.dialer.counters.connections_rejected.fetch_add(1, Ordering::Relaxed);
+            self.dialer
+                .counters
+                .connections_rejected
+                .fetch_add(1, Ordering::Relaxed);
             tracing::warn!(
                 sender = format_args!("{:x}", hello.sender),
                 their_cluster = format_args!("{:x}", hello.cluster_id),
@@ -127,7 +132,8 @@ impl PeerServer {
         Some(())
     }
 
-    /// Validates a `Hello`. Unknown senders are accepted, because the local member list may be out of date.
+    /// Validates a `Hello`. Unknown senders are accepted, because the local member list may be out
+    /// of date.
     fn validate_hello(&self, hello: &peer::Hello) -> (peer::Rejection, String) {
         let identity = self.dialer.identity;
         if hello.protocol != PROTOCOL_VERSION {
@@ -150,11 +156,18 @@ impl PeerServer {
     }
 
     async fn serve(self: Arc<Self>, identified: IdentifiedConnection) {
-        let IdentifiedConnection { mut connection, sender, mut channel } = identified;
+        let IdentifiedConnection {
+            mut connection,
+            sender,
+            mut channel,
+        } = identified;
         // A standby connection idles here until a second `Hello` assigns its channel.
         if channel == peer::Channel::Unspecified
             && let Ok(Some(hello)) = connection.reader.next::<peer::Hello>().await
-            && self.respond_to_hello(&hello, &mut connection.writer).await.is_some()
+            && self
+                .respond_to_hello(&hello, &mut connection.writer)
+                .await
+                .is_some()
         {
             channel = hello.channel();
         }
@@ -167,7 +180,9 @@ impl PeerServer {
             }
             peer::Channel::Snapshot => self.snapshots.serve(sender, connection).await,
             peer::Channel::SnapshotFetch => {
-                self.snapshots.serve_fetch(sender, connection, &*self.dialer.health).await;
+                self.snapshots
+                    .serve_fetch(sender, connection, &*self.dialer.health)
+                    .await;
             }
             peer::Channel::Control => serve_calls(connection, self.control_handler(sender)).await,
             peer::Channel::Application => {
@@ -205,13 +220,16 @@ impl PeerServer {
             if resolver.is_removed(MemberId(sender)) {
                 return futures::future::ready(peer::call_response::Result::Removed(true)).boxed();
             }
-            handler.call(MemberId(sender), method, body).map(to_call_result).boxed()
+            handler
+                .call(MemberId(sender), method, body)
+                .map(to_call_result)
+                .boxed()
         })
     }
 }
 
-/// While the process is at its connection limit, closes the oldest connections that have not completed the handshake,
-/// because they may belong to idle clients.
+/// While the process is at its connection limit, closes the oldest connections that have not
+/// completed the handshake, because they may belong to idle clients.
 async fn evict_negotiations(
     listener: &mut dyn Listener,
     negotiations: &mut VecDeque<oneshot::Sender<Infallible>>,

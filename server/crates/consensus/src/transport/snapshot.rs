@@ -1,7 +1,7 @@
 //! Snapshot transfer: streams the files of one directory in chunks.
 //!
-//! A transfer has no overall deadline, and times out only if it makes no progress. The receiver sends keepalives while
-//! it writes and installs.
+//! A transfer has no overall deadline, and times out only if it makes no progress. The receiver
+//! sends keepalives while it writes and installs.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -36,7 +36,8 @@ use crate::state_machine::{AppliedState, SnapshotFiles, StateMachine, StateMachi
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of a file in one frame.
 const CHUNK_BYTES: usize = 512 * 1024;
-/// Sync a received file after this many bytes. A larger backlog would delay log syncs on the same disk.
+/// Sync a received file after this many bytes. A larger backlog would delay log syncs on the same
+/// disk.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
 /// How often the receiver sends a keepalive while installing.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,12 +63,19 @@ pub(crate) async fn send(
         return Err(unreachable("the store of this member is corrupt"));
     }
     // Exponential backoff: if the receiver's disk is at fault, every retry will fail too.
-    if let Some(exponent) = link.rejected_snapshots.load(Ordering::Relaxed).checked_sub(1) {
+    if let Some(exponent) = link
+        .rejected_snapshots
+        .load(Ordering::Relaxed)
+        .checked_sub(1)
+    {
         tokio::time::sleep(REJECTION_BACKOFF * (1 << exponent.min(REJECTION_DOUBLINGS_MAX))).await;
     }
     let metrics_guard = link.counters.snapshots_sent.start();
-    let connection =
-        link.dialer.dial(link.member, peer::Channel::Snapshot).await.map_err(unreachable)?;
+    let connection = link
+        .dialer
+        .dial(link.member, peer::Channel::Snapshot)
+        .await
+        .map_err(unreachable)?;
     let receiver_vote = transfer(link, connection, vote, snapshot)
         .await
         .inspect_err(|error| {
@@ -79,9 +87,15 @@ pub(crate) async fn send(
         })
         .map_err(unreachable)?;
     metrics_guard.succeed();
-    tracing::info!("remote-peer-id" = format_args!("{:x}", link.member), "sent database snapshot");
+    tracing::info!(
+        "remote-peer-id" = format_args!("{:x}", link.member),
+        "sent database snapshot"
+    );
     link.rejected_snapshots.store(0, Ordering::Relaxed);
-    link.dialer.counters.snapshots_sent.fetch_add(1, Ordering::Relaxed);
+    link.dialer
+        .counters
+        .snapshots_sent
+        .fetch_add(1, Ordering::Relaxed);
     Ok(SnapshotResponse::new(receiver_vote))
 }
 
@@ -91,11 +105,17 @@ pub(crate) async fn fetch(
     directory: &Path,
     bytes_max: u64,
 ) -> io::Result<AppliedState> {
-    let dialed = link.dialer.dial(link.member, peer::Channel::SnapshotFetch).await;
+    let dialed = link
+        .dialer
+        .dial(link.member, peer::Channel::SnapshotFetch)
+        .await;
     let mut connection = dialed.map_err(io::Error::other)?;
     let start = receive_start(&mut connection).await?;
 
-    let bytes = start.files.iter().fold(0u64, |sum, file| sum.saturating_add(file.size));
+    let bytes = start
+        .files
+        .iter()
+        .fold(0u64, |sum, file| sum.saturating_add(file.size));
     if bytes > bytes_max {
         let message = format!("the snapshot has {bytes} bytes, and there is space for {bytes_max}");
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
@@ -115,23 +135,32 @@ async fn send_files(
     let directory = snapshot.snapshot.directory.clone();
     let path = directory.clone();
     let request_scrub = |_: &io::Error| health.request_scrub();
-    let files = run_blocking(move || list_files(&path)).await.inspect_err(request_scrub)?;
-    writer.put(&frame(peer::snapshot_frame::Frame::Start(peer::SnapshotStart {
-        vote: vote.map(vote_to_message),
-        position: snapshot.meta.last_log_id.map(log_id_to_message),
-        membership: Some(stored_membership_to_message(&snapshot.meta.last_membership)),
-        files: files
-            .iter()
-            .map(|(name, size)| peer::SnapshotFile { name: name.clone(), size: *size })
-            .collect(),
-    })));
+    let files = run_blocking(move || list_files(&path))
+        .await
+        .inspect_err(request_scrub)?;
+    writer.put(&frame(peer::snapshot_frame::Frame::Start(
+        peer::SnapshotStart {
+            vote: vote.map(vote_to_message),
+            position: snapshot.meta.last_log_id.map(log_id_to_message),
+            membership: Some(stored_membership_to_message(&snapshot.meta.last_membership)),
+            files: files
+                .iter()
+                .map(|(name, size)| peer::SnapshotFile {
+                    name: name.clone(),
+                    size: *size,
+                })
+                .collect(),
+        },
+    )));
     writer.flush_within(PROGRESS_TIMEOUT).await?;
 
     let mut checksums = Vec::with_capacity(files.len());
     for (name, size) in files {
         // Open one file at a time: a store may have more files than the descriptor limit.
         let path = directory.join(&name);
-        let mut file = run_blocking(move || File::open(path)).await.inspect_err(request_scrub)?;
+        let mut file = run_blocking(move || File::open(path))
+            .await
+            .inspect_err(request_scrub)?;
         let mut remaining = size;
         let mut checksum = 0;
         while remaining > 0 {
@@ -147,14 +176,16 @@ async fn send_files(
             file = same_file;
             checksum = crc32c::crc32c_append(checksum, &data);
             remaining -= length as u64;
-            writer.put(&frame(peer::snapshot_frame::Frame::Chunk(peer::SnapshotChunk {
-                data: data.into(),
-            })));
+            writer.put(&frame(peer::snapshot_frame::Frame::Chunk(
+                peer::SnapshotChunk { data: data.into() },
+            )));
             writer.flush_within(PROGRESS_TIMEOUT).await?;
         }
         checksums.push(checksum);
     }
-    writer.put(&frame(peer::snapshot_frame::Frame::End(peer::SnapshotEnd { checksums })));
+    writer.put(&frame(peer::snapshot_frame::Frame::End(
+        peer::SnapshotEnd { checksums },
+    )));
     writer.flush_within(PROGRESS_TIMEOUT).await
 }
 
@@ -164,7 +195,10 @@ async fn transfer(
     vote: RaftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
 ) -> io::Result<RaftVote> {
-    let Connection { mut reader, mut writer } = connection;
+    let Connection {
+        mut reader,
+        mut writer,
+    } = connection;
     // Holding `snapshot` pins its files until this function returns.
     send_files(&*link.dialer.health, &mut writer, Some(&vote), &snapshot).await?;
 
@@ -197,7 +231,10 @@ fn list_files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name().into_string().map_err(|name| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("non-UTF-8 file name {name:?}"))
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("non-UTF-8 file name {name:?}"),
+            )
         })?;
         let metadata = entry.metadata()?;
         if !metadata.is_file() {
@@ -216,7 +253,8 @@ pub(crate) struct SnapshotService {
     pub(crate) counters: Arc<Counters>,
     /// Held while a snapshot is received.
     pub(crate) receive_lock: Mutex<()>,
-    /// Cancels the transfer in progress when a new one arrives, which implies that the old sender has failed.
+    /// Cancels the transfer in progress when a new one arrives, which implies that the old sender
+    /// has failed.
     pub(crate) next_transfer: Notify,
 }
 
@@ -258,7 +296,10 @@ impl SnapshotService {
         connection: Connection,
         health: &dyn StorageHealth,
     ) -> io::Result<()> {
-        let Connection { mut reader, mut writer } = connection;
+        let Connection {
+            mut reader,
+            mut writer,
+        } = connection;
         if health.is_store_corrupt() {
             return Err(io::Error::other("the store of this member is corrupt"));
         }
@@ -277,7 +318,11 @@ impl SnapshotService {
         send_files(health, &mut writer, None, &to_openraft_snapshot(files)?).await?;
 
         // Closing with unread keepalives would reset the connection, and discard data in flight.
-        while reader.next_within::<peer::SnapshotResponse>(PROGRESS_TIMEOUT).await.is_ok() {}
+        while reader
+            .next_within::<peer::SnapshotResponse>(PROGRESS_TIMEOUT)
+            .await
+            .is_ok()
+        {}
         Ok(())
     }
 
@@ -323,7 +368,9 @@ impl SnapshotService {
     ) -> io::Result<Result<RaftVote, StateMachineError>> {
         let check_recovery = || {
             let allowed = self.recovery.can_acknowledge_leader();
-            allowed.then_some(()).ok_or_else(|| io::Error::other("the member is recovering"))
+            allowed
+                .then_some(())
+                .ok_or_else(|| io::Error::other("the member is recovering"))
         };
         check_recovery()?;
         let (vote, snapshot, _incoming) = tokio::select! {
@@ -341,7 +388,9 @@ impl SnapshotService {
             }
             check_recovery()?;
             let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-            installed.map(|response| Ok(response.vote)).map_err(io::Error::other)
+            installed
+                .map(|response| Ok(response.vote))
+                .map_err(io::Error::other)
         });
         loop {
             tokio::select! {
@@ -358,10 +407,16 @@ impl SnapshotService {
     async fn receive_snapshot(
         &self,
         connection: &mut Connection,
-    ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, IncomingDirectory)> {
+    ) -> io::Result<(
+        RaftVote,
+        SnapshotOf<TypeConfig, SnapshotFiles>,
+        IncomingDirectory,
+    )> {
         let start = receive_start(connection).await?;
         let vote = vote_from_message(
-            start.vote.ok_or_else(|| io::Error::other("SnapshotStart lacks the vote field"))?,
+            start
+                .vote
+                .ok_or_else(|| io::Error::other("SnapshotStart lacks the vote field"))?,
         );
         let meta = snapshot_meta(&start);
         let state_machine = self.state_machine.clone();
@@ -370,9 +425,21 @@ impl SnapshotService {
                 .await?;
         let incoming = IncomingDirectory(directory.clone());
         receive_files(connection, &directory, start.files).await?;
-        self.counters.snapshots_received.fetch_add(1, Ordering::Relaxed);
-        let files = SnapshotFiles { applied: applied_state(&meta), directory: directory.into() };
-        Ok((vote, Snapshot { snapshot: files, meta }, incoming))
+        self.counters
+            .snapshots_received
+            .fetch_add(1, Ordering::Relaxed);
+        let files = SnapshotFiles {
+            applied: applied_state(&meta),
+            directory: directory.into(),
+        };
+        Ok((
+            vote,
+            Snapshot {
+                snapshot: files,
+                meta,
+            },
+            incoming,
+        ))
     }
 }
 
@@ -439,7 +506,8 @@ async fn receive_files(
             .await?;
         }
         run_blocking(move || file.sync_all()).await?;
-        // Keepalive: the sender may already be waiting for the result. If it disconnected, the next read fails.
+        // Keepalive: the sender may already be waiting for the result. If it disconnected, the next
+        // read fails.
         let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
         checksums.push(checksum);
     }
@@ -466,11 +534,14 @@ async fn respond(
     connection: &mut Connection,
     result: peer::snapshot_response::Result,
 ) -> io::Result<()> {
-    connection.writer.put(&peer::SnapshotResponse { result: Some(result) });
+    connection.writer.put(&peer::SnapshotResponse {
+        result: Some(result),
+    });
     connection.writer.flush_within(KEEPALIVE_INTERVAL).await
 }
 
-/// Checks that a name received from the network is a single path component, to prevent path traversal.
+/// Checks that a name received from the network is a single path component, to prevent path
+/// traversal.
 ///
 /// # Errors
 /// `InvalidData` for any other name. Reject the snapshot.
@@ -479,6 +550,9 @@ pub fn validate_file_name(name: &str) -> io::Result<&Path> {
     let mut components = path.components();
     match (components.next(), components.next()) {
         (Some(Component::Normal(only)), None) if only == path.as_os_str() => Ok(path),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, format!("not a file name: {name:?}"))),
+        _ => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("not a file name: {name:?}"),
+        )),
     }
 }

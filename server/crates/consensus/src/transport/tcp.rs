@@ -10,11 +10,13 @@ use tokio::net::{TcpListener, TcpStream};
 use super::{Connector, Listener, Negotiation, negotiate, snapshot};
 use crate::peers::{BoxedStream, PeerAddress, PeerHandler};
 
-/// `TCP_USER_TIMEOUT`. Without it, connections to a dead host would linger for 15 minutes. The timeout also runs
-/// while the receiver is not reading, so it must be at least the snapshot progress timeout.
+/// `TCP_USER_TIMEOUT`. Without it, connections to a dead host would linger for 15 minutes. The
+/// timeout also runs while the receiver is not reading, so it must be at least the snapshot
+/// progress timeout.
 const USER_TIMEOUT: Duration = snapshot::PROGRESS_TIMEOUT;
 
-/// TCP keepalive interval. The probes keep standby connections in conntrack tables, and detect rebooted hosts.
+/// TCP keepalive interval. The probes keep standby connections in conntrack tables, and detect
+/// rebooted hosts.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// `TCP_NOTSENT_LOWAT`. By default, a full send buffer becomes writable only after a third of its
@@ -45,7 +47,12 @@ pub struct TcpConnector;
 impl Connector for TcpConnector {
     fn connect(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<BoxedStream>> {
         Box::pin(async move {
-            let PeerAddress::Tcp { host, port, encrypted: false } = &address else {
+            let PeerAddress::Tcp {
+                host,
+                port,
+                encrypted: false,
+            } = &address
+            else {
                 return Err(io::Error::new(
                     io::ErrorKind::Unsupported,
                     format!("{address} is not plain TCP"),

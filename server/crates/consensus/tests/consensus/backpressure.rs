@@ -1,4 +1,5 @@
-//! Slow disks, busy peers and full queues must only delay work, not stop a member or lose a response.
+//! Slow disks, busy peers and full queues must only delay work, not stop a member or lose a
+//! response.
 
 use std::io;
 use std::path::Path;
@@ -39,7 +40,10 @@ impl BlockableDisk {
     }
 
     fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        Arc::new(BlockableFile { file, blocked: self.blocked.clone() })
+        Arc::new(BlockableFile {
+            file,
+            blocked: self.blocked.clone(),
+        })
     }
 }
 
@@ -98,7 +102,10 @@ impl DiskFile for BlockableFile {
 }
 
 async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
-    let options = ConsensusOptions { in_flight_bytes_max: IN_FLIGHT_BYTES_MAX, ..test_options() };
+    let options = ConsensusOptions {
+        in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
+        ..test_options()
+    };
     let mut cluster = Cluster::new(options);
     let mut disks = Vec::new();
     for member in 1..=3 {
@@ -108,10 +115,18 @@ async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
             queue_bytes_max: QUEUE_BYTES_MAX,
             ..LogOptions::default()
         };
-        let identity = LogIdentity { cluster_id: CLUSTER, member_id: MemberId(member) };
+        let identity = LogIdentity {
+            cluster_id: CLUSTER,
+            member_id: MemberId(member),
+        };
         let log_disk = Arc::new(disk.clone());
-        let log =
-            RaftLog::open(log_disk, &cluster.log_directory(member), identity, log_options).unwrap();
+        let log = RaftLog::open(
+            log_disk,
+            &cluster.log_directory(member),
+            identity,
+            log_options,
+        )
+        .unwrap();
         bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
         cluster.start_with_log(member, log).unwrap();
         disks.push(disk);
@@ -167,7 +182,10 @@ async fn a_follower_with_a_blocked_disk_does_not_block_writes() {
     let follower = leader % 3 + 1;
     disks[follower as usize - 1].set_blocked(true);
     for proposal in propose_concurrently(&cluster, leader) {
-        with_timeout("a write completes", proposal).await.unwrap().unwrap();
+        with_timeout("a write completes", proposal)
+            .await
+            .unwrap()
+            .unwrap();
     }
     assert_eq!(cluster.fatal_error(follower), None);
     disks[follower as usize - 1].set_blocked(false);
@@ -181,7 +199,9 @@ async fn calls_above_the_concurrency_limit_are_queued() {
     let bodies: Vec<[u8; 4]> = (0..5000_u32).map(u32::to_be_bytes).collect();
     let responses = bodies.iter().map(|body| {
         let body = bytes::Bytes::copy_from_slice(body);
-        cluster.consensus(1).call_peer(MemberId(2), SLOW, body, TIMEOUT)
+        cluster
+            .consensus(1)
+            .call_peer(MemberId(2), SLOW, body, TIMEOUT)
     });
     let responses = with_timeout("all calls", futures::future::join_all(responses)).await;
     for (body, response) in bodies.iter().zip(responses) {

@@ -169,7 +169,10 @@ pub fn test_options() -> ConsensusOptions {
 
 /// For tests that saturate a member, and cannot tolerate an election or a reconnect.
 pub fn stable_options() -> ConsensusOptions {
-    ConsensusOptions { election_timeout: Duration::from_secs(5), ..test_options() }
+    ConsensusOptions {
+        election_timeout: Duration::from_secs(5),
+        ..test_options()
+    }
 }
 
 impl Cluster {
@@ -238,12 +241,15 @@ impl Cluster {
 
     /// Waits until all running members agree on a leader.
     pub async fn leader(&self) -> u64 {
-        self.leader_among(self.members.keys().copied().collect()).await
+        self.leader_among(self.members.keys().copied().collect())
+            .await
     }
 
     pub async fn leader_among(&self, members: Vec<u64>) -> u64 {
         let leader = eventually_or_none(|| {
-            let mut reported = members.iter().map(|member| self.consensus(*member).leader());
+            let mut reported = members
+                .iter()
+                .map(|member| self.consensus(*member).leader());
             let leader = reported.next()??;
             let all_agree = reported.all(|other| other == Some(leader));
             // Followers keep reporting a stopped leader for a while.
@@ -298,17 +304,24 @@ impl Cluster {
     /// Waits until all members have applied the same commands.
     pub async fn converge(&self) {
         eventually("the members have applied the same commands", || {
-            let mut histories = self.members.values().map(|member| member.state_machine.commands());
+            let mut histories = self
+                .members
+                .values()
+                .map(|member| member.state_machine.commands());
             let first = histories.next()?;
-            let applied: BTreeSet<u64> =
-                self.members.values().map(|member| member.consensus.applied_index().0).collect();
+            let applied: BTreeSet<u64> = self
+                .members
+                .values()
+                .map(|member| member.consensus.applied_index().0)
+                .collect();
             (applied.len() == 1 && histories.all(|other| other == first)).then_some(())
         })
         .await;
     }
 
-    /// Changes the membership, retrying while an earlier change is in progress, as the server does. The leader can
-    /// report a change as in progress for a short time after it has responded to that change.
+    /// Changes the membership, retrying while an earlier change is in progress, as the server does.
+    /// The leader can report a change as in progress for a short time after it has responded to
+    /// that change.
     pub async fn change(
         &self,
         leader: u64,
@@ -337,8 +350,11 @@ impl Cluster {
         loop {
             match with_timeout("a read index", consensus.read_index()).await {
                 Ok(read) => {
-                    with_timeout("the read index is applied", consensus.wait_applied(read.index))
-                        .await;
+                    with_timeout(
+                        "the read index is applied",
+                        consensus.wait_applied(read.index),
+                    )
+                    .await;
                     return self.member(member).state_machine.commands();
                 }
                 Err(ReadIndexError::Stopped) => panic!("the member has stopped"),
@@ -350,15 +366,26 @@ impl Cluster {
 }
 
 pub fn open_log(directory: &Path, member: u64) -> RaftLog {
-    let options = LogOptions { segment_bytes: 1024 * 1024, ..LogOptions::default() };
-    let identity = LogIdentity { cluster_id: CLUSTER, member_id: MemberId(member) };
+    let options = LogOptions {
+        segment_bytes: 1024 * 1024,
+        ..LogOptions::default()
+    };
+    let identity = LogIdentity {
+        cluster_id: CLUSTER,
+        member_id: MemberId(member),
+    };
     RaftLog::open(Arc::new(RealDisk), directory, identity, options).unwrap()
 }
 
 /// Bootstraps the log of an initial member.
 pub fn new_log(directory: &Path, member: u64, voters: BTreeSet<u64>) -> RaftLog {
     let log = open_log(directory, member);
-    bootstrap_cluster(&log, MemberId(member), voters.into_iter().map(MemberId).collect()).unwrap();
+    bootstrap_cluster(
+        &log,
+        MemberId(member),
+        voters.into_iter().map(MemberId).collect(),
+    )
+    .unwrap();
     log
 }
 
@@ -369,7 +396,10 @@ pub fn start_member_with(
     network: &Arc<Network>,
     log: impl EntryLog,
 ) -> Result<Member, StartError> {
-    let options = ConsensusOptions { member_id: MemberId(member), ..options.clone() };
+    let options = ConsensusOptions {
+        member_id: MemberId(member),
+        ..options.clone()
+    };
     let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
     let handler_calls = Arc::new(RecordingHandler::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -386,8 +416,14 @@ pub fn start_member_with(
         options,
         log,
         state_machine.clone(),
-        Arc::new(Resolver { network: network.clone(), state_machine: state_machine.clone() }),
-        Arc::new(PartitionableConnector { network: network.clone(), member }),
+        Arc::new(Resolver {
+            network: network.clone(),
+            state_machine: state_machine.clone(),
+        }),
+        Arc::new(PartitionableConnector {
+            network: network.clone(),
+            member,
+        }),
         move || {
             listener.set_nonblocking(true)?;
             Ok(vec![Box::new(SharedTcpListener {
@@ -398,5 +434,9 @@ pub fn start_member_with(
         handler_calls.clone(),
     )?;
     let _ = handler_calls.consensus.set(consensus.clone());
-    Ok(Member { consensus, state_machine, handler_calls })
+    Ok(Member {
+        consensus,
+        state_machine,
+        handler_calls,
+    })
 }

@@ -20,7 +20,8 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use super::cluster::{RecordingHandler, open_log};
 use super::state_machine::TestStateMachine;
 
-/// A log that may start at any index. The suite, unlike openraft itself, starts logs above 0 and then reads from 0.
+/// A log that may start at any index. The suite, unlike openraft itself, starts logs above 0 and
+/// then reads from 0.
 struct ArbitraryStartLog(RaftLog);
 
 impl EntryLog for ArbitraryStartLog {
@@ -42,7 +43,10 @@ impl EntryLog for ArbitraryStartLog {
         if let (None, Some(first)) = (self.0.state().last, entries.first())
             && first.index.0 > 1
         {
-            let before = LogPosition { term: first.term, index: LogIndex(first.index.0 - 1) };
+            let before = LogPosition {
+                term: first.term,
+                index: LogIndex(first.index.0 - 1),
+            };
             self.0.purge(before, Box::new(|result| result.unwrap()));
         }
         self.0.append(entries, done);
@@ -77,37 +81,66 @@ impl StoreBuilder<TypeConfig, LogAdapter, StateMachineAdapter, tempfile::TempDir
     ) -> Result<(tempfile::TempDir, LogAdapter, StateMachineAdapter), StorageError<TypeConfig>>
     {
         let directory = tempfile::tempdir().unwrap();
-        let log = Arc::new(ArbitraryStartLog(open_log(&directory.path().join("log"), 1)));
+        let log = Arc::new(ArbitraryStartLog(open_log(
+            &directory.path().join("log"),
+            1,
+        )));
         let state_machine = TestStateMachine::open(&directory.path().join("state_machine"));
         // The suite applies entries at arbitrary indexes.
         state_machine.gaps_allowed.store(true, Ordering::Relaxed);
-        let (log, state_machine) =
-            adapters(log, Arc::new(state_machine), Arc::new(RecordingHandler::default())).unwrap();
+        let (log, state_machine) = adapters(
+            log,
+            Arc::new(state_machine),
+            Arc::new(RecordingHandler::default()),
+        )
+        .unwrap();
         Ok((directory, log, state_machine))
     }
 }
 
 #[test]
 fn adapters_pass_the_openraft_storage_suite() {
-    tokio::runtime::Runtime::new().unwrap().block_on(Suite::test_all(Builder)).unwrap();
+    tokio::runtime::Runtime::new()
+        .unwrap()
+        .block_on(Suite::test_all(Builder))
+        .unwrap();
 }
 
 /// openraft collects all committed entries before it applies the first one.
 #[tokio::test]
 async fn a_backlog_of_committed_entries_holds_no_payloads() {
     let directory = tempfile::tempdir().unwrap();
-    let state_machine = Arc::new(TestStateMachine::open(&directory.path().join("state_machine")));
+    let state_machine = Arc::new(TestStateMachine::open(
+        &directory.path().join("state_machine"),
+    ));
     let log = Arc::new(open_log(&directory.path().join("log"), 1));
-    let (mut log, mut adapter) =
-        adapters(log, state_machine.clone(), Arc::new(RecordingHandler::default())).unwrap();
-    let commands: Vec<Bytes> = (0..600).map(|number| format!("{number:8000}").into()).collect();
+    let (mut log, mut adapter) = adapters(
+        log,
+        state_machine.clone(),
+        Arc::new(RecordingHandler::default()),
+    )
+    .unwrap();
+    let commands: Vec<Bytes> = (0..600)
+        .map(|number| format!("{number:8000}").into())
+        .collect();
     let entries = (0..)
         .zip(commands.clone())
         .map(|(index, command)| RaftEntry::new_normal(log_id(1, index), Command(command)));
-    log.blocking_append(entries.collect::<Vec<_>>()).await.unwrap();
+    log.blocking_append(entries.collect::<Vec<_>>())
+        .await
+        .unwrap();
 
-    let backlog: Vec<_> = log.entries_stream(0..600).await.try_collect().await.unwrap();
-    assert!(backlog.iter().all(|entry| entry.payload.encoded().is_empty()));
+    let backlog: Vec<_> = log
+        .entries_stream(0..600)
+        .await
+        .try_collect()
+        .await
+        .unwrap();
+    assert!(
+        backlog
+            .iter()
+            .all(|entry| entry.payload.encoded().is_empty())
+    );
 
     let backlog = backlog.into_iter().map(|entry| Ok((entry, None)));
     adapter.apply(futures::stream::iter(backlog)).await.unwrap();
@@ -119,7 +152,9 @@ async fn no_entry_is_applied_after_one_has_failed() {
     let (_directory, _log, mut state_machine) = Builder.build().await.unwrap();
     for (index, command) in [(0, "fail"), (1, "next")] {
         let entry = RaftEntry::new_normal(log_id(1, index), Command(command.into()));
-        let applied = state_machine.apply(futures::stream::iter([Ok((entry, None))])).await;
+        let applied = state_machine
+            .apply(futures::stream::iter([Ok((entry, None))]))
+            .await;
         assert_eq!(applied.unwrap_err().to_string(), "injected failure");
     }
 }

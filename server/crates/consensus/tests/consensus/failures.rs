@@ -32,7 +32,11 @@ async fn a_restarted_follower_catches_up() {
     cluster.start(follower);
     cluster.converge().await;
     assert_eq!(cluster.member(follower).state_machine.commands().len(), 510);
-    assert_eq!(cluster.leader().await, leader, "a returning follower does not change the leader");
+    assert_eq!(
+        cluster.leader().await,
+        leader,
+        "a returning follower does not change the leader"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,9 +87,13 @@ async fn a_dead_follower_is_retried_with_backoff() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let rate = (attempts(&cluster) - before) as f64 / started.elapsed().as_secs_f64();
-    // Expect 24 per second: 10 heartbeats and 2 appends, each counted both as a stream and as a connect failure.
+    // Expect 24 per second: 10 heartbeats and 2 appends, each counted both as a stream and as a
+    // connect failure.
     assert!(rate < 60.0, "{rate} attempts per second");
-    assert_eq!(cluster.leader_among(vec![leader, follower % 3 + 1]).await, leader);
+    assert_eq!(
+        cluster.leader_among(vec![leader, follower % 3 + 1]).await,
+        leader
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,8 +107,11 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
         status.leader.is_none() && !status.is_leader
     })
     .await;
-    let read =
-        with_timeout("a read on the old leader", cluster.consensus(leader).read_index()).await;
+    let read = with_timeout(
+        "a read on the old leader",
+        cluster.consensus(leader).read_index(),
+    )
+    .await;
     assert!(
         matches!(
             read,
@@ -112,11 +123,18 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
     );
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     let new_leader = cluster.leader_among(others).await;
-    cluster.consensus(new_leader).propose("during".into()).await.unwrap();
+    cluster
+        .consensus(new_leader)
+        .propose("during".into())
+        .await
+        .unwrap();
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, new_leader);
-    assert_eq!(cluster.member(leader).state_machine.commands(), ["before", "during"]);
+    assert_eq!(
+        cluster.member(leader).state_machine.commands(),
+        ["before", "during"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,8 +144,10 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
     let follower = leader % 3 + 1;
     let term = cluster.consensus(leader).term();
     cluster.network.isolate(follower);
-    wait_until("the follower reports no leader", || cluster.consensus(follower).leader().is_none())
-        .await;
+    wait_until("the follower reports no leader", || {
+        cluster.consensus(follower).leader().is_none()
+    })
+    .await;
     assert_eq!(
         with_timeout("a follower read", cluster.consensus(follower).read_index()).await,
         Err(ReadIndexError::NoLeader)
@@ -135,13 +155,21 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
     // Long enough for the follower to attempt an election.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(2) {
-        cluster.consensus(leader).propose("meanwhile".into()).await.unwrap();
+        cluster
+            .consensus(leader)
+            .propose("meanwhile".into())
+            .await
+            .unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, leader);
-    assert_eq!(cluster.consensus(follower).term(), term, "pre-vote must prevent a term bump");
+    assert_eq!(
+        cluster.consensus(follower).term(),
+        term,
+        "pre-vote must prevent a term bump"
+    );
     // Heartbeats resume on a new connection, because the old one is a black hole.
     eventually("the follower acknowledges heartbeats", || {
         let progress = cluster.consensus(leader).progress();
@@ -165,7 +193,10 @@ async fn a_dead_connection_is_detected_and_replaced() {
     let started = Instant::now();
     let result = call().await;
     assert!(
-        matches!(result, Err(PeerError::ConnectionLost | PeerError::Unreachable { .. })),
+        matches!(
+            result,
+            Err(PeerError::ConnectionLost | PeerError::Unreachable { .. })
+        ),
         "{result:?}"
     );
     assert!(started.elapsed() < TIMEOUT / 3, "{:?}", started.elapsed());
@@ -182,11 +213,17 @@ async fn leadership_is_not_transferred_to_an_unresponsive_member() {
     eventually("the leader loses contact with the target", || {
         let progress = cluster.consensus(leader).progress();
         let target = progress.iter().find(|peer| peer.id.0 == target)?;
-        target.last_contact.is_none_or(|age| age > test_options().election_timeout).then_some(())
+        target
+            .last_contact
+            .is_none_or(|age| age > test_options().election_timeout)
+            .then_some(())
     })
     .await;
     assert_eq!(
-        cluster.consensus(leader).transfer_leader(MemberId(target), TIMEOUT).await,
+        cluster
+            .consensus(leader)
+            .transfer_leader(MemberId(target), TIMEOUT)
+            .await,
         Err(TransferError::Unreachable(MemberId(target)))
     );
     cluster.propose("still").await;
@@ -200,9 +237,15 @@ async fn a_failed_leadership_transfer_does_not_stop_writes() {
     // The target still looks healthy when the transfer starts.
     cluster.network.isolate(target);
     let timeout = Duration::from_millis(400);
-    let result = cluster.consensus(leader).transfer_leader(MemberId(target), timeout).await;
+    let result = cluster
+        .consensus(leader)
+        .transfer_leader(MemberId(target), timeout)
+        .await;
     assert!(
-        matches!(result, Err(TransferError::TimedOut(_) | TransferError::Unreachable(_))),
+        matches!(
+            result,
+            Err(TransferError::TimedOut(_) | TransferError::Unreachable(_))
+        ),
         "{result:?}"
     );
     cluster.network.heal();
@@ -222,7 +265,8 @@ async fn recovery_of_a_wiped_follower_requires_a_quorum_of_the_others() {
     let third = follower % 3 + 1;
     cluster.stop(third).await;
     cluster.start(follower);
-    // Much longer than the two election timeouts after which the wiped member asks the leader to confirm its term.
+    // Much longer than the two election timeouts after which the wiped member asks the leader to
+    // confirm its term.
     tokio::time::sleep(4 * test_options().election_timeout).await;
     assert!(cluster.member(follower).state_machine.commands().is_empty());
     cluster.start(third);
@@ -285,7 +329,9 @@ impl EntryLog for FailingLog {
     fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         self.maybe_panic("read");
         if self.log.is_only_on_disk(from) {
-            drop(futures::executor::block_on(self.read_lock.clone().lock_owned()));
+            drop(futures::executor::block_on(
+                self.read_lock.clone().lock_owned(),
+            ));
         }
         EntryLog::read(&self.log, from, to, max_bytes)
     }
@@ -311,7 +357,8 @@ fn start_with_failing_log() -> (Cluster, FailingLog) {
     (cluster, log)
 }
 
-/// openraft's core calls `append`, the apply task calls `read`, and the heartbeat timer calls `write_commit_hints`.
+/// openraft's core calls `append`, the apply task calls `read`, and the heartbeat timer calls
+/// `write_commit_hints`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_consensus_task_is_fatal() {
     for method in ["append", "read", "write_commit_hints"] {
@@ -361,7 +408,10 @@ async fn a_member_of_another_cluster_is_rejected() {
     let cluster = Cluster::with_voters(1, test_options()).await;
     let other_directory = tempfile::tempdir().unwrap();
     // A separate data directory on the same network, with member 1 configured as a peer.
-    let options = ConsensusOptions { cluster_id: CLUSTER + 1, ..test_options() };
+    let options = ConsensusOptions {
+        cluster_id: CLUSTER + 1,
+        ..test_options()
+    };
     let log = new_log(&other_directory.path().join("log"), 2, [1, 2].into());
     let network = &cluster.network;
     let foreign = start_member_with(&options, 2, other_directory.path(), network, log).unwrap();
@@ -386,7 +436,12 @@ async fn a_non_peer_connection_reaches_the_handler_intact() {
         let mut stream = TcpStream::connect((host.as_str(), port)).await.unwrap();
         stream.write_all(request).await.unwrap();
         eventually("the handler reads the whole request", || {
-            let received = cluster.member(1).handler_calls.non_peer_bytes.lock().clone();
+            let received = cluster
+                .member(1)
+                .handler_calls
+                .non_peer_bytes
+                .lock()
+                .clone();
             received.filter(|received| received == request)
         })
         .await;

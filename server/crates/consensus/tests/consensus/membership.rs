@@ -21,7 +21,10 @@ async fn a_single_member_grows_to_three_by_promoting_learners() {
     cluster.propose_many(100).await;
     for member in [2, 3] {
         cluster.start(member);
-        cluster.change(1, AddLearner(MemberId(member))).await.unwrap();
+        cluster
+            .change(1, AddLearner(MemberId(member)))
+            .await
+            .unwrap();
         let last = cluster.propose(format!("learner {member}")).await;
         eventually("the learner has caught up", || {
             let progress = cluster.consensus(1).progress();
@@ -68,21 +71,34 @@ async fn invalid_changes_are_rejected_with_a_reason() {
     .await;
     assert_eq!(
         cluster.change(2, Remove(MemberId(1))).await,
-        Err(ChangeError::NotLeader { leader: Some(MemberId(1)) })
+        Err(ChangeError::NotLeader {
+            leader: Some(MemberId(1))
+        })
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_without_a_quorum_times_out() {
-    let options =
-        ConsensusOptions { change_timeout: Some(Duration::from_millis(500)), ..test_options() };
+    let options = ConsensusOptions {
+        change_timeout: Some(Duration::from_millis(500)),
+        ..test_options()
+    };
     let cluster = Cluster::with_voters(1, options).await;
     // Member 9 is not running, so the new quorum of two is unreachable.
     cluster.change(1, AddLearner(MemberId(9))).await.unwrap();
-    assert_eq!(cluster.change(1, Promote(MemberId(9))).await, Err(ChangeError::TimedOut));
+    assert_eq!(
+        cluster.change(1, Promote(MemberId(9))).await,
+        Err(ChangeError::TimedOut)
+    );
     // The single-member read fast path must be disabled now.
     let read = with_timeout("a read", cluster.consensus(1).read_index()).await;
-    assert!(matches!(read, Err(ReadIndexError::TimedOut | ReadIndexError::NoLeader)), "{read:?}");
+    assert!(
+        matches!(
+            read,
+            Err(ReadIndexError::TimedOut | ReadIndexError::NoLeader)
+        ),
+        "{read:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,9 +106,16 @@ async fn a_removed_voter_is_notified() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
-    cluster.change(leader, Remove(MemberId(removed))).await.unwrap();
+    cluster
+        .change(leader, Remove(MemberId(removed)))
+        .await
+        .unwrap();
     wait_for_removal_notice(&cluster, removed).await;
-    cluster.consensus(leader).propose("on".into()).await.unwrap();
+    cluster
+        .consensus(leader)
+        .propose("on".into())
+        .await
+        .unwrap();
     assert!(!*cluster.member(leader).handler_calls.removed.lock());
 }
 
@@ -101,10 +124,16 @@ async fn a_removed_member_is_notified_on_an_existing_connection() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
-    let call =
-        || cluster.consensus(removed).call_peer(MemberId(leader), ECHO, Bytes::new(), TIMEOUT);
+    let call = || {
+        cluster
+            .consensus(removed)
+            .call_peer(MemberId(leader), ECHO, Bytes::new(), TIMEOUT)
+    };
     call().await.unwrap();
-    cluster.change(leader, Remove(MemberId(removed))).await.unwrap();
+    cluster
+        .change(leader, Remove(MemberId(removed)))
+        .await
+        .unwrap();
     call().await.unwrap_err();
     assert!(*cluster.member(removed).handler_calls.removed.lock());
 }
@@ -116,7 +145,11 @@ async fn a_removed_learner_is_notified() {
     cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
     // It asks the members that its log names, and a heartbeat may arrive before the log does.
     wait_until("the learner has the membership", || {
-        cluster.consensus(2).status().learners.contains(&MemberId(2))
+        cluster
+            .consensus(2)
+            .status()
+            .learners
+            .contains(&MemberId(2))
     })
     .await;
     cluster.change(1, Remove(MemberId(2))).await.unwrap();
@@ -127,7 +160,10 @@ async fn a_removed_learner_is_notified() {
 async fn a_leader_that_removes_itself_steps_down() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
-    cluster.change(leader, Remove(MemberId(leader))).await.unwrap();
+    cluster
+        .change(leader, Remove(MemberId(leader)))
+        .await
+        .unwrap();
     // The removed member briefly remains the Raft leader.
     assert_eq!(
         cluster.change(leader, AddLearner(MemberId(4))).await,
@@ -141,7 +177,12 @@ async fn a_leader_that_removes_itself_steps_down() {
             .then_some(reported)
     })
     .await;
-    with_timeout("a proposal", cluster.consensus(new_leader).propose("on".into())).await.unwrap();
+    with_timeout(
+        "a proposal",
+        cluster.consensus(new_leader).propose("on".into()),
+    )
+    .await
+    .unwrap();
     wait_for_removal_notice(&cluster, leader).await;
 }
 
@@ -152,8 +193,10 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     let leader = cluster.leader().await;
     let removed = 3 - leader;
     cluster.propose("first").await;
-    let (consensus, state_machine) =
-        (cluster.consensus(leader), &cluster.member(leader).state_machine);
+    let (consensus, state_machine) = (
+        cluster.consensus(leader),
+        &cluster.member(leader).state_machine,
+    );
     state_machine.is_blocked.store(true, Ordering::Relaxed);
     let handle = consensus.clone();
     let write_task = tokio::spawn(async move { handle.propose("acknowledged".into()).await });
@@ -171,7 +214,9 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
         consensus.voters().eq(&[MemberId(leader)].into())
     })
     .await;
-    let read = with_timeout("a read", consensus.read_index()).await.unwrap();
+    let read = with_timeout("a read", consensus.read_index())
+        .await
+        .unwrap();
     assert!(read.index >= Some(write_position), "{read:?}");
     state_machine.is_blocked.store(false, Ordering::Relaxed);
     write_task.await.unwrap().unwrap();
@@ -198,7 +243,9 @@ async fn a_read_on_a_sole_voter_sees_what_its_learner_has_applied() {
         applied.filter(|_| applied > consensus.status().applied)
     })
     .await;
-    let read = with_timeout("a read", consensus.read_index()).await.unwrap();
+    let read = with_timeout("a read", consensus.read_index())
+        .await
+        .unwrap();
     state_machine.is_blocked.store(false, Ordering::Relaxed);
     assert!(read.index >= Some(applied_on_learner), "{read:?}");
     write_task.await.unwrap().unwrap();

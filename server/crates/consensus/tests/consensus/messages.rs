@@ -96,6 +96,12 @@ fn a_blank_payload_has_no_command() {
 #[test]
 fn a_stored_membership_round_trips() {
     let stored = StoredMembership::new(Some(log_id(3, 9)), membership([1, 2].into(), &[7].into()));
-    assert_eq!(decode_membership(encode_membership(&stored)).unwrap(), stored);
-    assert_eq!(decode_membership(Bytes::new()).unwrap(), StoredMembership::default());
+    assert_eq!(
+        decode_membership(encode_membership(&stored)).unwrap(),
+        stored
+    );
+    assert_eq!(
+        decode_membership(Bytes::new()).unwrap(),
+        StoredMembership::default()
+    );
 }

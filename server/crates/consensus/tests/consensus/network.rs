@@ -65,8 +65,13 @@ impl Connector for PartitionableConnector {
                 return std::future::pending().await;
             }
             let stream = TcpConnector.connect(address).await?;
-            Ok(Box::new(PartitionableStream { stream, network, from, to, dead: false })
-                as BoxedStream)
+            Ok(Box::new(PartitionableStream {
+                stream,
+                network,
+                from,
+                to,
+                dead: false,
+            }) as BoxedStream)
         })
     }
 }

@@ -48,13 +48,23 @@ async fn single_member_reads_are_linearizable_without_read_index_rounds() {
 async fn a_restarted_member_replays_its_log() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.propose_many(600).await;
-    assert!(cluster.member(1).state_machine.largest_batch.load(Ordering::Relaxed) <= 256);
+    assert!(
+        cluster
+            .member(1)
+            .state_machine
+            .largest_batch
+            .load(Ordering::Relaxed)
+            <= 256
+    );
     let before = cluster.member(1).state_machine.commands();
     let term = cluster.consensus(1).term();
     cluster.stop(1).await;
     cluster.start(1);
     assert_eq!(cluster.read(1).await, before);
-    assert!(cluster.consensus(1).term() > term, "a restarted leader must be re-elected");
+    assert!(
+        cluster.consensus(1).term() > term,
+        "a restarted leader must be re-elected"
+    );
     cluster.propose("after").await;
     assert_eq!(cluster.read(1).await.len(), before.len() + 1);
 }
@@ -65,7 +75,10 @@ async fn a_proposal_for_another_term_is_rejected() {
     let consensus = cluster.consensus(1);
     let term = consensus.term();
     consensus.propose_in_term("now".into(), term).await.unwrap();
-    let error = consensus.propose_in_term("then".into(), Term(term.0 - 1)).await.err();
+    let error = consensus
+        .propose_in_term("then".into(), Term(term.0 - 1))
+        .await
+        .err();
     assert_eq!(error, Some(ProposeError::NotLeader { leader: None }));
     assert_eq!(cluster.read(1).await, ["now"]);
 }
@@ -76,9 +89,15 @@ async fn a_stopped_member_returns_stopped() {
     let consensus = cluster.consensus(1).clone();
     cluster.stop(1).await;
     let result = with_timeout("a response", consensus.propose("late".into())).await;
-    assert!(matches!(result.err(), Some(ProposeError::Stopped | ProposeError::NotLeader { .. })));
-    let result =
-        with_timeout("a response", consensus.propose_in_term("late".into(), Term(1))).await;
+    assert!(matches!(
+        result.err(),
+        Some(ProposeError::Stopped | ProposeError::NotLeader { .. })
+    ));
+    let result = with_timeout(
+        "a response",
+        consensus.propose_in_term("late".into(), Term(1)),
+    )
+    .await;
     assert_eq!(result.err(), Some(ProposeError::Stopped));
     let read = with_timeout("a response", consensus.quorum_read_index()).await;
     assert_eq!(read.err(), Some(ReadIndexError::Stopped));
@@ -89,7 +108,10 @@ async fn a_failing_state_machine_is_fatal() {
     let cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
     let result = with_timeout("a response", consensus.propose("fail".into())).await;
-    assert!(matches!(result.err(), Some(ProposeError::Unknown | ProposeError::Stopped)));
+    assert!(matches!(
+        result.err(),
+        Some(ProposeError::Unknown | ProposeError::Stopped)
+    ));
     let message = eventually("the fatal error is reported", || cluster.fatal_error(1)).await;
     assert!(message.contains("injected failure"), "{message}");
 }

@@ -1,5 +1,5 @@
-//! Members without threads, in virtual time, connected by in-memory pipes. This tests the timers without noise from
-//! the host.
+//! Members without threads, in virtual time, connected by in-memory pipes. This tests the timers
+//! without noise from the host.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,7 +52,11 @@ async fn forward(
         let mut is_handshake = true;
         let mut is_append = false;
         // Detect append connections by their channel, which is the last field of a `Hello`.
-        let append = Hello { channel: Channel::Append.into(), ..Hello::default() }.encode_to_vec();
+        let append = Hello {
+            channel: Channel::Append.into(),
+            ..Hello::default()
+        }
+        .encode_to_vec();
         while let Some((at, bytes)) = receiver.recv().await {
             if is_append && *pipes.appends_blocked.lock() == Some(sender_id) {
                 continue;
@@ -154,11 +158,19 @@ impl Connector for PipeConnector {
                 let (from_client, to_client) = split(client_relay);
                 let (from_server, to_server) = split(server_relay);
                 tokio::join!(
-                    forward(network.clone(), (member, port.into()), from_client, to_server),
+                    forward(
+                        network.clone(),
+                        (member, port.into()),
+                        from_client,
+                        to_server
+                    ),
                     forward(network, (port.into(), member), from_server, to_client)
                 );
             });
-            pipes.connections.lock().push((port, relay_task.abort_handle()));
+            pipes
+                .connections
+                .lock()
+                .push((port, relay_task.abort_handle()));
             Ok(Box::new(client) as BoxedStream)
         })
     }
@@ -187,7 +199,11 @@ fn default_options() -> ConsensusOptions {
 }
 
 fn frequent_snapshots() -> ConsensusOptions {
-    ConsensusOptions { snapshot_entries: 40, snapshot_catchup_entries: 10, ..default_options() }
+    ConsensusOptions {
+        snapshot_entries: 40,
+        snapshot_catchup_entries: 10,
+        ..default_options()
+    }
 }
 
 struct SimulatedCluster {
@@ -205,7 +221,10 @@ impl SimulatedCluster {
             members: BTreeMap::new(),
             state_machines: BTreeMap::new(),
             recoveries: BTreeMap::new(),
-            pipes: Arc::new(PipeNetwork { latency, ..PipeNetwork::default() }),
+            pipes: Arc::new(PipeNetwork {
+                latency,
+                ..PipeNetwork::default()
+            }),
             directory: tempfile::tempdir().unwrap(),
         };
         cluster.start_members(options, seed).await;
@@ -215,8 +234,11 @@ impl SimulatedCluster {
     async fn start_members(&mut self, options: ConsensusOptions, seed: u64) {
         let network = Arc::<Network>::default();
         for member_id in [1, 2, 3].map(MemberId) {
-            let options =
-                ConsensusOptions { member_id, random_seed: Some(seed), ..options.clone() };
+            let options = ConsensusOptions {
+                member_id,
+                random_seed: Some(seed),
+                ..options.clone()
+            };
             self.start_member(options, &network).await;
         }
     }
@@ -226,22 +248,42 @@ impl SimulatedCluster {
         let port = member as u16;
         let (sender, receiver) = mpsc::unbounded_channel();
         self.pipes.listeners.lock().insert(port, sender);
-        let address = PeerAddress::Tcp { host: "pipe".to_owned(), port, encrypted: false };
+        let address = PeerAddress::Tcp {
+            host: "pipe".to_owned(),
+            port,
+            encrypted: false,
+        };
         network.set_address(member, address);
         let directory = self.directory.path().join(member.to_string());
-        let identity = LogIdentity { cluster_id: CLUSTER, member_id: MemberId(member) };
-        let log_options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
-        let log =
-            RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)
-                .unwrap();
+        let identity = LogIdentity {
+            cluster_id: CLUSTER,
+            member_id: MemberId(member),
+        };
+        let log_options = LogOptions {
+            segment_bytes: 64 * 1024,
+            ..LogOptions::default()
+        };
+        let log = RaftLog::open_inline(
+            Arc::new(RealDisk),
+            &directory.join("log"),
+            identity,
+            log_options,
+        )
+        .unwrap();
         bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
         let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
         let recovery = self.recoveries.entry(member).or_default().clone();
         let consensus = Consensus::start_in_current_runtime(
-            ConsensusOptions { health: Some(recovery), ..options },
+            ConsensusOptions {
+                health: Some(recovery),
+                ..options
+            },
             log,
             state_machine.clone(),
-            Arc::new(Resolver { network: network.clone(), state_machine: state_machine.clone() }),
+            Arc::new(Resolver {
+                network: network.clone(),
+                state_machine: state_machine.clone(),
+            }),
             Arc::new(PipeConnector(self.pipes.clone(), member)),
             vec![Box::new(PipeListener(receiver))],
             Arc::new(RecordingHandler::default()),
@@ -256,7 +298,10 @@ impl SimulatedCluster {
     async fn leader(&self) -> u64 {
         eventually("a leader", || {
             let leader = self.members[&1].leader()?;
-            self.members.values().all(|node| node.leader() == Some(leader)).then_some(leader.0)
+            self.members
+                .values()
+                .all(|node| node.leader() == Some(leader))
+                .then_some(leader.0)
         })
         .await
     }
@@ -275,8 +320,8 @@ async fn start_with_leader(options: ConsensusOptions, seed: u64) -> (SimulatedCl
     (cluster, leader)
 }
 
-/// Asserts that three members with this latency keep their leader for 20 seconds, and that each write and linearizable
-/// read takes little more than a round trip.
+/// Asserts that three members with this latency keep their leader for 20 seconds, and that each
+/// write and linearizable read takes little more than a round trip.
 async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: Duration) {
     let seed = metastore_mutations::seed();
     let options = ConsensusOptions {
@@ -308,7 +353,11 @@ async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: 
         slowest[1] = slowest[1].max(started.elapsed());
         tokio::time::sleep(Duration::from_millis(70)).await;
     }
-    assert_eq!(consensus.status().term, term, "the leader changed; random_seed = {seed}");
+    assert_eq!(
+        consensus.status().term,
+        term,
+        "the leader changed; random_seed = {seed}"
+    );
     assert!(
         slowest.iter().all(|time| *time <= limit),
         "a write and a read took up to {slowest:?}, limit {limit:?}; random_seed = {seed}"
@@ -331,8 +380,8 @@ async fn the_leader_is_stable_with_timers_tuned_to_the_round_trip() {
     assert_stable_leader(latency, Duration::from_millis(300), Duration::from_secs(3)).await;
 }
 
-/// Without writes, only heartbeats renew the leader lease, and their responses are slow, as on a satellite link or with
-/// bufferbloat.
+/// Without writes, only heartbeats renew the leader lease, and their responses are slow, as on a
+/// satellite link or with bufferbloat.
 #[tokio::test(start_paused = true)]
 async fn a_distant_leader_accepts_writes_after_being_idle() {
     for round_trip in [450, 600, 800].map(Duration::from_millis) {
@@ -354,9 +403,15 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
                 assert!(started.elapsed() < limit, "{error}; {context}");
             }
             let elapsed = started.elapsed();
-            assert!(elapsed < limit + 2 * round_trip + IMMEDIATE, "{elapsed:?}; {context}");
+            assert!(
+                elapsed < limit + 2 * round_trip + IMMEDIATE,
+                "{elapsed:?}; {context}"
+            );
             let new_term = consensus.status().term.0;
-            assert!([0, new_term].contains(&term), "the leader changed; {context}");
+            assert!(
+                [0, new_term].contains(&term),
+                "the leader changed; {context}"
+            );
             term = new_term;
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
@@ -377,12 +432,17 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
     }
 }
 
-/// Measures how long the cluster is leaderless after its leader stops. `refuses_connections` makes the leader's address
-/// refuse connections, as after a crash.
+/// Measures how long the cluster is leaderless after its leader stops. `refuses_connections` makes
+/// the leader's address refuse connections, as after a crash.
 async fn measure_outage(seed: u64, refuses_connections: bool, latency: Duration) -> Duration {
     let mut cluster = SimulatedCluster::start(default_options(), latency, seed).await;
-    let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
-    cluster.members[&leader].propose("simulated".into()).await.unwrap();
+    let leader = eventually("a leader", || cluster.members[&1].leader())
+        .await
+        .0;
+    cluster.members[&leader]
+        .propose("simulated".into())
+        .await
+        .unwrap();
     if refuses_connections {
         cluster.pipes.listeners.lock().remove(&(leader as u16));
     }
@@ -404,8 +464,8 @@ async fn measure_outage(seed: u64, refuses_connections: bool, latency: Duration)
     outage
 }
 
-/// With default timers (100 ms, 1 s), a silent leader is usually replaced after one to two election timeouts, and
-/// later only after a split vote.
+/// With default timers (100 ms, 1 s), a silent leader is usually replaced after one to two election
+/// timeouts, and later only after a split vote.
 #[tokio::test(start_paused = true)]
 async fn a_dead_leader_is_replaced_within_a_few_election_timeouts() {
     let seed = metastore_mutations::seed();
@@ -416,8 +476,8 @@ async fn a_dead_leader_is_replaced_within_a_few_election_timeouts() {
     );
 }
 
-/// A member uses a shorter election timeout at startup, but only until it first sees a leader. Split
-/// votes may slow down a few runs.
+/// A member uses a shorter election timeout at startup, but only until it first sees a leader.
+/// Split votes may slow down a few runs.
 #[tokio::test(start_paused = true)]
 async fn the_first_failover_after_a_start_takes_one_election_timeout() {
     let mut outages = Vec::new();
@@ -433,8 +493,8 @@ async fn a_crashed_leader_is_replaced_immediately() {
     for round_trip in [0, 40, 120].map(Duration::from_millis) {
         let seed = metastore_mutations::seed();
         let outage = measure_outage(seed, true, round_trip / 2).await;
-        // A failover takes four exchanges: a probe of the leader's address, a poll of the other voters, a vote and a
-        // heartbeat. Each of the last three may need a new connection.
+        // A failover takes four exchanges: a probe of the leader's address, a poll of the other
+        // voters, a vote and a heartbeat. Each of the last three may need a new connection.
         let limit = Duration::from_millis(100) + 10 * round_trip;
         assert!(
             outage < limit,
@@ -447,7 +507,10 @@ async fn a_crashed_leader_is_replaced_immediately() {
 /// openraft's, the detection of the crash nor an explicit request may start one.
 #[tokio::test(start_paused = true)]
 async fn a_recovering_member_never_campaigns() {
-    let lost = LogPosition { term: Term(100), index: LogIndex(100) };
+    let lost = LogPosition {
+        term: Term(100),
+        index: LogIndex(100),
+    };
     for recovery in [Recovery::Unconfirmed, Recovery::CatchingUp(Some(lost))] {
         let seed = metastore_mutations::seed();
         let (mut cluster, leader) = start_with_leader(default_options(), seed).await;
@@ -464,7 +527,10 @@ async fn a_recovering_member_never_campaigns() {
 
         // Nothing but the recovery has prevented an election.
         *cluster.recoveries[&recovering].lock() = None;
-        wait_until("a new leader", || cluster.members.values().any(Consensus::is_leader)).await;
+        wait_until("a new leader", || {
+            cluster.members.values().any(Consensus::is_leader)
+        })
+        .await;
     }
 }
 
@@ -484,16 +550,25 @@ async fn a_restarted_cluster_elects_a_leader_within_one_election_timeout() {
         outages.push(started.elapsed());
     }
     outages.sort();
-    assert!(outages[2] < default_options().election_timeout, "{outages:?}");
+    assert!(
+        outages[2] < default_options().election_timeout,
+        "{outages:?}"
+    );
 }
 
-/// The leader refuses new connections, and its existing ones close one at a time, as when followers' disks stall.
+/// The leader refuses new connections, and its existing ones close one at a time, as when
+/// followers' disks stall.
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_an_open_connection_is_not_replaced() {
     let seed = metastore_mutations::seed();
     let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
-    let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
-    cluster.members[&leader].propose("first".into()).await.unwrap();
+    let leader = eventually("a leader", || cluster.members[&1].leader())
+        .await
+        .0;
+    cluster.members[&leader]
+        .propose("first".into())
+        .await
+        .unwrap();
     let term = cluster.members[&leader].status().term;
     cluster.pipes.listeners.lock().remove(&(leader as u16));
     for _ in 0..3 {
@@ -504,7 +579,10 @@ async fn a_leader_with_an_open_connection_is_not_replaced() {
             }
             connection.abort();
             tokio::time::sleep(Duration::from_millis(300)).await;
-            cluster.members[&leader].propose("more".into()).await.unwrap();
+            cluster.members[&leader]
+                .propose("more".into())
+                .await
+                .unwrap();
         }
     }
     for consensus in cluster.members.values() {
@@ -522,7 +600,9 @@ async fn a_leader_with_an_open_connection_is_not_replaced() {
 async fn a_pause_below_the_election_timeout_causes_no_election() {
     let seed = metastore_mutations::seed();
     let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
-    let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
+    let leader = eventually("a leader", || cluster.members[&1].leader())
+        .await
+        .0;
     let consensus = &cluster.members[&leader];
     consensus.propose("first".into()).await.unwrap();
     let term = consensus.status().term;
@@ -531,15 +611,24 @@ async fn a_pause_below_the_election_timeout_causes_no_election() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         consensus.propose("more".into()).await.unwrap();
     }
-    assert_eq!(consensus.status().term, term, "the leader changed; random_seed = {seed}");
+    assert_eq!(
+        consensus.status().term,
+        term,
+        "the leader changed; random_seed = {seed}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_receive_is_replaced() {
     let seed = metastore_mutations::seed();
     let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
-    let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
-    cluster.members[&leader].propose("first".into()).await.unwrap();
+    let leader = eventually("a leader", || cluster.members[&1].leader())
+        .await
+        .0;
+    cluster.members[&leader]
+        .propose("first".into())
+        .await
+        .unwrap();
     *cluster.pipes.inbound_blocked.lock() = Some(leader);
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1].map(|id| &cluster.members[&id]);
     eventually("another leader", || {
@@ -549,27 +638,37 @@ async fn a_leader_that_cannot_receive_is_replaced() {
     .await;
 }
 
-/// The leader's heartbeats keep arriving over new connections, so followers time out only once CheckQuorum fails.
+/// The leader's heartbeats keep arriving over new connections, so followers time out only once
+/// CheckQuorum fails.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
     let (cluster, leader) = start_with_leader(default_options(), 1).await;
     *cluster.pipes.blocked_after_handshake.lock() = Some(leader);
     let follower = &cluster.members[&(leader % 3 + 1)];
-    eventually("another leader", || follower.leader().filter(|next| next.0 != leader)).await;
+    eventually("another leader", || {
+        follower.leader().filter(|next| next.0 != leader)
+    })
+    .await;
 }
 
-/// The leader must step down even though followers acknowledge its extra heartbeats on the control connection.
+/// The leader must step down even though followers acknowledge its extra heartbeats on the control
+/// connection.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_append_connections_steps_down() {
     let (cluster, leader) = start_with_leader(default_options(), 1).await;
     *cluster.pipes.appends_blocked.lock() = Some(leader);
     let old_leader = &cluster.members[&leader];
-    let next = eventually("another leader", || old_leader.leader().filter(|next| next.0 != leader));
-    cluster.members[&next.await.0].propose("second".into()).await.unwrap();
+    let next = eventually("another leader", || {
+        old_leader.leader().filter(|next| next.0 != leader)
+    });
+    cluster.members[&next.await.0]
+        .propose("second".into())
+        .await
+        .unwrap();
 }
 
-/// If the leader kept only one heartbeat in flight, the last acknowledged one would be up to two round trips old, which
-/// exceeds the election timeout here.
+/// If the leader kept only one heartbeat in flight, the last acknowledged one would be up to two
+/// round trips old, which exceeds the election timeout here.
 #[tokio::test(start_paused = true)]
 async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
     let cluster = SimulatedCluster::start(default_options(), Duration::from_millis(300), 1).await;
@@ -607,7 +706,8 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
     }
 }
 
-/// Models a lease renewal that is forwarded while clients write large values through the same follower.
+/// Models a lease renewal that is forwarded while clients write large values through the same
+/// follower.
 #[tokio::test(start_paused = true)]
 async fn a_small_call_does_not_wait_for_large_ones() {
     const LARGE_CALLS: usize = 20;
@@ -628,8 +728,14 @@ async fn a_small_call_does_not_wait_for_large_ones() {
     };
     let (large_calls, elapsed) = tokio::join!(large_calls, small_call);
     assert!(large_calls.iter().all(Result::is_ok), "{large_calls:?}");
-    assert!(started.elapsed() > Duration::from_secs(9), "the large calls finished too soon");
-    assert!(elapsed < Duration::from_millis(100), "the small call took {elapsed:?}");
+    assert!(
+        started.elapsed() > Duration::from_secs(9),
+        "the large calls finished too soon"
+    );
+    assert!(
+        elapsed < Duration::from_millis(100),
+        "the small call took {elapsed:?}"
+    );
 }
 
 /// Proposes twenty small writes per second until aborted.
@@ -656,7 +762,10 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let writer_task = write_continuously(consensus);
     let applied = lagging_follower.applied_index();
     eventually("the follower's next entry is purged", || {
-        consensus.log_state().purged.filter(|purged| purged.index > applied)
+        consensus
+            .log_state()
+            .purged
+            .filter(|purged| purged.index > applied)
     })
     .await;
     cluster.pipes.limit_bandwidth(lagging_id, 200_000);
@@ -679,7 +788,10 @@ async fn a_snapshot_needs_no_new_connection() {
     let lagging_follower = &cluster.members[&lagging_id];
     let state_machine = &cluster.state_machines[&lagging_id];
     tokio::time::sleep(Duration::from_secs(1)).await;
-    cluster.pipes.established_only.store(true, Ordering::Relaxed);
+    cluster
+        .pipes
+        .established_only
+        .store(true, Ordering::Relaxed);
     *cluster.pipes.one_way_partition.lock() = Some((leader, lagging_id));
     let writer_task = write_continuously(&cluster.members[&leader]);
     eventually("the follower's next entry is purged", || {
@@ -688,11 +800,18 @@ async fn a_snapshot_needs_no_new_connection() {
     })
     .await;
     writer_task.abort();
-    cluster.members[&leader].transfer_leader(MemberId(next), Duration::from_secs(2)).await.unwrap();
-    wait_until("a snapshot", || state_machine.installs.load(Ordering::Relaxed) > 0).await;
+    cluster.members[&leader]
+        .transfer_leader(MemberId(next), Duration::from_secs(2))
+        .await
+        .unwrap();
+    wait_until("a snapshot", || {
+        state_machine.installs.load(Ordering::Relaxed) > 0
+    })
+    .await;
 }
 
-/// The leader hangs while sending a snapshot to a follower. The next leader needs that follower for its quorum.
+/// The leader hangs while sending a snapshot to a follower. The next leader needs that follower for
+/// its quorum.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let seed = metastore_mutations::seed();
@@ -703,7 +822,10 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let writer_task = write_continuously(consensus);
     let applied = cluster.members[&lagging_id].applied_index();
     eventually("the follower's next entry is purged", || {
-        consensus.log_state().purged.filter(|purged| purged.index > applied)
+        consensus
+            .log_state()
+            .purged
+            .filter(|purged| purged.index > applied)
     })
     .await;
     writer_task.abort();
@@ -724,7 +846,10 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let write_stall = paused_at.elapsed();
-    assert!(write_stall < Duration::from_secs(10), "{write_stall:?}; random_seed = {seed}");
+    assert!(
+        write_stall < Duration::from_secs(10),
+        "{write_stall:?}; random_seed = {seed}"
+    );
 }
 
 /// A live but very slow follower must not fill the leader's disk.
@@ -732,11 +857,18 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
 async fn the_log_stays_bounded_if_a_follower_never_catches_up() {
     const LOG_BYTES_MAX: u64 = 1 << 20;
     let seed = metastore_mutations::seed();
-    let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..default_options() };
+    let options = ConsensusOptions {
+        log_bytes_max: LOG_BYTES_MAX,
+        ..default_options()
+    };
     let (cluster, leader) = start_with_leader(options, seed).await;
     let consensus = &cluster.members[&leader];
     cluster.pipes.limit_bandwidth(leader % 3 + 1, 5_000);
-    let log = cluster.directory.path().join(leader.to_string()).join("log");
+    let log = cluster
+        .directory
+        .path()
+        .join(leader.to_string())
+        .join("log");
     let log_bytes = || {
         let files = std::fs::read_dir(&log).unwrap();
         let sizes = files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len()));
@@ -748,7 +880,10 @@ async fn the_log_stays_bounded_if_a_follower_never_catches_up() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         peak_bytes = peak_bytes.max(log_bytes());
     }
-    assert!(peak_bytes < 6 * LOG_BYTES_MAX, "{peak_bytes} bytes; random_seed = {seed}");
+    assert!(
+        peak_bytes < 6 * LOG_BYTES_MAX,
+        "{peak_bytes} bytes; random_seed = {seed}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -766,10 +901,14 @@ async fn writes_resume_immediately_after_a_failed_leadership_transfer() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let write_stall = failed_at.elapsed();
-    assert!(write_stall < Duration::from_millis(100), "{write_stall:?}; random_seed = {seed}");
+    assert!(
+        write_stall < Duration::from_millis(100),
+        "{write_stall:?}; random_seed = {seed}"
+    );
 }
 
-/// A firewall rejects one follower's outgoing connections and closes its incoming ones. The leader reconnects.
+/// A firewall rejects one follower's outgoing connections and closes its incoming ones. The leader
+/// reconnects.
 #[tokio::test(start_paused = true)]
 async fn wrongly_suspecting_a_leader_crash_does_not_shorten_the_election_timeout() {
     let seed = metastore_mutations::seed();
@@ -804,7 +943,10 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
     let mut slowest = [Duration::ZERO; 3];
     for number in 0..30_u64 {
         let started = Instant::now();
-        cluster.members[&leader].propose("write".into()).await.unwrap();
+        cluster.members[&leader]
+            .propose("write".into())
+            .await
+            .unwrap();
         slowest[0] = slowest[0].max(started.elapsed());
         let write_position = cluster.members[&leader].status().applied;
         for consensus in cluster.members.values() {
@@ -829,7 +971,10 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
 #[tokio::test(start_paused = true)]
 async fn a_busy_leader_batches_proposals_only_on_fast_links() {
     // On fast links, the first four proposals are appended immediately, and the others every 8 ms.
-    for (latency, expected) in [(Duration::ZERO, 7..=10), (Duration::from_millis(5), 40..=40)] {
+    for (latency, expected) in [
+        (Duration::ZERO, 7..=10),
+        (Duration::from_millis(5), 40..=40),
+    ] {
         let seed = metastore_mutations::seed();
         let cluster = SimulatedCluster::start(default_options(), latency, seed).await;
         let leader = cluster.leader_after_first_write().await;

@@ -13,7 +13,11 @@ use tokio::net::TcpListener;
 use super::cluster::{Cluster, TIMEOUT, eventually, test_options, wait_until, with_timeout};
 
 fn options() -> ConsensusOptions {
-    ConsensusOptions { snapshot_entries: 100, snapshot_catchup_entries: 20, ..test_options() }
+    ConsensusOptions {
+        snapshot_entries: 100,
+        snapshot_catchup_entries: 20,
+        ..test_options()
+    }
 }
 
 /// Proposes until the leader's log has been purged.
@@ -27,8 +31,10 @@ async fn propose_until_purged(cluster: &Cluster) {
         })
         .await;
     }
-    eventually("the log is purged", || cluster.consensus(leader).log_state().purged.map(drop))
-        .await;
+    eventually("the log is purged", || {
+        cluster.consensus(leader).log_state().purged.map(drop)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,7 +52,10 @@ async fn a_restarted_member_recovers_from_its_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_large_entries_do_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
-    let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..test_options() };
+    let options = ConsensusOptions {
+        log_bytes_max: LOG_BYTES_MAX,
+        ..test_options()
+    };
     let cluster = Cluster::with_voters(1, options).await;
     for _ in 0..64 {
         cluster.propose(vec![0; 256 << 10]).await;
@@ -58,7 +67,10 @@ async fn a_few_large_entries_do_not_fill_the_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_restarts_often_does_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
-    let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..test_options() };
+    let options = ConsensusOptions {
+        log_bytes_max: LOG_BYTES_MAX,
+        ..test_options()
+    };
     let mut cluster = Cluster::with_voters(1, options).await;
     for _ in 0..12 {
         for _ in 0..4 {
@@ -92,7 +104,14 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     propose_until_purged(&cluster).await;
     cluster.start(follower);
     cluster.converge().await;
-    assert!(cluster.member(follower).state_machine.installs.load(Ordering::Relaxed) >= 1);
+    assert!(
+        cluster
+            .member(follower)
+            .state_machine
+            .installs
+            .load(Ordering::Relaxed)
+            >= 1
+    );
     assert!(cluster.consensus(follower).counters().snapshots_received >= 1);
     // Log replication resumes after the snapshot, and after a restart.
     cluster.propose_many(10).await;
@@ -111,13 +130,26 @@ async fn a_new_learner_begins_with_a_snapshot() {
     cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
     cluster.propose("more").await;
     cluster.converge().await;
-    assert!(cluster.member(2).state_machine.installs.load(Ordering::Relaxed) >= 1);
-    wait_until("the learner reports its role", || cluster.consensus(2).status().is_learner).await;
+    assert!(
+        cluster
+            .member(2)
+            .state_machine
+            .installs
+            .load(Ordering::Relaxed)
+            >= 1
+    );
+    wait_until("the learner reports its role", || {
+        cluster.consensus(2).status().is_learner
+    })
+    .await;
 }
 
 /// Adds a voter that has to catch up from a snapshot.
 async fn add_voter_via_snapshot(cluster: &Cluster, leader: u64, new_member: u64) {
-    for change in [AddLearner(MemberId(new_member)), Promote(MemberId(new_member))] {
+    for change in [
+        AddLearner(MemberId(new_member)),
+        Promote(MemberId(new_member)),
+    ] {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
     }
@@ -136,7 +168,9 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
     assert_eq!(cluster.member(2).state_machine.current_snapshot(), None);
 
     let transfer = cluster.consensus(1).transfer_leader(MemberId(2), TIMEOUT);
-    with_timeout("a transfer of leadership", transfer).await.unwrap();
+    with_timeout("a transfer of leadership", transfer)
+        .await
+        .unwrap();
     cluster.start(3);
     add_voter_via_snapshot(&cluster, 2, 3).await;
     assert_eq!(cluster.leader().await, 2);
@@ -153,7 +187,8 @@ async fn a_gap_between_store_and_log_is_rejected() {
     assert!(error.contains("store files are missing"), "{error}");
 }
 
-/// The kernel's TCP timeouts must not close the connection before the snapshot sender's own timeout expires.
+/// The kernel's TCP timeouts must not close the connection before the snapshot sender's own timeout
+/// expires.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_connection_survives_a_stalled_receiver() {
@@ -161,12 +196,17 @@ async fn a_connection_survives_a_stalled_receiver() {
     const BYTES: usize = 64 << 20;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let mut sender = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let mut sender = tokio::net::TcpStream::connect(("127.0.0.1", port))
+        .await
+        .unwrap();
     set_tcp_options(&sender).unwrap();
     let (mut receiver, _) = listener.accept().await.unwrap();
     let sending = tokio::spawn(async move { sender.write_all(&vec![7; BYTES]).await });
     tokio::time::sleep(STALL).await;
-    assert!(!sending.is_finished(), "the data must exceed the socket buffers");
+    assert!(
+        !sending.is_finished(),
+        "the data must exceed the socket buffers"
+    );
     let mut sink = tokio::io::sink();
     let received = tokio::io::copy(&mut receiver, &mut sink).await.unwrap();
     assert_eq!(received, BYTES as u64);

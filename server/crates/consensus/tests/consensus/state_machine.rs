@@ -29,13 +29,15 @@ pub struct TestStateMachine {
     snapshot: Mutex<Option<SnapshotFiles>>,
     next_directory: AtomicU64,
     pub installs: AtomicU64,
-    /// Whether an installed snapshot is left out of `current_snapshot`, so that the member has none to send.
+    /// Whether an installed snapshot is left out of `current_snapshot`, so that the member has
+    /// none to send.
     pub discards_installed_snapshots: AtomicBool,
     pub gaps_allowed: AtomicBool,
     pub is_blocked: AtomicBool,
     /// The most entries passed to one `apply` call.
     pub largest_batch: AtomicU64,
-    /// Set once the member has stopped, so that a snapshot build in progress fails as if the process had exited.
+    /// Set once the member has stopped, so that a snapshot build in progress fails as if the
+    /// process had exited.
     stopped: Mutex<bool>,
 }
 
@@ -56,8 +58,10 @@ impl TestStateMachine {
         if let Ok(name) = fs::read_to_string(directory.join(CURRENT)) {
             let current = directory.join(name);
             let state = read_state(&current).expect("read the current snapshot");
-            *state_machine.snapshot.lock() =
-                Some(SnapshotFiles { applied: state.applied.clone(), directory: current.into() });
+            *state_machine.snapshot.lock() = Some(SnapshotFiles {
+                applied: state.applied.clone(),
+                directory: current.into(),
+            });
             *state_machine.state.lock() = state;
         }
         state_machine
@@ -93,12 +97,16 @@ impl TestStateMachine {
             return Err(to_error("the member has stopped"));
         }
         fs::write(self.directory.join(CURRENT), name).map_err(to_error)?;
-        *self.snapshot.lock() = Some(SnapshotFiles { applied, directory: directory.into() });
+        *self.snapshot.lock() = Some(SnapshotFiles {
+            applied,
+            directory: directory.into(),
+        });
         Ok(())
     }
 }
 
-/// Writes length-prefixed parts: the position (empty for none), the membership, the removed IDs, and each command.
+/// Writes length-prefixed parts: the position (empty for none), the membership, the removed IDs,
+/// and each command.
 fn write_state(directory: &Path, state: &State) -> Result<(), StateMachineError> {
     let mut file = Vec::new();
     let mut write = |part: &[u8]| {
@@ -144,7 +152,14 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
     let removed = read()?;
     let removed = removed.chunks(8).map(|mut id| id.get_u64()).collect();
     let commands = std::iter::from_fn(|| read().ok()).collect();
-    Ok(State { applied: AppliedState { position, membership }, commands, removed })
+    Ok(State {
+        applied: AppliedState {
+            position,
+            membership,
+        },
+        commands,
+        removed,
+    })
 }
 
 impl StateMachine for TestStateMachine {
@@ -160,7 +175,8 @@ impl StateMachine for TestStateMachine {
         while self.is_blocked.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.largest_batch.fetch_max(entries.len() as u64, Ordering::Relaxed);
+        self.largest_batch
+            .fetch_max(entries.len() as u64, Ordering::Relaxed);
         let mut memberships = memberships.into_iter();
         for entry in entries {
             let mut state = self.state.lock();
@@ -195,7 +211,10 @@ impl StateMachine for TestStateMachine {
                 responder();
             }
         }
-        assert!(memberships.next().is_none(), "one membership for each entry");
+        assert!(
+            memberships.next().is_none(),
+            "one membership for each entry"
+        );
         Ok(())
     }
 
@@ -204,7 +223,10 @@ impl StateMachine for TestStateMachine {
         let directory = self.fresh_directory()?;
         write_state(&directory, &state)?;
         self.make_current(&directory, state.applied.clone())?;
-        Ok(SnapshotFiles { applied: state.applied, directory: directory.into() })
+        Ok(SnapshotFiles {
+            applied: state.applied,
+            directory: directory.into(),
+        })
     }
 
     fn current_snapshot(&self) -> Option<SnapshotFiles> {

@@ -19,11 +19,18 @@ async fn direct_and_forwarded_writes_are_readable_on_all_members() {
     let rejected = cluster.consensus(follower).propose(Bytes::new()).await;
     assert_eq!(
         rejected.err(),
-        Some(ProposeError::NotLeader { leader: cluster.consensus(follower).leader() })
+        Some(ProposeError::NotLeader {
+            leader: cluster.consensus(follower).leader()
+        })
     );
     let forwarded = cluster
         .consensus(follower)
-        .call_peer(MemberId(leader), FORWARD, Bytes::from_static(b"forwarded"), TIMEOUT)
+        .call_peer(
+            MemberId(leader),
+            FORWARD,
+            Bytes::from_static(b"forwarded"),
+            TIMEOUT,
+        )
         .await
         .unwrap();
     let index = u64::from_le_bytes(forwarded[..].try_into().unwrap());
@@ -37,7 +44,9 @@ async fn direct_and_forwarded_writes_are_readable_on_all_members() {
     assert!(cluster.consensus(follower).progress().is_empty());
     wait_until("both followers are known to be active", || {
         let progress = cluster.consensus(leader).progress();
-        progress.iter().all(|peer| peer.active_for.is_some() && peer.last_contact.is_some())
+        progress
+            .iter()
+            .all(|peer| peer.active_for.is_some() && peer.last_contact.is_some())
     })
     .await;
 }
@@ -48,7 +57,11 @@ async fn follower_reads_are_linearizable() {
     for number in 0..50 {
         cluster.propose(format!("{number}")).await;
         let command_count = cluster.read(number % 3 + 1).await.len() as u64;
-        assert!(command_count > number, "a stale read on member {}", number % 3 + 1);
+        assert!(
+            command_count > number,
+            "a stale read on member {}",
+            number % 3 + 1
+        );
     }
 }
 
@@ -63,7 +76,10 @@ async fn entries_are_sent_once_to_each_follower() {
     let counters = cluster.consensus(leader).counters();
     for (member, peer) in &counters.peers {
         let ratio = peer.entries_sent as f64 / counters.entries_appended as f64;
-        assert!(ratio <= 1.1, "member {member} was sent each entry {ratio} times on average");
+        assert!(
+            ratio <= 1.1,
+            "member {member} was sent each entry {ratio} times on average"
+        );
         assert!(peer.round_trip.is_some());
     }
     assert_eq!(counters.peers.len(), 2);
@@ -76,7 +92,9 @@ async fn peer_calls_are_pipelined_and_time_out() {
     let hanging_call = {
         let caller = caller.clone();
         tokio::spawn(async move {
-            caller.call_peer(MemberId(2), HANG, Bytes::new(), Duration::from_millis(300)).await
+            caller
+                .call_peer(MemberId(2), HANG, Bytes::new(), Duration::from_millis(300))
+                .await
         })
     };
     let calls = (0..2000_u32).map(|number| {
@@ -89,12 +107,19 @@ async fn peer_calls_are_pipelined_and_time_out() {
     }
     assert_eq!(hanging_call.await.unwrap(), Err(PeerError::TimedOut));
     assert_eq!(
-        caller.call_peer(MemberId(2), 99, Bytes::new(), TIMEOUT).await,
+        caller
+            .call_peer(MemberId(2), 99, Bytes::new(), TIMEOUT)
+            .await,
         Err(PeerError::Remote("no method 99".into()))
     );
     assert!(matches!(
-        caller.call_peer(MemberId(77), ECHO, Bytes::new(), TIMEOUT).await,
-        Err(PeerError::Unreachable { member: MemberId(77), .. })
+        caller
+            .call_peer(MemberId(77), ECHO, Bytes::new(), TIMEOUT)
+            .await,
+        Err(PeerError::Unreachable {
+            member: MemberId(77),
+            ..
+        })
     ));
 }
 
@@ -121,15 +146,26 @@ async fn leadership_is_transferred() {
         old_leader.transfer_leader(MemberId(9), TIMEOUT).await,
         Err(TransferError::TargetNotVoter(MemberId(9)))
     );
-    old_leader.transfer_leader(MemberId(leader), TIMEOUT).await.unwrap();
+    old_leader
+        .transfer_leader(MemberId(leader), TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(cluster.leader().await, leader);
-    old_leader.transfer_leader(MemberId(target), TIMEOUT).await.unwrap();
+    old_leader
+        .transfer_leader(MemberId(target), TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(cluster.leader().await, target);
     assert_eq!(
         old_leader.transfer_leader(MemberId(leader), TIMEOUT).await,
-        Err(TransferError::NotLeader { leader: Some(MemberId(target)) })
+        Err(TransferError::NotLeader {
+            leader: Some(MemberId(target))
+        })
     );
     cluster.propose("after").await;
     cluster.converge().await;
-    wait_until("the leader change is counted", || old_leader.counters().leader_changes >= 2).await;
+    wait_until("the leader change is counted", || {
+        old_leader.counters().leader_changes >= 2
+    })
+    .await;
 }

@@ -1,4 +1,5 @@
-//! The JSON gateway: etcd's API as HTTP and JSON under `/v3/`. Responses match etcd's grpc-gateway byte for byte.
+//! The JSON gateway: etcd's API as HTTP and JSON under `/v3/`. Responses match etcd's grpc-gateway
+//! byte for byte.
 //!
 //! Each request is translated into an in-process gRPC call, with its headers' credentials and its
 //! extensions. The caller removes a client certificate that must not be used.
@@ -41,9 +42,11 @@ pub const BETA_PREFIX: &str = "/v3beta/";
 const METADATA_PREFIX: &str = "grpc-metadata-";
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
-/// Shorter timeouts fail immediately, because in etcd they expire before the gateway reaches the gRPC server.
+/// Shorter timeouts fail immediately, because in etcd they expire before the gateway reaches the
+/// gRPC server.
 const TIMEOUT_MIN: Duration = Duration::from_micros(50);
-/// The size limit of a JSON body, as a multiple of the protobuf message limit. Base64 alone adds a third.
+/// The size limit of a JSON body, as a multiple of the protobuf message limit. Base64 alone adds a
+/// third.
 const JSON_OVERHEAD_FACTOR: usize = 2;
 /// Allowance for the field names and punctuation of a small message.
 const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
@@ -63,22 +66,28 @@ const SINGLE_CHUNK_BYTES_MAX: usize = 2048;
 pub struct Gateway<S> {
     services: S,
     limits: Limits,
-    /// Limits concurrent calls. etcd's gateway is a gRPC client with one connection, so all its requests share one
-    /// stream limit.
+    /// Limits concurrent calls. etcd's gateway is a gRPC client with one connection, so all its
+    /// requests share one stream limit.
     stream_permits: Arc<Semaphore>,
 }
 
 impl<S: LocalService> Gateway<S> {
     /// Creates a gateway to `services` with at most `streams_max` concurrent calls.
     pub fn new(services: S, limits: Limits, streams_max: usize) -> Self {
-        Self { services, limits, stream_permits: Arc::new(Semaphore::new(streams_max)) }
+        Self {
+            services,
+            limits,
+            stream_permits: Arc::new(Semaphore::new(streams_max)),
+        }
     }
 
     /// Handles a request under [`PREFIX`].
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         // Boxed, because the future's type would exceed the compiler's recursion limit.
         let result: BoxFuture<'_, _> = Box::pin(self.handle(request));
-        result.await.unwrap_or_else(|status| error_response(&status))
+        result
+            .await
+            .unwrap_or_else(|status| error_response(&status))
     }
 
     /// Like [`Gateway::call`], but also accepts websocket upgrades.
@@ -110,9 +119,9 @@ impl<S: LocalService> Gateway<S> {
         let call = self.run(route, &parts, body);
         match timeout {
             None => call.await,
-            Some(limit) => {
-                tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(deadline_exceeded()))
-            }
+            Some(limit) => tokio::time::timeout(limit, call)
+                .await
+                .unwrap_or_else(|_| Err(deadline_exceeded())),
         }
     }
 
@@ -179,7 +188,10 @@ impl<S: LocalService> Gateway<S> {
             let message = buffer.next_message(&route.input);
             message.map_err(|error| Status::invalid_argument(error.to_string()))
         };
-        let is_streaming_body = parts.extensions.get::<websocket::StreamingBodyMarker>().is_some();
+        let is_streaming_body = parts
+            .extensions
+            .get::<websocket::StreamingBodyMarker>()
+            .is_some();
         let mut buffer = JsonReader::default();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
@@ -196,7 +208,9 @@ impl<S: LocalService> Gateway<S> {
         if let Some(message) = next_message(&mut buffer)? {
             return Ok(message);
         }
-        buffer.check_end().map_err(|error| Status::invalid_argument(error.to_string()))?;
+        buffer
+            .check_end()
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Vec::new())
     }
 
@@ -205,7 +219,10 @@ impl<S: LocalService> Gateway<S> {
         &self,
         route: &'static Route,
         mut body: RequestBody,
-    ) -> (impl Stream<Item = Bytes> + Send + 'static, oneshot::Receiver<Status>) {
+    ) -> (
+        impl Stream<Item = Bytes> + Send + 'static,
+        oneshot::Receiver<Status>,
+    ) {
         let (error_sender, decode_error) = oneshot::channel();
         let gateway = self.clone();
         let messages = async_stream::stream! {
@@ -284,15 +301,21 @@ fn parse_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     match parsed {
         Some(limit) if limit.is_zero() => Ok(None),
         Some(limit) => Ok(Some(limit)),
-        None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
+        None => Err(Status::invalid_argument(format!(
+            "invalid grpc-timeout: {text}"
+        ))),
     }
 }
 
-/// Extracts gRPC metadata from the `Authorization` and `Grpc-Metadata-*` headers, stripping the prefix.
+/// Extracts gRPC metadata from the `Authorization` and `Grpc-Metadata-*` headers, stripping the
+/// prefix.
 fn extract_metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
-        let is_printable = value.as_bytes().iter().all(|byte| matches!(byte, 0x20..=0x7e));
+        let is_printable = value
+            .as_bytes()
+            .iter()
+            .all(|byte| matches!(byte, 0x20..=0x7e));
         let key = if name == header::AUTHORIZATION {
             Some(header::AUTHORIZATION)
         } else {
@@ -317,7 +340,10 @@ fn is_reserved(key: &str) -> bool {
 
 /// Adds the header that grpc-gateway derives from the metadata of a successful call.
 fn add_call_metadata(headers: &mut HeaderMap) {
-    headers.insert(METADATA_CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(
+        METADATA_CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
 }
 
 fn json_response(status: StatusCode, json: String) -> Response<ResponseBody> {
@@ -361,7 +387,9 @@ fn error_response(status: &Status) -> Response<ResponseBody> {
     if status.code() == Code::Unauthenticated
         && let Ok(value) = HeaderValue::from_str(status.message())
     {
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, value);
+        response
+            .headers_mut()
+            .insert(header::WWW_AUTHENTICATE, value);
     }
     response
 }
@@ -377,7 +405,8 @@ fn result_line(route: &Route, message: Bytes) -> Result<Bytes, Status> {
     Ok(format!("{{\"result\":{}}}\n", transcode::escape_for_html(&json)).into())
 }
 
-/// Splits a line into the chunks that etcd sends: a long line's trailing newline is a separate chunk.
+/// Splits a line into the chunks that etcd sends: a long line's trailing newline is a separate
+/// chunk.
 ///
 /// This makes nginx flush: it buffers the tail of a large chunk until more data arrives.
 fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
@@ -439,7 +468,10 @@ async fn stream_lines(
     *response.status_mut() = status;
     let headers = response.headers_mut();
     if first.is_some() {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/json"),
+        );
     }
     if matches!(first, Some(Ok(_))) {
         add_call_metadata(headers);
@@ -447,7 +479,8 @@ async fn stream_lines(
     response
 }
 
-/// Parses `body` as a request for the route with index `route`. Asserts that it either is rejected or round-trips.
+/// Parses `body` as a request for the route with index `route`. Asserts that it either is rejected
+/// or round-trips.
 #[cfg(feature = "fuzzing")]
 pub fn fuzz_json(route: usize, body: &[u8]) {
     transcode::assert_round_trips(routes::nth_request_type(route), body);

@@ -23,7 +23,11 @@ static ROUTES: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
     for rpc in rpc::ALL {
         for path in rpc.json_paths() {
             let method = descriptors::method(rpc.path()).expect("the RPC is in a .proto file");
-            let route = Route { rpc, input: method.input(), output: method.output() };
+            let route = Route {
+                rpc,
+                input: method.input(),
+                output: method.output(),
+            };
             table.insert(*path, route);
         }
     }

@@ -1,5 +1,5 @@
-//! Converts between JSON and protobuf using message descriptors. As in etcd's gateway, field names are
-//! those of the `.proto` files, defaults are omitted, and unknown fields are ignored.
+//! Converts between JSON and protobuf using message descriptors. As in etcd's gateway, field names
+//! are those of the `.proto` files, defaults are omitted, and unknown fields are ignored.
 
 use std::fmt::Write as _;
 
@@ -23,11 +23,13 @@ pub(super) enum JsonError {
 
 /// An incremental reader for a body of concatenated JSON values.
 ///
-/// A client may send a value byte by byte. To avoid quadratic work, a value is parsed only when it may be complete.
+/// A client may send a value byte by byte. To avoid quadratic work, a value is parsed only when it
+/// may be complete.
 #[derive(Debug, Default)]
 pub struct JsonReader {
     bytes: BytesMut,
-    /// The number of bytes scanned for the end of the first value. The next three fields are the scanner's state.
+    /// The number of bytes scanned for the end of the first value. The next three fields are the
+    /// scanner's state.
     scanned: usize,
     open_brackets: usize,
     is_in_string: bool,
@@ -47,10 +49,12 @@ impl JsonReader {
         self.bytes.len()
     }
 
-    /// Takes the first JSON value and encodes it as protobuf. Returns `None` if the value is incomplete.
+    /// Takes the first JSON value and encodes it as protobuf. Returns `None` if the value is
+    /// incomplete.
     ///
     /// # Errors
-    /// [`JsonError::Malformed`] if the bytes are not the JSON form of this message. Report it to the client.
+    /// [`JsonError::Malformed`] if the bytes are not the JSON form of this message. Report it to
+    /// the client.
     pub(super) fn next_message(
         &mut self,
         descriptor: &MessageDescriptor,
@@ -72,7 +76,10 @@ impl JsonReader {
         }
         let end = values.byte_offset();
         let value = self.bytes.split_to(end);
-        *self = Self { bytes: std::mem::take(&mut self.bytes), ..Self::default() };
+        *self = Self {
+            bytes: std::mem::take(&mut self.bytes),
+            ..Self::default()
+        };
         let mut reader = serde_json::Deserializer::from_slice(&value);
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         DynamicMessage::deserialize_with_options(descriptor.clone(), &mut reader, &options)
@@ -80,7 +87,8 @@ impl JsonReader {
             .map_err(malformed)
     }
 
-    /// Scans the new bytes for the end of the first value. Returns whether the end may have been reached.
+    /// Scans the new bytes for the end of the first value. Returns whether the end may have been
+    /// reached.
     fn scan_for_value_end(&mut self) -> bool {
         for byte in &self.bytes[self.scanned..] {
             self.scanned += 1;
@@ -116,7 +124,8 @@ impl JsonReader {
 /// Writes an encoded message as JSON.
 ///
 /// # Errors
-/// [`prost::DecodeError`] if the bytes are not a message of this type, which indicates a bug in the service.
+/// [`prost::DecodeError`] if the bytes are not a message of this type, which indicates a bug in the
+/// service.
 pub fn protobuf_to_json(
     message: Bytes,
     descriptor: &MessageDescriptor,
@@ -127,10 +136,12 @@ pub fn protobuf_to_json(
     Ok(())
 }
 
-/// Formats an encoded message for a log, with protobuf's JSON names. Secrets and stored values are redacted.
+/// Formats an encoded message for a log, with protobuf's JSON names. Secrets and stored values are
+/// redacted.
 ///
 /// # Errors
-/// [`prost::DecodeError`] if the bytes are not a message of this type. Do not log them raw: they may hold secrets.
+/// [`prost::DecodeError`] if the bytes are not a message of this type. Do not log them raw: they
+/// may hold secrets.
 pub fn decode_for_log(
     message: Bytes,
     descriptor: &MessageDescriptor,
@@ -162,8 +173,10 @@ fn write_message(message: &DynamicMessage, style: Style, out: &mut String) {
     out.push('{');
     // In the order of the `.proto` file, as Go's protojson writes them.
     let descriptor = message.descriptor();
-    for (position, field) in
-        descriptor.fields().filter(|field| message.has_field(field)).enumerate()
+    for (position, field) in descriptor
+        .fields()
+        .filter(|field| message.has_field(field))
+        .enumerate()
     {
         if position > 0 {
             out.push(',');
@@ -234,8 +247,8 @@ pub fn write_string(text: &str, out: &mut String) {
     out.push_str(&serde_json::to_string(text).expect("a string is serializable"));
 }
 
-/// Applies the HTML escaping of Go's `encoding/json`. etcd uses that package for streaming responses,
-/// and protobuf's library for everything else.
+/// Applies the HTML escaping of Go's `encoding/json`. etcd uses that package for streaming
+/// responses, and protobuf's library for everything else.
 pub fn escape_for_html(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for character in json.chars() {
@@ -284,7 +297,9 @@ mod tests {
 
     fn round_trip(name: &str, json: &str) -> Result<String, JsonError> {
         let descriptor = message(name);
-        let bytes = json_reader(json.as_bytes()).next_message(&descriptor)?.expect("a whole value");
+        let bytes = json_reader(json.as_bytes())
+            .next_message(&descriptor)?
+            .expect("a whole value");
         let mut out = String::new();
         protobuf_to_json(bytes.into(), &descriptor, &mut out).expect("a valid message");
         Ok(out)
@@ -373,14 +388,22 @@ mod tests {
                 r#"{"x":[{"y":null}],"key":null,"sort_order":"NEW"}"#,
                 "{}",
             ),
-            ("etcdserverpb.RangeRequest", r#"{"sort_order":7}"#, r#"{"sort_order":7}"#),
+            (
+                "etcdserverpb.RangeRequest",
+                r#"{"sort_order":7}"#,
+                r#"{"sort_order":7}"#,
+            ),
             (
                 "etcdserverpb.TxnRequest",
                 r#"{"success":[{"request_put":{"key":"YQ==","value":""}}]}"#,
                 r#"{"success":[{"request_put":{"key":"YQ=="}}]}"#,
             ),
             // A member of a oneof is written even when it is empty.
-            ("etcdserverpb.Compare", r#"{"version":0,"target":0}"#, r#"{"version":"0"}"#),
+            (
+                "etcdserverpb.Compare",
+                r#"{"version":0,"target":0}"#,
+                r#"{"version":"0"}"#,
+            ),
         ] {
             assert_eq!(round_trip(name, json).as_deref(), Ok(expected), "{json}");
         }
@@ -480,18 +503,23 @@ mod tests {
         }
     }
 
-    /// If each new byte caused a rescan of the buffer, an unauthenticated client could cheaply keep a thread busy.
+    /// If each new byte caused a rescan of the buffer, an unauthenticated client could cheaply keep
+    /// a thread busy.
     #[test]
     fn reading_byte_by_byte_is_not_quadratic() {
         let descriptor = message("etcdserverpb.WatchRequest");
         let mut body = json_reader(br#"{"create_request":{"key":""#);
         body.push(&vec![b'Y'; 4 << 20]);
-        // This takes milliseconds if each byte is scanned once, and hours if each push rescans the buffer.
+        // This takes milliseconds if each byte is scanned once, and hours if each push rescans the
+        // buffer.
         let started = Instant::now();
         for _ in 0..100_000 {
             body.push(b"Y");
             assert_eq!(body.next_message(&descriptor), Ok(None));
-            assert!(started.elapsed().as_secs() < 60, "the buffer is being rescanned");
+            assert!(
+                started.elapsed().as_secs() < 60,
+                "the buffer is being rescanned"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Websocket transport, as in etcd: each websocket message carries one line of the request or response body.
+//! Websocket transport, as in etcd: each websocket message carries one line of the request or
+//! response body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -45,7 +46,10 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
 
 fn handshake_error(status: StatusCode) -> Response<ResponseBody> {
     let mut response = http_response::error(status, status.canonical_reason().unwrap_or_default());
-    response.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+    response.headers_mut().insert(
+        header::SEC_WEBSOCKET_VERSION,
+        HeaderValue::from_static("13"),
+    );
     response
 }
 
@@ -67,7 +71,10 @@ pub fn upgrade<S: LocalService>(
     let Some(key) = key else {
         return handshake_error(StatusCode::BAD_REQUEST);
     };
-    let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(WEBSOCKET_GUID).finalize();
+    let accept = Sha1::new()
+        .chain_update(key.as_bytes())
+        .chain_update(WEBSOCKET_GUID)
+        .finalize();
     let accept = STANDARD.encode(accept);
     let uses_bearer_protocol = request
         .headers()
@@ -90,7 +97,10 @@ pub fn upgrade<S: LocalService>(
         headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     }
     if uses_bearer_protocol {
-        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
+        headers.insert(
+            header::SEC_WEBSOCKET_PROTOCOL,
+            HeaderValue::from_static("Bearer"),
+        );
     }
     response
 }
@@ -126,8 +136,9 @@ type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 async fn serve<S: LocalService>(gateway: Gateway<S>, request: Request<()>, upgraded: Upgraded) {
     let limit = gateway.json_bytes_max();
-    let config =
-        WebSocketConfig::default().max_message_size(Some(limit)).max_frame_size(Some(limit));
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(limit))
+        .max_frame_size(Some(limit));
     let socket =
         WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
     let (mut outgoing, mut incoming) = socket.split();
@@ -150,7 +161,9 @@ async fn serve<S: LocalService>(gateway: Gateway<S>, request: Request<()>, upgra
     };
     let respond = async {
         let body = streamed(ReceiverStream::new(requests));
-        let response = gateway.call(request.map(|()| RequestBody::Local(body))).await;
+        let response = gateway
+            .call(request.map(|()| RequestBody::Local(body)))
+            .await;
         send_lines(response.into_body(), &mut outgoing).await;
     };
     tokio::select! {

@@ -88,12 +88,16 @@ impl Conditions {
 
     /// Whether `If-Match` fails for a key with this mod revision, which is 0 for a missing key.
     pub fn if_match_fails(&self, revision: i64) -> bool {
-        self.if_match.as_ref().is_some_and(|tags| !tags.matches(revision))
+        self.if_match
+            .as_ref()
+            .is_some_and(|tags| !tags.matches(revision))
     }
 
     /// Whether `If-None-Match` matches this revision, meaning that the client already has it.
     pub fn is_not_modified(&self, revision: i64) -> bool {
-        self.if_none_match.as_ref().is_some_and(|tags| tags.matches(revision))
+        self.if_none_match
+            .as_ref()
+            .is_some_and(|tags| tags.matches(revision))
     }
 
     /// Whether the key must be read before the transaction: `If-Match` with several tags
@@ -102,7 +106,8 @@ impl Conditions {
         matches!(&self.if_match, Some(EntityTags::Revisions(revisions)) if revisions.len() != 1)
     }
 
-    /// Returns the comparisons that enforce the conditions. Pass the key's mod revision if [`Self::needs_read`].
+    /// Returns the comparisons that enforce the conditions. Pass the key's mod revision if
+    /// [`Self::needs_read`].
     pub fn compares(&self, key: &Bytes, read_revision: Option<i64>) -> Vec<Compare> {
         let mut compares = Vec::new();
         match (&self.if_match, read_revision) {
@@ -110,7 +115,9 @@ impl Conditions {
             (Some(EntityTags::Any), None) => compares.push(compare_mod_revision(key, 0, false)),
             (Some(EntityTags::Revisions(revisions)), None) => {
                 compares.extend(
-                    revisions.iter().map(|revision| compare_mod_revision(key, *revision, true)),
+                    revisions
+                        .iter()
+                        .map(|revision| compare_mod_revision(key, *revision, true)),
                 );
             }
             (None, _) => {}
@@ -119,7 +126,9 @@ impl Conditions {
             Some(EntityTags::Any) => compares.push(compare_mod_revision(key, 0, true)),
             Some(EntityTags::Revisions(revisions)) => {
                 compares.extend(
-                    revisions.iter().map(|revision| compare_mod_revision(key, *revision, false)),
+                    revisions
+                        .iter()
+                        .map(|revision| compare_mod_revision(key, *revision, false)),
                 );
             }
             None => {}
@@ -130,8 +139,11 @@ impl Conditions {
 
 /// Returns a comparison of the key's mod revision, which is 0 for a missing key.
 pub fn compare_mod_revision(key: &Bytes, revision: i64, equal: bool) -> Compare {
-    let result =
-        if equal { compare::CompareResult::Equal } else { compare::CompareResult::NotEqual };
+    let result = if equal {
+        compare::CompareResult::Equal
+    } else {
+        compare::CompareResult::NotEqual
+    };
     Compare {
         result: result.into(),
         target: compare::CompareTarget::Mod.into(),

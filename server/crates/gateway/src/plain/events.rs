@@ -1,4 +1,5 @@
-//! Watches as server-sent events: a browser's `EventSource` reads them, and resumes after a reconnect.
+//! Watches as server-sent events: a browser's `EventSource` reads them, and resumes after a
+//! reconnect.
 
 use std::time::Duration;
 
@@ -21,9 +22,11 @@ use super::query::Query;
 use super::{HandlerResult, RequestContext, set_revision};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// An SSE comment. Sent after each event, because nginx buffers the tail of a large chunk until more data arrives.
+/// An SSE comment. Sent after each event, because nginx buffers the tail of a large chunk until
+/// more data arrives.
 const COMMENT: &[u8] = b": \n\n";
-/// An idle stream sends a comment at this interval, so that proxies keep it open and a dead client is detected.
+/// An idle stream sends a comment at this interval, so that proxies keep it open and a dead client
+/// is detected.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// An in-process watch.
@@ -48,10 +51,12 @@ impl Watch {
     }
 }
 
-/// Converts the cancel reason of a watch to a status. If the reason ends with one of etcd's errors, such as
-/// `permission denied`, the client gets that error, as it would from a unary call.
+/// Converts the cancel reason of a watch to a status. If the reason ends with one of etcd's errors,
+/// such as `permission denied`, the client gets that error, as it would from a unary call.
 fn cancel_status(reason: String) -> Status {
-    let known = EtcdError::ALL.iter().find(|error| reason.ends_with(error.text()));
+    let known = EtcdError::ALL
+        .iter()
+        .find(|error| reason.ends_with(error.text()));
     match known {
         Some(error) => (*error).into(),
         None => Status::failed_precondition(reason),
@@ -60,7 +65,9 @@ fn cancel_status(reason: String) -> Status {
 
 impl<S: LocalService> RequestContext<S> {
     pub(super) async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
-        Watch { responses: self.client.watch(key, range_end, start_revision).await }
+        Watch {
+            responses: self.client.watch(key, range_end, start_revision).await,
+        }
     }
 
     /// The last revision that the client has seen.
@@ -115,19 +122,23 @@ impl<S: LocalService> RequestContext<S> {
                 }
             }
         };
-        let chunks =
-            futures::StreamExt::map(chunks, |chunk| Ok::<_, Status>(http_body::Frame::data(chunk)));
+        let chunks = futures::StreamExt::map(chunks, |chunk| {
+            Ok::<_, Status>(http_body::Frame::data(chunk))
+        });
         let body = ResponseBody::streaming(StreamBody::new(chunks));
         let mut response = Response::new(body);
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/event-stream"),
+        );
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         set_revision(headers, current_revision);
         Ok(response)
     }
 
-    /// Fails when the history starting at `revision` has been compacted, so that the client gets 410 instead of a
-    /// stream that ends immediately.
+    /// Fails when the history starting at `revision` has been compacted, so that the client gets
+    /// 410 instead of a stream that ends immediately.
     async fn check_not_compacted(
         &self,
         key: &Bytes,
@@ -152,8 +163,8 @@ impl<S: LocalService> RequestContext<S> {
     }
 }
 
-/// Encodes a watch response as server-sent events. Only the last event of a revision has an ID, so a client that
-/// disconnects mid-revision gets all events of that revision again.
+/// Encodes a watch response as server-sent events. Only the last event of a revision has an ID, so
+/// a client that disconnects mid-revision gets all events of that revision again.
 fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
     let mut pairs = Vec::with_capacity(response.events.len());
     for event in &response.events {

@@ -73,7 +73,8 @@ impl<S: LocalService> RequestContext<S> {
         if let Some(seconds) = wait
             && conditions.is_not_modified(state.mod_revision())
         {
-            self.wait_for_change(&key, state.store_revision, seconds).await?;
+            self.wait_for_change(&key, state.store_revision, seconds)
+                .await?;
             state = self.read(&request).await?;
         }
         if conditions.if_match_fails(state.mod_revision()) {
@@ -108,7 +109,8 @@ impl<S: LocalService> RequestContext<S> {
         })
     }
 
-    /// Returns the long-poll timeout, from the `wait` query parameter or `Prefer: wait=` (RFC 7240).
+    /// Returns the long-poll timeout, from the `wait` query parameter or `Prefer: wait=` (RFC
+    /// 7240).
     fn wait_seconds(&self, query: &Query) -> Result<Option<i64>, Problem> {
         if let Some(seconds) = query.integer("wait", 0)? {
             return Ok(Some(seconds.min(WAIT_SECONDS_MAX)).filter(|seconds| *seconds > 0));
@@ -147,8 +149,12 @@ impl<S: LocalService> RequestContext<S> {
         let conditions = Conditions::parse(&self.parts.headers)?;
         let value = self.read_body(body).await?;
         let put_lease = self.resolve_lease(&query).await?;
-        let put =
-            PutRequest { key: key.clone(), value, lease: put_lease.lease, ..Default::default() };
+        let put = PutRequest {
+            key: key.clone(),
+            value,
+            lease: put_lease.lease,
+            ..Default::default()
+        };
         let result = if conditions.is_empty() {
             self.put_unconditionally(&put).await
         } else {
@@ -194,17 +200,25 @@ impl<S: LocalService> RequestContext<S> {
             ));
         }
         let Some(ttl) = ttl else {
-            return Ok(PutLease { lease: lease.unwrap_or(0), granted_ttl_seconds: None });
+            return Ok(PutLease {
+                lease: lease.unwrap_or(0),
+                granted_ttl_seconds: None,
+            });
         };
         let request = LeaseGrantRequest { ttl, id: 0 };
         let granted: LeaseGrantResponse =
             self.client.unary(rpc::LEASE_GRANT.path(), &request).await?;
-        Ok(PutLease { lease: granted.id, granted_ttl_seconds: Some(granted.ttl) })
+        Ok(PutLease {
+            lease: granted.id,
+            granted_ttl_seconds: Some(granted.ttl),
+        })
     }
 
     async fn revoke_unused_lease(&self, put_lease: &PutLease) {
         if put_lease.granted_ttl_seconds.is_some() {
-            let request = LeaseRevokeRequest { id: put_lease.lease };
+            let request = LeaseRevokeRequest {
+                id: put_lease.lease,
+            };
             // If this fails too, the lease expires.
             let _: Result<LeaseRevokeResponse, _> =
                 self.client.unary(rpc::LEASE_REVOKE.path(), &request).await;
@@ -213,7 +227,10 @@ impl<S: LocalService> RequestContext<S> {
 
     /// Writes unconditionally. Returns whether the key is new, and the revision.
     async fn put_unconditionally(&self, put: &PutRequest) -> Result<(bool, i64), Problem> {
-        let with_prev_kv = PutRequest { prev_kv: true, ..put.clone() };
+        let with_prev_kv = PutRequest {
+            prev_kv: true,
+            ..put.clone()
+        };
         let result: Result<PutResponse, _> =
             self.client.unary(rpc::PUT.path(), &with_prev_kv).await;
         let (created, response) = match result {
@@ -228,14 +245,19 @@ impl<S: LocalService> RequestContext<S> {
         Ok((created, revision))
     }
 
-    /// Applies a change if the conditions hold. Returns the response, and whether the key is known to be new.
+    /// Applies a change if the conditions hold. Returns the response, and whether the key is known
+    /// to be new.
     async fn write_if(
         &self,
         key: &Bytes,
         change: RequestOp,
         conditions: &Conditions,
     ) -> Result<(TxnResponse, bool), Problem> {
-        let read_request = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
+        let read_request = RangeRequest {
+            key: key.clone(),
+            keys_only: true,
+            ..Default::default()
+        };
         let mut prev_revision = None;
         if conditions.needs_read() {
             let current_revision = self.read(&read_request).await?.mod_revision();
@@ -261,16 +283,23 @@ impl<S: LocalService> RequestContext<S> {
             }
             _ => None,
         };
-        Err(precondition_failed(current.map_or(0, |pair| pair.mod_revision)))
+        Err(precondition_failed(
+            current.map_or(0, |pair| pair.mod_revision),
+        ))
     }
 
     async fn delete(&self, key: Bytes) -> HandlerResult {
         Query::parse(&self.parts.uri, &[])?;
         let conditions = Conditions::parse(&self.parts.headers)?;
-        let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
+        let request = DeleteRangeRequest {
+            key: key.clone(),
+            ..Default::default()
+        };
         let (deleted, revision) = if conditions.is_empty() {
-            let response: DeleteRangeResponse =
-                self.client.unary(rpc::DELETE_RANGE.path(), &request).await?;
+            let response: DeleteRangeResponse = self
+                .client
+                .unary(rpc::DELETE_RANGE.path(), &request)
+                .await?;
             let revision = response.header.map_or(0, |header| header.revision);
             (response.deleted, revision)
         } else {
@@ -292,7 +321,9 @@ impl<S: LocalService> RequestContext<S> {
 }
 
 fn operation(request: request_op::Request) -> RequestOp {
-    RequestOp { request: Some(request) }
+    RequestOp {
+        request: Some(request),
+    }
 }
 
 fn txn_revision(response: &TxnResponse) -> i64 {
@@ -324,9 +355,15 @@ fn set_lease_headers(headers: &mut HeaderMap, lease: i64, granted_ttl_seconds: O
 fn value_response(pair: &KeyValue) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::plain(pair.value.clone()));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/octet-stream"),
+    );
     // Prevents XSS: a browser must not render a stored value as HTML.
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
     headers.insert("metastore-create-revision", pair.create_revision.into());
     headers.insert("metastore-mod-revision", pair.mod_revision.into());
     headers.insert("metastore-version", pair.version.into());

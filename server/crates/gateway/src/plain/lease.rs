@@ -48,7 +48,10 @@ impl<S: LocalService> RequestContext<S> {
                 Query::parse(&self.parts.uri, &[])?;
                 self.keep_alive(id).await
             }
-            Some(_) => Err(Problem::new(StatusCode::NOT_FOUND, "unknown lease subresource")),
+            Some(_) => Err(Problem::new(
+                StatusCode::NOT_FOUND,
+                "unknown lease subresource",
+            )),
         }
     }
 
@@ -70,12 +73,18 @@ impl<S: LocalService> RequestContext<S> {
 
     async fn time_to_live(&self, id: i64) -> HandlerResult {
         let request = LeaseTimeToLiveRequest { id, keys: true };
-        let lease: LeaseTimeToLiveResponse =
-            self.client.unary(rpc::LEASE_TIME_TO_LIVE.path(), &request).await?;
+        let lease: LeaseTimeToLiveResponse = self
+            .client
+            .unary(rpc::LEASE_TIME_TO_LIVE.path(), &request)
+            .await?;
         if lease.ttl < 0 {
             return Err(lease_not_found());
         }
-        let keys: Vec<String> = lease.keys.iter().map(|key| key_encoding::encode(key)).collect();
+        let keys: Vec<String> = lease
+            .keys
+            .iter()
+            .map(|key| key_encoding::encode(key))
+            .collect();
         ok(&json!({
             "id": id.to_string(),
             "ttl": lease.ttl,
@@ -86,7 +95,10 @@ impl<S: LocalService> RequestContext<S> {
 
     async fn keep_alive(&self, id: i64) -> HandlerResult {
         let request = one_message(&LeaseKeepAliveRequest { id });
-        let mut responses = self.client.call(rpc::LEASE_KEEP_ALIVE.path(), request).await;
+        let mut responses = self
+            .client
+            .call(rpc::LEASE_KEEP_ALIVE.path(), request)
+            .await;
         let message = responses.single_message().await?;
         let renewed = LeaseKeepAliveResponse::decode(message)?;
         if renewed.ttl <= 0 {
@@ -97,7 +109,10 @@ impl<S: LocalService> RequestContext<S> {
 
     async fn revoke(&self, id: i64) -> HandlerResult {
         let request = LeaseRevokeRequest { id };
-        let _: LeaseRevokeResponse = self.client.unary(rpc::LEASE_REVOKE.path(), &request).await?;
+        let _: LeaseRevokeResponse = self
+            .client
+            .unary(rpc::LEASE_REVOKE.path(), &request)
+            .await?;
         Ok(empty_response(StatusCode::NO_CONTENT))
     }
 }

@@ -18,7 +18,8 @@ use super::{HandlerResult, RequestContext, set_revision};
 
 const PAGE_ITEMS_DEFAULT: i64 = 100;
 const PAGE_ITEMS_MAX: i64 = 1000;
-/// The maximum number of keys on a page that includes values. The limit is lower because a value may be 1.5 MiB.
+/// The maximum number of keys on a page that includes values. The limit is lower because a value
+/// may be 1.5 MiB.
 const PAGE_ITEMS_WITH_VALUES_MAX: i64 = 100;
 
 impl<S: LocalService> RequestContext<S> {
@@ -36,12 +37,26 @@ impl<S: LocalService> RequestContext<S> {
     }
 
     async fn list(&self) -> HandlerResult {
-        let parameters = ["prefix", "after", "limit", "revision", "values", "serializable"];
+        let parameters = [
+            "prefix",
+            "after",
+            "limit",
+            "revision",
+            "values",
+            "serializable",
+        ];
         let query = Query::parse(&self.parts.uri, &parameters)?;
         let prefix = query.bytes("prefix").unwrap_or_default();
         let with_values = query.flag("values")?;
-        let limit_max = if with_values { PAGE_ITEMS_WITH_VALUES_MAX } else { PAGE_ITEMS_MAX };
-        let limit = query.integer("limit", 1)?.unwrap_or(PAGE_ITEMS_DEFAULT).min(limit_max);
+        let limit_max = if with_values {
+            PAGE_ITEMS_WITH_VALUES_MAX
+        } else {
+            PAGE_ITEMS_MAX
+        };
+        let limit = query
+            .integer("limit", 1)?
+            .unwrap_or(PAGE_ITEMS_DEFAULT)
+            .min(limit_max);
         let (mut key, range_end) = prefix_range(prefix);
         if let Some(after) = query.bytes("after") {
             if !after.starts_with(prefix) {
@@ -62,19 +77,35 @@ impl<S: LocalService> RequestContext<S> {
         let response = self.range(&request).await?;
         let store_revision = response.header.map_or(0, |header| header.revision);
         // All pages are read at the revision of the first one.
-        let revision = if request.revision > 0 { request.revision } else { store_revision };
-        let pairs: Vec<KeyValue> =
-            response.kvs.iter().map(|pair| pair.decode()).collect::<Result<_, _>>()?;
+        let revision = if request.revision > 0 {
+            request.revision
+        } else {
+            store_revision
+        };
+        let pairs: Vec<KeyValue> = response
+            .kvs
+            .iter()
+            .map(|pair| pair.decode())
+            .collect::<Result<_, _>>()?;
         let item_count = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());
         page.insert("remaining".into(), (response.count - item_count).into());
-        page.insert("items".into(), pairs.iter().map(|kv| kv_to_json(kv, with_values)).collect());
+        page.insert(
+            "items".into(),
+            pairs.iter().map(|kv| kv_to_json(kv, with_values)).collect(),
+        );
         let next = pairs
             .last()
             .filter(|_| response.more)
             .map(|last| next_page_url(prefix, &last.key, revision, limit, with_values))
-            .map(|url| if serializable { url + "&serializable=true" } else { url });
+            .map(|url| {
+                if serializable {
+                    url + "&serializable=true"
+                } else {
+                    url
+                }
+            });
         if let Some(next) = &next {
             page.insert("next".into(), next.clone().into());
         }
@@ -102,9 +133,15 @@ impl<S: LocalService> RequestContext<S> {
             ));
         }
         let (key, range_end) = prefix_range(prefix);
-        let request = DeleteRangeRequest { key, range_end, ..Default::default() };
-        let delete_response: DeleteRangeResponse =
-            self.client.unary(rpc::DELETE_RANGE.path(), &request).await?;
+        let request = DeleteRangeRequest {
+            key,
+            range_end,
+            ..Default::default()
+        };
+        let delete_response: DeleteRangeResponse = self
+            .client
+            .unary(rpc::DELETE_RANGE.path(), &request)
+            .await?;
         let revision = delete_response.header.map_or(0, |header| header.revision);
         let body = json!({ "deleted": delete_response.deleted, "revision": revision });
         let mut response = super::json(StatusCode::OK, body.to_string().into());
@@ -134,7 +171,8 @@ fn next_page_url(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: 
     next
 }
 
-/// Converts a key-value pair to JSON. The key is percent-encoded, so appending it to `/kv/` gives its URL.
+/// Converts a key-value pair to JSON. The key is percent-encoded, so appending it to `/kv/` gives
+/// its URL.
 pub(super) fn kv_to_json(pair: &KeyValue, include_value: bool) -> Value {
     let mut item = json!({
         "key": key_encoding::encode(&pair.key),

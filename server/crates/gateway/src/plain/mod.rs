@@ -1,8 +1,9 @@
 //! The plain HTTP API: keys as resources, values as bodies, revisions as entity tags.
 //!
 //! It is for clients that only speak HTTP: `curl`, shell scripts, browsers.
-//! Everything goes through our own gRPC services on behalf of the caller, so permissions, limits and
-//! semantics are those of the key-value API. See `docs/reference/http-api.md` and `docs/reference/openapi.json`.
+//! Everything goes through our own gRPC services on behalf of the caller, so permissions, limits
+//! and semantics are those of the key-value API. See `docs/reference/http-api.md` and
+//! `docs/reference/openapi.json`.
 //!
 //! * `key`: single keys, with conditional requests and long polling.
 //! * `list`: paginated key listing.
@@ -50,9 +51,14 @@ type HandlerResult = Result<Response<ResponseBody>, Problem>;
 
 /// Adds the CORS headers that list the API's request and response headers.
 pub fn add_cors_headers(headers: &mut HeaderMap) {
-    headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(ALLOWED_HEADERS));
-    headers
-        .insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_HEADERS,
+        HeaderValue::from_static(ALLOWED_HEADERS),
+    );
+    headers.insert(
+        header::ACCESS_CONTROL_EXPOSE_HEADERS,
+        HeaderValue::from_static(EXPOSED_HEADERS),
+    );
 }
 
 /// The plain HTTP API of a member.
@@ -87,7 +93,10 @@ impl<S: LocalService> PlainApi<S> {
             parts,
         };
         let is_head = context.parts.method == Method::HEAD;
-        let mut response = context.handle(body).await.unwrap_or_else(Problem::into_response);
+        let mut response = context
+            .handle(body)
+            .await
+            .unwrap_or_else(Problem::into_response);
         add_cors_headers(response.headers_mut());
         if is_head {
             *response.body_mut() = ResponseBody::default();
@@ -96,7 +105,8 @@ impl<S: LocalService> PlainApi<S> {
     }
 }
 
-/// Copies the `Authorization` header into gRPC metadata. As in etcd, the `Bearer` prefix of the token is optional.
+/// Copies the `Authorization` header into gRPC metadata. As in etcd, the `Bearer` prefix of the
+/// token is optional.
 fn credentials(headers: &HeaderMap) -> HeaderMap {
     let mut credentials = HeaderMap::new();
     if let Some(token) = headers.get(header::AUTHORIZATION) {
@@ -116,7 +126,9 @@ impl<S: LocalService> RequestContext<S> {
             let key = key_encoding::decode(key)
                 .map_err(|error| Problem::bad_request(&error.to_string()))?;
             if key.is_empty() {
-                return Err(Problem::bad_request("the key is empty: list keys with /kv?prefix="));
+                return Err(Problem::bad_request(
+                    "the key is empty: list keys with /kv?prefix=",
+                ));
             }
             return self.handle_key(key, body).await;
         }
@@ -210,10 +222,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_put_with_an_unknown_outcome_keeps_its_lease() {
-        let api =
-            PlainApi::new(SlowMember, Limits { receive_bytes_max: 99, request_bytes_max: 99 });
+        let api = PlainApi::new(
+            SlowMember,
+            Limits {
+                receive_bytes_max: 99,
+                request_bytes_max: 99,
+            },
+        );
         let body = metastore_grpc::in_process::streamed(futures::stream::empty()).into();
-        let request = Request::put("/kv/key?ttl=60").body(body).expect("a valid request");
-        assert_eq!(api.call(request).await.status(), StatusCode::SERVICE_UNAVAILABLE);
+        let request = Request::put("/kv/key?ttl=60")
+            .body(body)
+            .expect("a valid request");
+        assert_eq!(
+            api.call(request).await.status(),
+            StatusCode::SERVICE_UNAVAILABLE
+        );
     }
 }

@@ -21,7 +21,11 @@ pub struct Problem {
 impl Problem {
     /// Creates a problem with this status.
     pub fn new(status: StatusCode, detail: &str) -> Self {
-        Self { status, detail: detail.to_owned(), headers: Vec::new() }
+        Self {
+            status,
+            detail: detail.to_owned(),
+            headers: Vec::new(),
+        }
     }
 
     /// The request is invalid.
@@ -40,15 +44,18 @@ impl Problem {
     /// The resource does not support this method.
     pub fn method_not_allowed(methods: &[Method]) -> Self {
         let names: Vec<_> = methods.iter().map(Method::as_str).collect();
-        let mut problem =
-            Self::new(StatusCode::METHOD_NOT_ALLOWED, "the resource does not support this method");
+        let mut problem = Self::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "the resource does not support this method",
+        );
         if let Ok(value) = HeaderValue::from_str(&names.join(", ")) {
             problem.headers.push((header::ALLOW, value));
         }
         problem
     }
 
-    /// Whether the request definitely had no effect. After a timeout, for example, its outcome is unknown.
+    /// Whether the request definitely had no effect. After a timeout, for example, its outcome is
+    /// unknown.
     pub fn is_rejection(&self) -> bool {
         matches!(
             self.status,
@@ -76,7 +83,8 @@ impl Problem {
     }
 }
 
-/// Maps a status to HTTP. Some of etcd's errors have a more specific HTTP status than their gRPC code.
+/// Maps a status to HTTP. Some of etcd's errors have a more specific HTTP status than their gRPC
+/// code.
 fn to_http_status(status: &Status) -> StatusCode {
     const OVERRIDES: [(EtcdError, StatusCode); 7] = [
         (EtcdError::UserEmpty, StatusCode::UNAUTHORIZED),
@@ -85,7 +93,10 @@ fn to_http_status(status: &Status) -> StatusCode {
         (EtcdError::NoSpace, StatusCode::INSUFFICIENT_STORAGE),
         (EtcdError::RequestTooLarge, StatusCode::PAYLOAD_TOO_LARGE),
         (EtcdError::LeaseNotFound, StatusCode::NOT_FOUND),
-        (EtcdError::RequestTooManyRequests, StatusCode::TOO_MANY_REQUESTS),
+        (
+            EtcdError::RequestTooManyRequests,
+            StatusCode::TOO_MANY_REQUESTS,
+        ),
     ];
     OVERRIDES
         .iter()

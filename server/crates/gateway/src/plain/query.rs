@@ -12,7 +12,8 @@ impl Query {
     /// Reads the query of `uri`.
     ///
     /// # Errors
-    /// 400 if a parameter is not in `known`, is repeated, or has invalid percent-encoding. Return it to the client.
+    /// 400 if a parameter is not in `known`, is repeated, or has invalid percent-encoding. Return
+    /// it to the client.
     pub fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
         let mut parameters: Vec<(String, Vec<u8>)> = Vec::new();
         for pair in uri.query().unwrap_or_default().split('&') {

@@ -1,7 +1,9 @@
-//! Rewrites an invalid `:authority`, such as the `#initially=[127.0.0.1:2379]` that clientv3 3.5.0 sends.
+//! Rewrites an invalid `:authority`, such as the `#initially=[127.0.0.1:2379]` that clientv3 3.5.0
+//! sends.
 //!
-//! etcd serves such requests, but h2 rejects them, so the value is overwritten with letters before h2 reads it. The
-//! replacement has the same decoded and encoded length, which keeps both sides' HPACK dynamic tables in sync.
+//! etcd serves such requests, but h2 rejects them, so the value is overwritten with letters before
+//! h2 reads it. The replacement has the same decoded and encoded length, which keeps both sides'
+//! HPACK dynamic tables in sync.
 
 use http::uri::Authority;
 
@@ -14,8 +16,8 @@ const VALUE_BYTES_MAX: usize = 1024;
 const PADDED: (u8, usize) = (0x08, 1);
 const PRIORITY: (u8, usize) = (0x20, 5);
 
-/// Huffman codes of the characters that occur in authorities (RFC 7541, appendix B): bit length, first code, and the
-/// characters in code order.
+/// Huffman codes of the characters that occur in authorities (RFC 7541, appendix B): bit length,
+/// first code, and the characters in code order.
 const CODES: &[(usize, u16, &[u8])] = &[
     (5, 0x0, b"012aceiost"),
     (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
@@ -42,7 +44,11 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
         .filter(|(flag, _)| flags & flag != 0)
         .map(|(_, bytes)| bytes)
         .sum::<usize>();
-    let padding = payload.first().filter(|_| flags & PADDED.0 != 0).copied().unwrap_or(0);
+    let padding = payload
+        .first()
+        .filter(|_| flags & PADDED.0 != 0)
+        .copied()
+        .unwrap_or(0);
     let end = payload.len().saturating_sub(padding.into());
     let Some(block) = payload.get_mut(start..end) else {
         return;
@@ -82,8 +88,8 @@ struct BlockParser<'a> {
 }
 
 impl BlockParser<'_> {
-    /// The value of `:authority` if it is a literal. An indexed value needs no check: it was a literal in an earlier
-    /// request, and was checked then.
+    /// The value of `:authority` if it is a literal. An indexed value needs no check: it was a
+    /// literal in an earlier request, and was checked then.
     fn authority(mut self) -> Option<Literal> {
         loop {
             let (prefix_bits, has_value) = match self.block.get(self.position)? {
@@ -154,7 +160,8 @@ impl BlockParser<'_> {
     }
 }
 
-/// Returns the decoded string and its encoded length in bits, or `None` if a character is not in [`CODES`].
+/// Returns the decoded string and its encoded length in bits, or `None` if a character is not in
+/// [`CODES`].
 fn huffman_decode(encoded: &[u8]) -> Option<(Vec<u8>, usize)> {
     let mut text = Vec::with_capacity(encoded.len() * 8 / LETTER_BITS_MIN);
     let mut text_bits = 0;
@@ -183,8 +190,8 @@ fn write_letters(encoded: &mut [u8], letters: usize, bits: usize) {
         return;
     };
     let longer_letters = bits % letters;
-    // Letters have codes of at most 8 bits, so they cannot replace a value whose codes are longer on average. Only a
-    // value with many special characters is affected.
+    // Letters have codes of at most 8 bits, so they cannot replace a value whose codes are longer
+    // on average. Only a value with many special characters is affected.
     if bits.div_ceil(letters) >= LETTER_BITS_MIN + LETTERS.len() {
         return;
     }
@@ -214,8 +221,9 @@ mod tests {
         0xb8, 0x6e, 0x09, 0x97, 0x5f, 0xff, 0xe7,
     ];
     /// `www.example.com`, from RFC 7541.
-    const VALID_AUTHORITY: &[u8] =
-        &[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
+    const VALID_AUTHORITY: &[u8] = &[
+        0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff,
+    ];
 
     /// A request header block that contains the given `:authority` field among others.
     fn block(authority: &[u8]) -> Vec<u8> {
@@ -271,7 +279,8 @@ mod tests {
     fn valid_or_irreplaceable_authorities_and_other_headers_are_unchanged() {
         for input in [
             block(&huffman_field(VALID_AUTHORITY)),
-            // An indexed field, an empty value, and an invalid authority as the value of another header.
+            // An indexed field, an empty value, and an invalid authority as the value of another
+            // header.
             block(&[0xbe]),
             block(&[0x41, 0]),
             block(b"\0\x01x\x02#x"),

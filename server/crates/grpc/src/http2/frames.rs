@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 
 pub(super) const HEADER_BYTES: usize = 9;
-/// The largest payload that hyper accepts. [`FrameQueue`] passes a larger frame on without waiting for its payload, so
-/// that hyper can reject it.
+/// The largest payload that hyper accepts. [`FrameQueue`] passes a larger frame on without waiting
+/// for its payload, so that hyper can reject it.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// Size of a new buffer. Many small requests arrive in one read.
 const BUFFER_BYTES: usize = 32 * 1024;
@@ -54,8 +54,8 @@ impl FrameHeader {
 
 /// The buffered incoming or outgoing bytes of a connection.
 ///
-/// Bytes become ready once their frame header has been inspected. A HEADERS frame is held until it is complete,
-/// because it may need rewriting.
+/// Bytes become ready once their frame header has been inspected. A HEADERS frame is held until it
+/// is complete, because it may need rewriting.
 #[derive(Default)]
 pub(super) struct FrameQueue {
     bytes: Vec<u8>,
@@ -70,7 +70,10 @@ pub(super) struct FrameQueue {
 impl FrameQueue {
     /// Creates a queue that passes a preface of `bytes` bytes through before the first frame.
     pub(super) fn with_preface(bytes: usize) -> Self {
-        Self { payload_left: bytes, ..Self::default() }
+        Self {
+            payload_left: bytes,
+            ..Self::default()
+        }
     }
 
     /// The bytes that are ready to be consumed.
@@ -116,7 +119,8 @@ impl FrameQueue {
         });
     }
 
-    /// Calls `visit` for each new frame header, with the payload if it is complete and within hyper's size limit.
+    /// Calls `visit` for each new frame header, with the payload if it is complete and within
+    /// hyper's size limit.
     pub(super) fn inspect(&mut self, mut visit: impl FnMut(FrameHeader, &mut [u8])) {
         loop {
             let skipped_bytes = self.payload_left.min(self.bytes.len() - self.inspected);
@@ -127,7 +131,10 @@ impl FrameQueue {
             };
             let start = self.inspected + HEADER_BYTES;
             let fits = header.payload_bytes <= PAYLOAD_BYTES_MAX;
-            let payload = self.bytes.get_mut(start..start + header.payload_bytes).filter(|_| fits);
+            let payload = self
+                .bytes
+                .get_mut(start..start + header.payload_bytes)
+                .filter(|_| fits);
             if payload.is_none() && header.kind == HEADERS && fits {
                 return;
             }
@@ -144,7 +151,9 @@ impl FrameQueue {
 }
 
 pub(super) fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let [_, length @ ..] = u32::try_from(payload.len()).expect("payloads are small").to_be_bytes();
+    let [_, length @ ..] = u32::try_from(payload.len())
+        .expect("payloads are small")
+        .to_be_bytes();
     let mut frame = Vec::with_capacity(HEADER_BYTES + payload.len());
     frame.extend(length);
     frame.extend([kind, flags]);
@@ -177,7 +186,12 @@ mod tests {
                     if header.kind == HEADERS {
                         assert_eq!(payload, b"headers");
                     }
-                    headers.push((header.kind, header.flags, header.stream, header.payload_bytes));
+                    headers.push((
+                        header.kind,
+                        header.flags,
+                        header.stream,
+                        header.payload_bytes,
+                    ));
                 });
                 // Simulate a slow reader that consumes one byte at a time.
                 while let Some(byte) = queue.ready().first() {
@@ -186,7 +200,12 @@ mod tests {
                 }
                 queue.release_buffer();
             }
-            let expected = [(DATA, 1, 3, 40), (HEADERS, 4, 5, 7), (PING, 0, 0, 8), (DATA, 0, 3, 0)];
+            let expected = [
+                (DATA, 1, 3, 40),
+                (HEADERS, 4, 5, 7),
+                (PING, 0, 0, 8),
+                (DATA, 0, 3, 0),
+            ];
             assert_eq!(headers, expected, "in chunks of {chunk_bytes}");
             assert_eq!(output, bytes, "in chunks of {chunk_bytes}");
             assert!(queue.is_between_frames());
@@ -205,7 +224,9 @@ mod tests {
     #[test]
     fn the_payload_of_an_oversized_headers_frame_is_not_inspected_even_if_complete() {
         let mut queue = FrameQueue::default();
-        queue.buffer().extend(encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1]));
+        queue
+            .buffer()
+            .extend(encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1]));
         queue.inspect(|_, payload| assert!(payload.is_empty()));
         assert!(queue.is_between_frames());
     }

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// The number of too-frequent pings tolerated before the connection is closed (grpc-go's `maxPingStrikes`).
+/// The number of too-frequent pings tolerated before the connection is closed (grpc-go's
+/// `maxPingStrikes`).
 const PING_STRIKES_MAX: u8 = 2;
 /// Shortest interval between pings while no request is open.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(2 * 60 * 60);
@@ -36,8 +37,8 @@ impl PingEnforcer {
         Arc::downgrade(&self.open_requests)
     }
 
-    /// Records that headers or data were sent. The next ping does not count as a strike, because gRPC clients ping
-    /// after receiving data to estimate the bandwidth-delay product.
+    /// Records that headers or data were sent. The next ping does not count as a strike, because
+    /// gRPC clients ping after receiving data to estimate the bandwidth-delay product.
     pub(super) fn record_response(&mut self) {
         self.has_responded = true;
     }
@@ -52,7 +53,11 @@ impl PingEnforcer {
             return;
         }
         let is_idle = Arc::strong_count(&self.open_requests) == 1;
-        let interval_min = if is_idle { IDLE_INTERVAL_MIN } else { self.interval_min };
+        let interval_min = if is_idle {
+            IDLE_INTERVAL_MIN
+        } else {
+            self.interval_min
+        };
         if last_ping.is_some_and(|last| now.duration_since(last) < interval_min) {
             self.strikes += 1;
         }
@@ -97,7 +102,8 @@ mod tests {
         assert_eq!(pings_until_closed(&mut enforcer, INTERVAL), Some(3));
     }
 
-    /// The connection checks the ping limit only at the end of a poll, which may have read thousands of pings.
+    /// The connection checks the ping limit only at the end of a poll, which may have read
+    /// thousands of pings.
     #[test]
     fn a_response_does_not_undo_an_exceeded_limit() {
         let mut enforcer = PingEnforcer::new(INTERVAL);

@@ -1,7 +1,8 @@
 //! The socket of an HTTP/2 connection as hyper sees it, with write coalescing.
 //!
-//! hyper and h2 write many times during one poll: between requests, and for each response of a kilobyte or more. To
-//! save system calls, the writes are buffered and flushed once at the end of the poll.
+//! hyper and h2 write many times during one poll: between requests, and for each response of a
+//! kilobyte or more. To save system calls, the writes are buffered and flushed once at the end of
+//! the poll.
 
 use std::future::poll_fn;
 use std::io;
@@ -19,16 +20,18 @@ use super::frames::{self, FrameQueue};
 use super::pings::PingEnforcer;
 use crate::protocol::PREFACE;
 
-/// The read budget of one poll: a few hundred small requests. Without it, a client that keeps sending would starve
-/// the other connections on its thread.
+/// The read budget of one poll: a few hundred small requests. Without it, a client that keeps
+/// sending would starve the other connections on its thread.
 const READ_BUDGET_BYTES: usize = 128 * 1024;
-/// Backpressure threshold: writes wait once this many bytes are unsent. The buffer may exceed it by one frame.
+/// Backpressure threshold: writes wait once this many bytes are unsent. The buffer may exceed it by
+/// one frame.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
 /// The error code and debug data with which grpc-go disconnects a client that pings too often.
 const ENHANCE_YOUR_CALM: u32 = 11;
 const TOO_MANY_PINGS: &str = "too_many_pings";
 
-/// A stream for hyper. It shares the socket with [`FrameStream::serve`], which sends what hyper has written.
+/// A stream for hyper. It shares the socket with [`FrameStream::serve`], which sends what hyper has
+/// written.
 pub(crate) struct FrameStream<T>(Arc<Mutex<Shared<T>>>);
 
 struct Shared<T> {
@@ -66,7 +69,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
     /// Drives the hyper connection that was built on a clone of this stream.
     ///
     /// # Errors
-    /// An I/O or protocol error, or `too_many_pings`. The connection is closed, so only log the error.
+    /// An I/O or protocol error, or `too_many_pings`. The connection is closed, so only log the
+    /// error.
     pub(crate) async fn serve(
         self,
         connection: impl Future<Output = hyper::Result<()>>,
@@ -171,7 +175,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
 
     /// Queues GOAWAY if the client has pinged too often. Returns whether GOAWAY was queued.
     fn enforce_ping_limit(&mut self) -> bool {
-        if !self.pings.as_ref().is_some_and(PingEnforcer::has_too_many_strikes) {
+        if !self
+            .pings
+            .as_ref()
+            .is_some_and(PingEnforcer::has_too_many_strikes)
+        {
             return false;
         }
         // GOAWAY cannot interrupt a partly queued frame. Retry when the socket becomes writable.
@@ -347,7 +355,10 @@ mod tests {
             Ok(())
         }));
         client.write_all(PREFACE).await.unwrap();
-        client.write_all(&frames::encode(frames::HEADERS, 5, 3, b"\x83")).await.unwrap();
+        client
+            .write_all(&frames::encode(frames::HEADERS, 5, 3, b"\x83"))
+            .await
+            .unwrap();
         for _ in 0..4 {
             let ping = frames::encode(frames::PING, 0, 0, &[0; 8]);
             client.write_all(&ping).await.unwrap();

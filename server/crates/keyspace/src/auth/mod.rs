@@ -1,7 +1,7 @@
 //! Authentication on this member: users, roles, tokens, and client identities.
 //!
-//! The deterministic auth logic is in `metastore-auth`. This module adds what is not deterministic: clocks, salts and
-//! random tokens.
+//! The deterministic auth logic is in `metastore-auth`. This module adds what is not deterministic:
+//! clocks, salts and random tokens.
 
 mod credentials;
 mod requests;
@@ -26,15 +26,18 @@ use tokio::sync::Semaphore;
 
 /// Users, roles and tokens of one member.
 pub struct AuthManager {
-    /// Caches `state.enabled`, so that a request costs one atomic load while authentication is disabled.
+    /// Caches `state.enabled`, so that a request costs one atomic load while authentication is
+    /// disabled.
     enabled: AtomicBool,
     state: ArcSwap<AuthState>,
     tokens: TokenProvider,
     bcrypt_cost: BcryptCost,
-    /// Allows one password hash per core at a time, so that logins cannot exhaust the blocking pool that reads need.
+    /// Allows one password hash per core at a time, so that logins cannot exhaust the blocking
+    /// pool that reads need.
     bcrypt_permits: Arc<Semaphore>,
-    /// The last log index at startup. Entries up to this index issue no simple tokens when they are applied. Otherwise,
-    /// replaying the log would revive the tokens that the restart invalidated.
+    /// The last log index at startup. Entries up to this index issue no simple tokens when they
+    /// are applied. Otherwise, replaying the log would revive the tokens that the restart
+    /// invalidated.
     startup_index: Option<LogIndex>,
     started: Instant,
 }
@@ -50,7 +53,8 @@ enum Identification {
 }
 
 impl AuthManager {
-    /// Creates an empty manager; call [`AuthManager::load`] next. `startup_index` is the last log index at startup.
+    /// Creates an empty manager; call [`AuthManager::load`] next. `startup_index` is the last log
+    /// index at startup.
     pub fn new(tokens: TokenProvider, bcrypt_cost: u64, startup_index: Option<LogIndex>) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
         Self {
@@ -90,8 +94,9 @@ impl AuthManager {
     pub fn load(&self, reader: &Reader) -> Result<(), EngineError> {
         let new = AuthState::load(reader.scan_rows(Table::Auth, b"")?)?;
         if let TokenProvider::Simple(tokens) = &self.tokens {
-            // Installing a snapshot skips the commands that would have invalidated tokens, so invalidate the tokens of
-            // users who were deleted or changed their password.
+            // Installing a snapshot skips the commands that would have invalidated tokens, so
+            // invalidate the tokens of users who were deleted or changed their
+            // password.
             let old = self.state();
             tokens.retain_users(|name| tokens_stay_valid(name, &old, &new));
         }
@@ -140,9 +145,9 @@ impl AuthManager {
                         .map_or(Identification::Invalid, Identification::NotApplied),
                 }
             }
-            TokenProvider::Jwt(provider) => {
-                provider.verify(token).map_or(Identification::Invalid, Identification::Known)
-            }
+            TokenProvider::Jwt(provider) => provider
+                .verify(token)
+                .map_or(Identification::Invalid, Identification::Known),
             TokenProvider::None => Identification::Invalid,
         }
     }
@@ -156,10 +161,15 @@ impl AuthManager {
 
     /// Begins applying a batch of commands.
     pub fn begin(&self) -> AuthBatch {
-        AuthBatch { state: self.state(), changed: false, token_changes: Vec::new() }
+        AuthBatch {
+            state: self.state(),
+            changed: false,
+            token_changes: Vec::new(),
+        }
     }
 
-    /// Makes a batch's changes visible to requests. Call this once the batch has been written to storage.
+    /// Makes a batch's changes visible to requests. Call this once the batch has been written to
+    /// storage.
     pub fn publish(&self, batch: AuthBatch) {
         for change in batch.token_changes {
             self.apply_token_change(change);
@@ -233,7 +243,8 @@ impl AuthBatch {
     /// Checks that the command's user is authorized. Cheap while authentication is disabled.
     ///
     /// # Errors
-    /// [`ReadError::Etcd`] for the client, such as `permission denied`; [`ReadError::Engine`] if a read fails.
+    /// [`ReadError::Etcd`] for the client, such as `permission denied`; [`ReadError::Engine`] if a
+    /// read fails.
     pub fn check(&self, leases: &impl LeaseKeys, command: &Command) -> Result<(), ReadError> {
         if !self.state.enabled {
             return Ok(());
@@ -254,12 +265,23 @@ impl AuthBatch {
     /// # Errors
     /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn replace(&mut self, applier: &mut Applier, users: &UserTable) -> Result<(), EngineError> {
-        let rows = || users.rows.iter().map(|row| (row.key.clone(), row.value.clone()));
+        let rows = || {
+            users
+                .rows
+                .iter()
+                .map(|row| (row.key.clone(), row.value.clone()))
+        };
         let old = std::mem::replace(&mut self.state, Arc::new(AuthState::load(rows())?));
-        for name in old.user_names().filter(|name| !tokens_stay_valid(name, &old, &self.state)) {
+        for name in old
+            .user_names()
+            .filter(|name| !tokens_stay_valid(name, &old, &self.state))
+        {
             // The index only matters for new tokens.
             let change = TokenChange::InvalidateUser(name.into());
-            self.token_changes.push(AppliedTokenChange { index: LogIndex(0), change });
+            self.token_changes.push(AppliedTokenChange {
+                index: LogIndex(0),
+                change,
+            });
         }
         self.changed = true;
         for (key, _) in applier.scan_rows(Table::Auth, b"")? {
@@ -295,7 +317,8 @@ impl AuthBatch {
             }
         }
         if let Some(change) = tokens {
-            self.token_changes.push(AppliedTokenChange { index, change });
+            self.token_changes
+                .push(AppliedTokenChange { index, change });
         }
         Some(Ok(AuthApplied {
             index,
@@ -353,7 +376,10 @@ mod tests {
 
     #[test]
     fn a_simple_token_ends_in_its_log_index() {
-        assert_eq!(token_index(&simple_token("abc", LogIndex(41))), Some(LogIndex(41)));
+        assert_eq!(
+            token_index(&simple_token("abc", LogIndex(41))),
+            Some(LogIndex(41))
+        );
         for bad in ["", "abc", "abc.", "abc.x", "abc.1.2", "abc.+1", "abc.-1"] {
             assert_eq!(token_index(bad), None, "{bad}");
         }

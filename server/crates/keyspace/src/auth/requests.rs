@@ -40,7 +40,8 @@ impl AuthManager {
 
     async fn hash(&self, password: String) -> Result<Bytes, RequestError> {
         let (cost, salt) = (self.bcrypt_cost, rand::random());
-        self.run_bcrypt(move || password::hash(&password, cost, salt)).await?
+        self.run_bcrypt(move || password::hash(&password, cost, salt))
+            .await?
     }
 
     /// Verifies a password and returns the auth revision at which it was valid.
@@ -113,7 +114,8 @@ impl Keyspace {
         }
     }
 
-    /// Resolves a token that another member may have issued, once this member has applied the entry that created it.
+    /// Resolves a token that another member may have issued, once this member has applied the entry
+    /// that created it.
     async fn identify_after_apply(
         &self,
         credentials: &Credentials,
@@ -127,7 +129,8 @@ impl Keyspace {
         }
     }
 
-    /// Identifies a client and runs `check` against the current auth state. A no-op if authentication is disabled.
+    /// Identifies a client and runs `check` against the current auth state. A no-op if
+    /// authentication is disabled.
     ///
     /// # Errors
     /// `invalid auth token`, or the error that `check` returns. Return it to the client.
@@ -147,9 +150,12 @@ impl Keyspace {
     /// Checks that the client has the `root` role.
     ///
     /// # Errors
-    /// `invalid auth token`, `user name is empty`, `user name not found` or `permission denied`. Reject the request.
+    /// `invalid auth token`, `user name is empty`, `user name not found` or `permission denied`.
+    /// Reject the request.
     pub async fn check_admin(&self, credentials: &Credentials) -> Result<(), EtcdError> {
-        self.authorize(credentials, AuthState::check_admin).await.map(|_| ())
+        self.authorize(credentials, AuthState::check_admin)
+            .await
+            .map(|_| ())
     }
 
     /// Checks that the client has sent valid credentials.
@@ -157,10 +163,13 @@ impl Keyspace {
     /// # Errors
     /// `invalid auth token` or `user name is empty`: the client must authenticate.
     pub async fn check_authenticated(&self, credentials: &Credentials) -> Result<(), EtcdError> {
-        self.authorize(credentials, AuthState::check_authenticated).await.map(|_| ())
+        self.authorize(credentials, AuthState::check_authenticated)
+            .await
+            .map(|_| ())
     }
 
-    /// Checks that users and roles have not changed since the client was authorized. Call this after a read.
+    /// Checks that users and roles have not changed since the client was authorized. Call this
+    /// after a read.
     ///
     /// # Errors
     /// `revision of auth store is old`: the client should retry.
@@ -178,7 +187,8 @@ impl Keyspace {
     /// Proposes an auth command and waits until it is applied.
     ///
     /// # Errors
-    /// The command's own error, such as `user name not found`, or a proposal error (see [`Keyspace::propose`]).
+    /// The command's own error, such as `user name not found`, or a proposal error (see
+    /// [`Keyspace::propose`]).
     pub async fn propose_auth(
         &self,
         request: Request,
@@ -190,10 +200,12 @@ impl Keyspace {
         }
     }
 
-    /// Verifies a password and issues a token. Returns the token and the revision for the response header.
+    /// Verifies a password and issues a token. Returns the token and the revision for the response
+    /// header.
     ///
     /// # Errors
-    /// `authentication is not enabled`, `authentication failed`, or a proposal error (see [`Keyspace::propose`]).
+    /// `authentication is not enabled`, `authentication failed`, or a proposal error (see
+    /// [`Keyspace::propose`]).
     pub async fn authenticate(
         &self,
         name: &str,
@@ -208,10 +220,13 @@ impl Keyspace {
                 }
                 TokenProvider::Jwt(_) | TokenProvider::None => String::new(),
             };
-            let command =
-                AuthenticateCommand { name: name.to_owned(), simple_token_prefix: prefix.clone() };
-            let applied =
-                self.propose_auth(Request::Authenticate(command), &Credentials::None).await?;
+            let command = AuthenticateCommand {
+                name: name.to_owned(),
+                simple_token_prefix: prefix.clone(),
+            };
+            let applied = self
+                .propose_auth(Request::Authenticate(command), &Credentials::None)
+                .await?;
             let token = self.auth().create_token(name, &prefix, &applied)?;
             // The password may have changed between the check and the commit.
             if checked_revision == self.auth().revision() {
@@ -224,8 +239,8 @@ impl Keyspace {
     /// Adds a user. The password is hashed first, so it never reaches the Raft log.
     ///
     /// # Errors
-    /// `user name is empty`, `user name already exists`, `permission denied`, or a proposal error. Return it to the
-    /// client.
+    /// `user name is empty`, `user name already exists`, `permission denied`, or a proposal error.
+    /// Return it to the client.
     pub async fn add_user(
         &self,
         name: String,
@@ -237,14 +252,21 @@ impl Keyspace {
             Some(UserAddOptions { no_password: true }) => Bytes::new(),
             _ => self.auth().hash(password).await?,
         };
-        let command = UserAddCommand { name, password_hash, options };
-        self.propose_auth(Request::AuthUserAdd(command), credentials).await
+        let command = UserAddCommand {
+            name,
+            password_hash,
+            options,
+        };
+        self.propose_auth(Request::AuthUserAdd(command), credentials)
+            .await
     }
 
-    /// Changes a user's password. If `password` is empty, `hashed_password` is used as a base64-encoded hash.
+    /// Changes a user's password. If `password` is empty, `hashed_password` is used as a
+    /// base64-encoded hash.
     ///
     /// # Errors
-    /// `user name not found`, `permission denied`, invalid base64, or a proposal error. Return it to the client.
+    /// `user name not found`, `permission denied`, invalid base64, or a proposal error. Return it
+    /// to the client.
     pub async fn change_password(
         &self,
         name: String,
@@ -260,12 +282,17 @@ impl Keyspace {
         } else {
             self.auth().hash(password).await?
         };
-        let command = UserChangePasswordCommand { name, password_hash };
-        self.propose_auth(Request::AuthUserChangePassword(command), credentials).await
+        let command = UserChangePasswordCommand {
+            name,
+            password_hash,
+        };
+        self.propose_auth(Request::AuthUserChangePassword(command), credentials)
+            .await
     }
 
-    /// Sets root's password on behalf of the member itself. Returns false and changes nothing if authentication is
-    /// disabled, root already has this password or is a no-password user, or this cluster is a mirror.
+    /// Sets root's password on behalf of the member itself. Returns false and changes nothing if
+    /// authentication is disabled, root already has this password or is a no-password user, or
+    /// this cluster is a mirror.
     ///
     /// # Errors
     /// A proposal error, such as `request timed out`. Retrying is safe.
@@ -277,19 +304,25 @@ impl Keyspace {
             return Ok(false);
         };
         let (hash, candidate) = (root.record.password.clone(), new_password.to_owned());
-        let is_valid = self.auth().run_bcrypt(move || password::verify(&candidate, &hash));
+        let is_valid = self
+            .auth()
+            .run_bcrypt(move || password::verify(&candidate, &hash));
         if is_valid.await? {
             return Ok(false);
         }
         let credentials = Credentials::CommonName(ROOT.into());
-        self.change_password(ROOT.to_owned(), new_password.to_owned(), "", &credentials).await?;
+        self.change_password(ROOT.to_owned(), new_password.to_owned(), "", &credentials)
+            .await?;
         Ok(true)
     }
 }
 
 fn invalid_token(credentials: &Credentials) -> EtcdError {
     if let Credentials::Token(token) = credentials {
-        tracing::warn!("token-fingerprint" = fingerprint(token.as_bytes()), "invalid auth token");
+        tracing::warn!(
+            "token-fingerprint" = fingerprint(token.as_bytes()),
+            "invalid auth token"
+        );
     }
     EtcdError::InvalidAuthToken
 }
@@ -301,8 +334,8 @@ mod tests {
 
     use super::*;
 
-    /// If cancelling released the permit, a client could occupy all cores by starting logins and cancelling them at
-    /// once.
+    /// If cancelling released the permit, a client could occupy all cores by starting logins and
+    /// cancelling them at once.
     #[tokio::test]
     async fn cancelled_logins_hold_their_permits() {
         let auth = AuthManager::new(TokenProvider::None, 4, None);

@@ -1,4 +1,5 @@
-//! Lease renewal and expiry on the leader. Shared by [`Keyspace`](crate::Keyspace) and the cluster simulation.
+//! Lease renewal and expiry on the leader. Shared by [`Keyspace`](crate::Keyspace) and the cluster
+//! simulation.
 
 use std::time::Duration;
 
@@ -14,8 +15,9 @@ use super::LeaseManager;
 /// The delay before retrying a failed read index.
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Makes the leader of `term` the primary lessor: every lease gets its full TTL again, plus `extend`. All grants of
-/// earlier leaders must be applied first, so this retries a read index until it succeeds or the term changes.
+/// Makes the leader of `term` the primary lessor: every lease gets its full TTL again, plus
+/// `extend`. All grants of earlier leaders must be applied first, so this retries a read index
+/// until it succeeds or the term changes.
 ///
 /// Returns whether this member is still the leader.
 pub async fn begin_leadership(
@@ -24,8 +26,8 @@ pub async fn begin_leadership(
     term: Term,
     extend: Duration,
 ) -> bool {
-    // Keep retrying: a leader that briefly loses its quorum may resume in the same term, and this function is not
-    // called again.
+    // Keep retrying: a leader that briefly loses its quorum may resume in the same term, and this
+    // function is not called again.
     while consensus.term() == term {
         match consensus.read_index().await {
             Ok(read) => {
@@ -46,7 +48,8 @@ pub async fn begin_leadership(
 /// Renews a lease, provided that this member is the leader and in contact with a quorum.
 ///
 /// # Errors
-/// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
+/// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or
+/// [`LeaseError::Expired`].
 pub fn renew(
     consensus: &Consensus,
     leases: &LeaseManager,
@@ -55,7 +58,8 @@ pub fn renew(
     leases.renew(leader_term(consensus)?, id)
 }
 
-/// Returns a lease's remaining TTL, provided that this member is the leader and in contact with a quorum.
+/// Returns a lease's remaining TTL, provided that this member is the leader and in contact with a
+/// quorum.
 ///
 /// # Errors
 /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
@@ -69,19 +73,20 @@ pub fn remaining(
 
 /// The term in which this member is the leader.
 ///
-/// Check quorum: `is_leader` turns false if no quorum responds within an election timeout, so a partitioned leader
-/// stops promising TTLs that it cannot honor.
+/// Check quorum: `is_leader` turns false if no quorum responds within an election timeout, so a
+/// partitioned leader stops promising TTLs that it cannot honor.
 fn leader_term(consensus: &Consensus) -> Result<Term, LeaseError> {
     if consensus.is_leader() {
-        // Read the term after checking leadership. If the term advanced in between, the lease manager returns `NotPrimary`.
+        // Read the term after checking leadership. If the term advanced in between, the lease
+        // manager returns `NotPrimary`.
         Ok(consensus.term())
     } else {
         Err(LeaseError::NotPrimary)
     }
 }
 
-/// Revokes up to `limit` expired leases and returns how many it revoked. Does nothing unless this member is the leader
-/// of `term`, because another leader may have renewed the leases.
+/// Revokes up to `limit` expired leases and returns how many it revoked. Does nothing unless this
+/// member is the leader of `term`, because another leader may have renewed the leases.
 pub async fn revoke_due_leases(
     consensus: &Consensus,
     leases: &LeaseManager,
@@ -98,8 +103,9 @@ pub async fn revoke_due_leases(
             break;
         }
         proposed += due.len();
-        let revokes =
-            due.into_iter().map(|id| revoke_expired(consensus, leases, id, term, timeout));
+        let revokes = due
+            .into_iter()
+            .map(|id| revoke_expired(consensus, leases, id, term, timeout));
         let outcomes = futures::future::join_all(revokes).await;
         revoked += outcomes.into_iter().map(u64::from).sum::<u64>();
     }

@@ -20,7 +20,8 @@ use tokio::time::Instant;
 pub struct LeaseManager {
     started: Instant,
     state: Mutex<State>,
-    /// Notified when leases or the leadership change. Wakes renewals that are waiting on an expired lease.
+    /// Notified when leases or the leadership change. Wakes renewals that are waiting on an
+    /// expired lease.
     changed: Notify,
 }
 
@@ -28,15 +29,20 @@ struct State {
     queue: ExpiryQueue,
     /// The last term in which this member was the primary lessor, or 0.
     ///
-    /// Deadlines are valid for one term only. A member can lose and regain leadership without noticing, and
-    /// another leader may have renewed leases in between.
+    /// Deadlines are valid for one term only. A member can lose and regain leadership without
+    /// noticing, and another leader may have renewed leases in between.
     term: Term,
 }
 
 impl State {
-    /// Returns the queue, or `NotPrimary` if this member did not become the primary lessor in `term`.
+    /// Returns the queue, or `NotPrimary` if this member did not become the primary lessor in
+    /// `term`.
     fn primary_queue(&mut self, term: Term) -> Result<&mut ExpiryQueue, LeaseError> {
-        if self.term == term { Ok(&mut self.queue) } else { Err(LeaseError::NotPrimary) }
+        if self.term == term {
+            Ok(&mut self.queue)
+        } else {
+            Err(LeaseError::NotPrimary)
+        }
     }
 }
 
@@ -52,7 +58,10 @@ impl LeaseManager {
         };
         Self {
             started: Instant::now(),
-            state: Mutex::new(State { queue: ExpiryQueue::new(options), term: Term(0) }),
+            state: Mutex::new(State {
+                queue: ExpiryQueue::new(options),
+                term: Term(0),
+            }),
             changed: Notify::new(),
         }
     }
@@ -98,8 +107,8 @@ impl LeaseManager {
         self.changed.notify_waiters();
     }
 
-    /// Makes this member the primary lessor for `term`. Every lease gets its full TTL again, plus `extend`, unless
-    /// the lease has already expired in this term.
+    /// Makes this member the primary lessor for `term`. Every lease gets its full TTL again, plus
+    /// `extend`, unless the lease has already expired in this term.
     pub fn promote(&self, term: Term, extend: Duration) {
         let mut state = self.state.lock();
         if state.term == term {
@@ -131,9 +140,14 @@ impl LeaseManager {
     /// Renews a lease as the leader of `term`.
     ///
     /// # Errors
-    /// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
+    /// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or
+    /// [`LeaseError::Expired`].
     pub fn renew(&self, term: Term, id: LeaseId) -> Result<Renewal, LeaseError> {
-        let renewal = self.state.lock().primary_queue(term)?.renew(id, self.now())?;
+        let renewal = self
+            .state
+            .lock()
+            .primary_queue(term)?
+            .renew(id, self.now())?;
         if matches!(renewal, Renewal::Renewed { .. }) {
             METRICS.leases_renewed.inc();
         }
@@ -150,7 +164,10 @@ impl LeaseManager {
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
     pub fn remaining(&self, term: Term, id: LeaseId) -> Result<RemainingTime, LeaseError> {
-        self.state.lock().primary_queue(term)?.remaining(id, self.now())
+        self.state
+            .lock()
+            .primary_queue(term)?
+            .remaining(id, self.now())
     }
 
     /// All lease ids, earliest expiry first.
@@ -161,7 +178,10 @@ impl LeaseManager {
     /// The expired leases that the leader of `term` should revoke now.
     pub fn due(&self, term: Term, limit: usize) -> Vec<LeaseId> {
         let mut state = self.state.lock();
-        state.primary_queue(term).map(|queue| queue.due(self.now(), limit)).unwrap_or_default()
+        state
+            .primary_queue(term)
+            .map(|queue| queue.due(self.now(), limit))
+            .unwrap_or_default()
     }
 
     /// The checkpoints that the leader of `term` should propose now, up to one command's worth.
@@ -173,7 +193,10 @@ impl LeaseManager {
         queue
             .due_checkpoints(self.now(), CHECKPOINT_BATCH_MAX)
             .into_iter()
-            .map(|due| LeaseCheckpoint { id: due.id.0, remaining_ttl: due.remaining_ttl })
+            .map(|due| LeaseCheckpoint {
+                id: due.id.0,
+                remaining_ttl: due.remaining_ttl,
+            })
             .collect()
     }
 
@@ -187,39 +210,64 @@ impl LeaseManager {
 mod tests {
     use super::*;
 
-    /// The member loses and regains leadership without noticing. The leader of term 2 may have renewed the lease,
-    /// so the deadline from term 1 is meaningless.
+    /// The member loses and regains leadership without noticing. The leader of term 2 may have
+    /// renewed the lease, so the deadline from term 1 is meaningless.
     #[tokio::test(start_paused = true)]
     async fn deadlines_of_an_earlier_term_are_ignored() {
         let leases = LeaseManager::new(Duration::from_secs(1), false);
-        leases.apply(&[LeaseChange::Granted { id: LeaseId(7), ttl: 5 }]);
+        leases.apply(&[LeaseChange::Granted {
+            id: LeaseId(7),
+            ttl: 5,
+        }]);
         leases.promote(Term(1), Duration::ZERO);
         tokio::time::advance(Duration::from_secs(6)).await;
         assert!(leases.due(Term(3), 10).is_empty(), "not promoted yet");
-        assert_eq!(leases.renew(Term(3), LeaseId(7)), Err(LeaseError::NotPrimary));
-        assert_eq!(leases.remaining(Term(3), LeaseId(7)), Err(LeaseError::NotPrimary));
+        assert_eq!(
+            leases.renew(Term(3), LeaseId(7)),
+            Err(LeaseError::NotPrimary)
+        );
+        assert_eq!(
+            leases.remaining(Term(3), LeaseId(7)),
+            Err(LeaseError::NotPrimary)
+        );
         leases.promote(Term(3), Duration::ZERO);
         assert!(leases.due(Term(3), 10).is_empty());
-        assert_eq!(leases.renew(Term(3), LeaseId(7)), Ok(Renewal::Renewed { ttl: 5 }));
+        assert_eq!(
+            leases.renew(Term(3), LeaseId(7)),
+            Ok(Renewal::Renewed { ttl: 5 })
+        );
     }
 
-    /// The leader loses and regains its quorum in one term. The revocation that it proposed may still commit.
+    /// The leader loses and regains its quorum in one term. The revocation that it proposed may
+    /// still commit.
     #[tokio::test(start_paused = true)]
     async fn an_expired_lease_stays_expired_within_its_term() {
         let leases = LeaseManager::new(Duration::from_secs(1), false);
         for id in [7, 8] {
-            leases.apply(&[LeaseChange::Granted { id: LeaseId(id), ttl: 5 * id }]);
+            leases.apply(&[LeaseChange::Granted {
+                id: LeaseId(id),
+                ttl: 5 * id,
+            }]);
         }
         leases.promote(Term(1), Duration::ZERO);
         tokio::time::advance(Duration::from_secs(36)).await;
         assert_eq!(leases.due(Term(1), 10), [LeaseId(7)]);
         leases.revoke_failed(LeaseId(7));
         leases.demote();
-        assert_eq!(leases.renew(Term(1), LeaseId(8)), Err(LeaseError::NotPrimary));
+        assert_eq!(
+            leases.renew(Term(1), LeaseId(8)),
+            Err(LeaseError::NotPrimary)
+        );
         leases.promote(Term(1), Duration::ZERO);
         assert_eq!(leases.renew(Term(1), LeaseId(7)), Err(LeaseError::Expired));
-        assert_eq!(leases.renew(Term(1), LeaseId(8)), Ok(Renewal::Renewed { ttl: 40 }));
+        assert_eq!(
+            leases.renew(Term(1), LeaseId(8)),
+            Ok(Renewal::Renewed { ttl: 40 })
+        );
         leases.promote(Term(2), Duration::ZERO);
-        assert_eq!(leases.renew(Term(2), LeaseId(7)), Ok(Renewal::Renewed { ttl: 35 }));
+        assert_eq!(
+            leases.renew(Term(2), LeaseId(7)),
+            Ok(Renewal::Renewed { ttl: 35 })
+        );
     }
 }

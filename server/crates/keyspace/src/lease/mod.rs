@@ -71,7 +71,8 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
 }
 
 impl Keyspace {
-    /// Renews a lease if this member is the leader. Returns the new TTL in seconds, or 0 for an unknown lease.
+    /// Renews a lease if this member is the leader. Returns the new TTL in seconds, or 0 for an
+    /// unknown lease.
     async fn renew_lease_as_leader(&self, id: LeaseId) -> Result<i64, LeaderCallError> {
         let mut has_caught_up = false;
         if self.replication.is_leader() && !self.options.fast_keep_alive {
@@ -82,7 +83,8 @@ impl Keyspace {
             let changed = leases.changed();
             match leadership::renew(&self.replication.consensus, leases, id) {
                 Ok(Renewal::Renewed { ttl }) => return Ok(ttl),
-                // Clear the checkpointed remaining TTL, or a later leader would use it and expire the lease early.
+                // Clear the checkpointed remaining TTL, or a later leader would use it and expire
+                // the lease early.
                 Ok(Renewal::ClearCheckpointFirst) => self.clear_checkpoint(id).await?,
                 Err(LeaseError::NotPrimary) => return Err(LeaderCallError::NotLeader),
                 // Wait until the lease is revoked or the leadership changes.
@@ -98,8 +100,12 @@ impl Keyspace {
     }
 
     async fn clear_checkpoint(&self, LeaseId(id): LeaseId) -> Result<(), EtcdError> {
-        let request =
-            LeaseCheckpointRequest { checkpoints: vec![LeaseCheckpoint { id, remaining_ttl: 0 }] };
+        let request = LeaseCheckpointRequest {
+            checkpoints: vec![LeaseCheckpoint {
+                id,
+                remaining_ttl: 0,
+            }],
+        };
         match self.propose(request, &Credentials::None).await {
             Ok(_) => Ok(()),
             Err(RequestError::Etcd(error)) => Err(error),
@@ -123,7 +129,9 @@ impl Keyspace {
             return Ok(());
         }
         // As in etcd, a missing leader is reported before a missing permission.
-        self.replication.wait_for_leader(self.replication.request_timeout()).await?;
+        self.replication
+            .wait_for_leader(self.replication.request_timeout())
+            .await?;
         // This member may not have applied the lease's grant yet. Wait, or the permission check
         // would miss the lease's keys.
         if self.replication.is_leader() && self.reader().lease(id)?.is_none() {
@@ -141,7 +149,9 @@ impl Keyspace {
             state.check_lease_write(identity.as_ref(), &keys, id)?;
         } else {
             let check = move || state.check_lease_write(identity.as_ref(), &*reader, id);
-            tokio::task::spawn_blocking(check).await.map_err(|_| EtcdError::Stopped)??;
+            tokio::task::spawn_blocking(check)
+                .await
+                .map_err(|_| EtcdError::Stopped)??;
         }
         Ok(self.check_auth_revision(revision)?)
     }
@@ -179,20 +189,25 @@ impl Keyspace {
     /// Renews a lease. Returns the TTL in seconds, or 0 for an unknown lease.
     ///
     /// # Errors
-    /// `no leader` or `request timed out`, which are safe to retry; an auth error such as `permission denied`.
+    /// `no leader` or `request timed out`, which are safe to retry; an auth error such as
+    /// `permission denied`.
     pub async fn renew_lease(
         &self,
         id: LeaseId,
         credentials: &Credentials,
     ) -> Result<i64, RequestError> {
         self.check_lease_renew(id, credentials).await?;
-        let request = LeaseRenewRequest { id: id.0, keyspace: DEFAULT_KEYSPACE };
+        let request = LeaseRenewRequest {
+            id: id.0,
+            keyspace: DEFAULT_KEYSPACE,
+        };
         let timeout = self.replication.request_timeout();
         let local = || async {
             let call = self.replication.call_leader(&request, self, timeout);
             Ok(call.await?.ttl)
         };
-        self.route_lease_request(local, |source| source.renew_lease(id)).await
+        self.route_lease_request(local, |source| source.renew_lease(id))
+            .await
     }
 
     /// Returns a lease's TTL, which is -1 for an unknown lease.
@@ -204,14 +219,18 @@ impl Keyspace {
         request: &LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, RequestError> {
         let local = || self.local_lease_time_to_live(request);
-        self.route_lease_request(local, |source| source.lease_time_to_live(*request)).await
+        self.route_lease_request(local, |source| source.lease_time_to_live(*request))
+            .await
     }
 
     async fn local_lease_time_to_live(
         &self,
         request: &LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, RequestError> {
-        let call = LeaseTtlRequest { id: request.id, keyspace: DEFAULT_KEYSPACE };
+        let call = LeaseTtlRequest {
+            id: request.id,
+            keyspace: DEFAULT_KEYSPACE,
+        };
         let timeout = self.replication.request_timeout();
         let mut response = self.replication.call_leader(&call, self, timeout).await?;
         if request.keys && response.ttl >= 0 {
@@ -229,5 +248,11 @@ impl Keyspace {
 }
 
 fn unknown_lease(LeaseId(id): LeaseId) -> LeaseTimeToLiveResponse {
-    LeaseTimeToLiveResponse { header: None, id, ttl: -1, granted_ttl: 0, keys: Vec::new() }
+    LeaseTimeToLiveResponse {
+        header: None,
+        id,
+        ttl: -1,
+        granted_ttl: 0,
+        keys: Vec::new(),
+    }
 }

@@ -1,14 +1,17 @@
-//! Detects direct writers: clients that bypass this cluster and write to the source. They would fail after a cutover.
+//! Detects direct writers: clients that bypass this cluster and write to the source. They would
+//! fail after a cutover.
 //!
-//! Every revision of the source is mirrored here. Each member *claims* the revisions of the writes that it forwarded,
-//! by reporting them through the Raft log. A revision that no member claims came from a direct writer.
+//! Every revision of the source is mirrored here. Each member *claims* the revisions of the writes
+//! that it forwarded, by reporting them through the Raft log. A revision that no member claims came
+//! from a direct writer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-/// How long a member has to report the writes that it forwarded. Members send a report once per second.
+/// How long a member has to report the writes that it forwarded. Members send a report once per
+/// second.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A direct write is forgotten after this long.
 const RETENTION: Duration = Duration::from_secs(60);
@@ -38,7 +41,8 @@ pub(super) struct DirectWriteDetector {
 }
 
 impl DirectWriteDetector {
-    /// Records newly mirrored revisions, and the members' claims on the revisions that they forwarded.
+    /// Records newly mirrored revisions, and the members' claims on the revisions that they
+    /// forwarded.
     pub(super) fn record(&mut self, mirrored: &[(i64, Bytes)], forwarded: &[i64], now: Instant) {
         for (revision, key) in mirrored {
             self.newest_revision = self.newest_revision.max(*revision);
@@ -53,7 +57,8 @@ impl DirectWriteDetector {
                 self.early_claims.insert(*revision);
             }
         }
-        // Drop claims that can no longer match: lease revocations are mirrored without being recorded here.
+        // Drop claims that can no longer match: lease revocations are mirrored without being
+        // recorded here.
         self.early_claims = self.early_claims.split_off(&(self.newest_revision + 1));
         self.expire_unclaimed(now);
     }
@@ -98,8 +103,14 @@ mod tests {
         assert_eq!(direct_writers.last(at_second(60)), None);
         direct_writers.record(&mirrored(4), &[], at_second(60));
         direct_writers.record(&mirrored(5), &[], at_second(61));
-        assert_eq!(direct_writers.last(at_second(62)), None, "the claim timeout has not expired");
-        let last = direct_writers.last(at_second(70)).expect("no member claimed revisions 4 and 5");
+        assert_eq!(
+            direct_writers.last(at_second(62)),
+            None,
+            "the claim timeout has not expired"
+        );
+        let last = direct_writers
+            .last(at_second(70))
+            .expect("no member claimed revisions 4 and 5");
         assert_eq!((last.key.as_str(), last.count), ("key5", 2));
         assert_eq!(direct_writers.last(at_second(61 + 60)), None);
     }

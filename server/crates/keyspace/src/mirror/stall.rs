@@ -1,7 +1,7 @@
 //! Detects when the mirror stops keeping up with the source.
 //!
-//! The leader proposes a health report every second, and immediately on a stall. A member therefore receives reports
-//! only while the leader, a quorum and the member itself are healthy.
+//! The leader proposes a health report every second, and immediately on a stall. A member therefore
+//! receives reports only while the leader, a quorum and the member itself are healthy.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ use tokio::sync::watch;
 
 use super::is_source_authoritative;
 
-/// A report's TTL is twice the interval between the last two reports, clamped to these bounds. This allows for slow
-/// disks and links.
+/// A report's TTL is twice the interval between the last two reports, clamped to these bounds. This
+/// allows for slow disks and links.
 const REPORT_TTL_MIN: Duration = Duration::from_secs(3);
 const REPORT_TTL_MAX: Duration = Duration::from_secs(10);
 const NO_REPORT: &str = "the leader has not recently confirmed that the mirror is keeping up";
@@ -61,9 +61,15 @@ pub(super) struct StallDetector {
 impl StallDetector {
     pub(super) fn record_report(&self, problem: String, now: Instant) {
         let mut report = self.report.lock();
-        let interval = report.as_ref().map_or(Duration::ZERO, |report| now - report.at);
+        let interval = report
+            .as_ref()
+            .map_or(Duration::ZERO, |report| now - report.at);
         let ttl = (2 * interval).clamp(REPORT_TTL_MIN, REPORT_TTL_MAX);
-        *report = Some(LeaderReport { at: now, valid_until: now + ttl, problem });
+        *report = Some(LeaderReport {
+            at: now,
+            valid_until: now + ttl,
+            problem,
+        });
     }
 
     pub(super) fn record_endpoint_check(&self, check: Option<Result<(), EndpointProblem>>) {
@@ -73,24 +79,33 @@ impl StallDetector {
     pub(super) fn endpoint_problem(&self) -> Option<EndpointProblem> {
         match self.endpoint_check.lock().clone() {
             Some(check) => check.err(),
-            None => Some(EndpointProblem { reason: NOT_CHECKED.to_owned(), is_stall: false }),
+            None => Some(EndpointProblem {
+                reason: NOT_CHECKED.to_owned(),
+                is_stall: false,
+            }),
         }
     }
 
-    /// Decides whether the mirror is stalled. Call this periodically, and on each new mirror state or health report.
+    /// Decides whether the mirror is stalled. Call this periodically, and on each new mirror state
+    /// or health report.
     pub(super) fn evaluate(&self, record: Option<&MirrorState>, now: Instant) {
-        let detected = record.filter(|record| is_source_authoritative(record)).and_then(|record| {
-            let is_permanent = !record.permanent_error.is_empty();
-            let wrong_source = self.endpoint_problem().filter(|problem| problem.is_stall);
-            let reason = match (wrong_source, &*self.report.lock()) {
-                _ if is_permanent => record.permanent_error.clone(),
-                (Some(problem), _) => problem.reason,
-                (_, Some(report)) if !report.problem.is_empty() => report.problem.clone(),
-                (_, Some(report)) if now < report.valid_until => return None,
-                _ => NO_REPORT.to_owned(),
-            };
-            Some(Stall { reason, is_permanent })
-        });
+        let detected = record
+            .filter(|record| is_source_authoritative(record))
+            .and_then(|record| {
+                let is_permanent = !record.permanent_error.is_empty();
+                let wrong_source = self.endpoint_problem().filter(|problem| problem.is_stall);
+                let reason = match (wrong_source, &*self.report.lock()) {
+                    _ if is_permanent => record.permanent_error.clone(),
+                    (Some(problem), _) => problem.reason,
+                    (_, Some(report)) if !report.problem.is_empty() => report.problem.clone(),
+                    (_, Some(report)) if now < report.valid_until => return None,
+                    _ => NO_REPORT.to_owned(),
+                };
+                Some(Stall {
+                    reason,
+                    is_permanent,
+                })
+            });
         self.stall.send_if_modified(|current| {
             if *current == detected {
                 return false;
@@ -155,6 +170,9 @@ mod tests {
         assert!(keeps_up(start + 11 * second));
         assert!(!keeps_up(start + 12 * second));
         stall_detector.record_report(String::new(), start + 60 * second);
-        assert!(!keeps_up(start + 70 * second), "an outage does not extend the validity");
+        assert!(
+            !keeps_up(start + 70 * second),
+            "an outage does not extend the validity"
+        );
     }
 }

@@ -25,7 +25,8 @@ use prost::Message;
 
 use crate::Member;
 
-/// How long a peer must have been connected before the quorum checks count it as healthy: etcd's `HealthInterval`.
+/// How long a peer must have been connected before the quorum checks count it as healthy: etcd's
+/// `HealthInterval`.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// How often to check whether a new member has become a voter.
 const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,9 +40,10 @@ impl LeaderOnlyHandler<MembershipCommand> for Member {
             match &result {
                 Ok(()) => METRICS.learner_promote_successes.inc(),
                 Err(LeaderCallError::NotLeader) => {}
-                Err(LeaderCallError::Failed(error)) => {
-                    METRICS.learner_promote_failures.with_label_values(&[error.to_string()]).inc()
-                }
+                Err(LeaderCallError::Failed(error)) => METRICS
+                    .learner_promote_failures
+                    .with_label_values(&[error.to_string()])
+                    .inc(),
             }
         }
         result
@@ -60,7 +62,10 @@ impl Member {
         is_learner: bool,
     ) -> Result<(MemberRecord, Vec<MemberRecord>), RequestError> {
         let peer_urls = parse_peer_urls(peer_urls)?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
         let member = MemberRecord {
             // etcd omits the cluster token from the IDs of members added later.
             id: ids::added_member_id(&peer_urls, "", now.cast_signed()).0,
@@ -76,7 +81,8 @@ impl Member {
     /// Removes a member and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound` if the ID is wrong or was already removed. For other errors, see [`Self::change_members`].
+    /// `MemberNotFound` if the ID is wrong or was already removed. For other errors, see
+    /// [`Self::change_members`].
     pub async fn remove_member(&self, id: MemberId) -> Result<Vec<MemberRecord>, RequestError> {
         self.change_members(Change::Remove(id.0)).await
     }
@@ -84,7 +90,8 @@ impl Member {
     /// Promotes a learner to voter and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound`, `MemberNotLearner`, or `LearnerNotReady`, which can be retried once the learner catches up.
+    /// `MemberNotFound`, `MemberNotLearner`, or `LearnerNotReady`, which can be retried once the
+    /// learner catches up.
     pub async fn promote_member(&self, id: MemberId) -> Result<Vec<MemberRecord>, RequestError> {
         self.change_members(Change::Promote(id.0)).await
     }
@@ -92,24 +99,31 @@ impl Member {
     /// Updates a member's peer URLs and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound` or `PeerURLExist`: fix the request. `RequestTooManyRequests`: retry with backoff. After `Stopped`,
-    /// the outcome is unknown.
+    /// `MemberNotFound` or `PeerURLExist`: fix the request. `RequestTooManyRequests`: retry with
+    /// backoff. After `Stopped`, the outcome is unknown.
     pub async fn update_member(
         &self,
         id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<Vec<MemberRecord>, RequestError> {
-        let request = Request::MemberUpdate(MemberUpdate { id: id.0, peer_urls });
+        let request = Request::MemberUpdate(MemberUpdate {
+            id: id.0,
+            peer_urls,
+        });
         self.replication.check_backlog(APPLY_BACKLOG_ENTRIES_MAX)?;
         let pending = self.pending_requests().register();
         let command = self.replication.encode(request, &pending, "", 0)?;
-        Ok(self.replication.submit_without_timeout(command, pending).await??)
+        Ok(self
+            .replication
+            .submit_without_timeout(command, pending)
+            .await??)
     }
 
     /// Asks `leader` to transfer leadership to `target`. A `leader` of 0 means this member.
     ///
     /// # Errors
-    /// `NotLeader`, `BadLeaderTransferee` or `MemberNotFound`: fix the IDs. After `Unknown`, check which member leads.
+    /// `NotLeader`, `BadLeaderTransferee` or `MemberNotFound`: fix the IDs. After `Unknown`, check
+    /// which member leads.
     pub async fn move_leader_from(
         &self,
         leader: MemberId,
@@ -120,19 +134,25 @@ impl Member {
         }
         let target = Bytes::copy_from_slice(&target.0.to_be_bytes());
         let timeout = self.replication.request_timeout();
-        self.call_member(leader, PeerCall::MoveLeader, target, timeout).await
+        self.call_member(leader, PeerCall::MoveLeader, target, timeout)
+            .await
     }
 
     /// Transfers leadership to another voter, like etcd's MoveLeader.
     ///
     /// # Errors
-    /// `NotLeader`: retry on the leader. `BadLeaderTransferee`: choose a voter. After `Unknown`, check which member leads.
+    /// `NotLeader`: retry on the leader. `BadLeaderTransferee`: choose a voter. After `Unknown`,
+    /// check which member leads.
     pub async fn move_leader(&self, target: MemberId) -> Result<(), RequestError> {
         if !self.replication.is_leader() {
             return Err(EtcdError::NotLeader.into());
         }
         let member_list = self.member_list.current();
-        if member_list.members.get(&target).is_none_or(|member| member.is_learner) {
+        if member_list
+            .members
+            .get(&target)
+            .is_none_or(|member| member.is_learner)
+        {
             return Err(EtcdError::BadLeaderTransferee.into());
         }
         if target == self.replication.member_id {
@@ -147,7 +167,12 @@ impl Member {
         };
         // If `target` is not promoted in time, the leadership transfer below fails.
         let _ = tokio::time::timeout(timeout, wait_until_voter).await;
-        match self.replication.consensus.transfer_leader(target, timeout).await {
+        match self
+            .replication
+            .consensus
+            .transfer_leader(target, timeout)
+            .await
+        {
             Ok(()) => Ok(()),
             Err(TransferError::NotLeader { .. }) => Err(EtcdError::NotLeader.into()),
             Err(_) => Err(RequestError::Unknown(
@@ -156,15 +181,16 @@ impl Member {
         }
     }
 
-    /// Proposes a membership change and returns the member list. As in etcd, only promotions have a server-side
-    /// timeout. Without a quorum, other changes wait until the client's deadline.
+    /// Proposes a membership change and returns the member list. As in etcd, only promotions have a
+    /// server-side timeout. Without a quorum, other changes wait until the client's deadline.
     ///
     /// # Errors
-    /// `MemberNotEnoughStarted` or `Unhealthy` if the change could cause quorum loss, or a validation error such as
-    /// `MemberNotFound`. After a timeout or `Stopped`, the outcome is unknown: check the member list.
+    /// `MemberNotEnoughStarted` or `Unhealthy` if the change could cause quorum loss, or a
+    /// validation error such as `MemberNotFound`. After a timeout or `Stopped`, the outcome is
+    /// unknown: check the member list.
     pub async fn change_members(&self, change: Change) -> Result<Vec<MemberRecord>, RequestError> {
-        // The leader runs the quorum checks. If there is no leader, run them on this member, so that the request fails
-        // fast, as in etcd, instead of timing out.
+        // The leader runs the quorum checks. If there is no leader, run them on this member, so
+        // that the request fails fast, as in etcd, instead of timing out.
         if self.replication.leader().is_none() {
             match &change {
                 Change::Add(member) => self.check_can_add(member).await?,
@@ -184,8 +210,8 @@ impl Member {
             change: Some(change.clone()),
         };
         let response = self.replication.call_leader(&command, self, timeout).await;
-        // Membership changes are not idempotent: if the response is lost, the retry fails with "member exists". So the
-        // local apply result is authoritative.
+        // Membership changes are not idempotent: if the response is lost, the retry fails with
+        // "member exists". So the local apply result is authoritative.
         let mut apply_result = pending.wait().now_or_never().flatten();
         if apply_result.is_none() && (response.is_ok() || self.replication.leader().is_some()) {
             let caught_up = self.replication.catch_up_with_leader().await;
@@ -198,7 +224,8 @@ impl Member {
         match (apply_result, response) {
             (Some(Ok(members)), _) => Ok(members),
             (Some(Err(error)), _) => Err(error.into()),
-            // This member received the change as part of a Raft snapshot, so there is no local apply result.
+            // This member received the change as part of a Raft snapshot, so there is no local
+            // apply result.
             (None, Ok(())) => Ok(self.member_list.list()),
             (None, Err(error)) => {
                 let applied_after = self.replication.consensus.applied_term();
@@ -223,7 +250,8 @@ impl Member {
             return Err(LeaderCallError::NotLeader);
         }
         let consensus_change = match self.check_change(change).await {
-            // Too few peers are connected. Applying more entries would not change that, so do not check again.
+            // Too few peers are connected. Applying more entries would not change that, so do not
+            // check again.
             Err(LeaderCallError::Failed(RequestError::Etcd(EtcdError::Unhealthy))) => {
                 return Err(EtcdError::Unhealthy.into());
             }
@@ -244,8 +272,8 @@ impl Member {
                 record_event(change);
                 Ok(())
             }
-            // `NotLeader` makes the caller retry. The change may succeed on a new leader, or on this leader once the
-            // previous change is done.
+            // `NotLeader` makes the caller retry. The change may succeed on a new leader, or on
+            // this leader once the previous change is done.
             Err(
                 ChangeError::NotLeader { .. }
                 | ChangeError::InProgress
@@ -267,9 +295,10 @@ impl Member {
         let consensus_change = match change {
             Change::Add(member) => {
                 self.check_can_add(member).await?;
-                // In openraft a membership takes effect when appended, in etcd only when committed. A new member
-                // cannot start until its addition is committed, so it must not count towards the quorum for that
-                // commit. It joins as a learner, and `auto_promote_learners` promotes it once it has caught up.
+                // In openraft a membership takes effect when appended, in etcd only when committed.
+                // A new member cannot start until its addition is committed, so it
+                // must not count towards the quorum for that commit. It joins as a
+                // learner, and `auto_promote_learners` promotes it once it has caught up.
                 MembershipChange::AddLearner(member.id())
             }
             Change::Remove(id) => {
@@ -294,15 +323,19 @@ impl Member {
         if !member.is_learner && !self.has_started_quorum_after_adding_voter() {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
-        // The new member counts as unavailable, so a quorum of the larger cluster must be connected without it (etcd's
-        // `isConnectedToQuorumAfterAddingNewMemberSince`).
+        // The new member counts as unavailable, so a quorum of the larger cluster must be connected
+        // without it (etcd's `isConnectedToQuorumAfterAddingNewMemberSince`).
         let voters = self.voter_ids();
         let quorum = quorum_size(voters.len() + 1);
         if voters.len() == 1 {
             return Ok(());
         }
         let healthy = self.healthy_members(&voters).await;
-        if self.replication.count_connected_for(HEALTH_INTERVAL, &healthy) < quorum {
+        if self
+            .replication
+            .count_connected_for(HEALTH_INTERVAL, &healthy)
+            < quorum
+        {
             return Err(EtcdError::Unhealthy.into());
         }
         Ok(())
@@ -314,7 +347,8 @@ impl Member {
         let raft_voters = self.replication.consensus.voters();
         member_list
             .voters()
-            // A member that has published nothing may join again without its data, so it must never have voted.
+            // A member that has published nothing may join again without its data, so it must never
+            // have voted.
             .filter(|member| !member.name.is_empty() || !member.client_urls.is_empty())
             .map(|member| member.id())
             .filter(|id| !raft_voters.contains(id))
@@ -360,8 +394,13 @@ impl Member {
             return Ok(());
         }
         let member_list = self.member_list.current();
-        // A learner does not affect the quorum, and an unknown ID is rejected later with its own error.
-        if member_list.members.get(&id).is_none_or(|member| member.is_learner) {
+        // A learner does not affect the quorum, and an unknown ID is rejected later with its own
+        // error.
+        if member_list
+            .members
+            .get(&id)
+            .is_none_or(|member| member.is_learner)
+        {
             return Ok(());
         }
         let (started, voters) = self.voter_counts(Some(id));
@@ -380,11 +419,16 @@ impl Member {
             let is_safe = if is_down {
                 // As in etcd, a member that is down can always be removed. But a member under
                 // repair cannot help to commit that, and its repair would wait for the commit.
-                let connected = voters.iter().filter(|voter| self.is_connected(**voter)).count();
+                let connected = voters
+                    .iter()
+                    .filter(|voter| self.is_connected(**voter))
+                    .count();
                 healthy.len() >= quorum.min(connected)
             } else {
                 healthy.insert(id);
-                self.replication.count_connected_for(HEALTH_INTERVAL, &healthy) > quorum
+                self.replication
+                    .count_connected_for(HEALTH_INTERVAL, &healthy)
+                    > quorum
             };
             if !is_safe {
                 return Err(EtcdError::Unhealthy.into());
@@ -406,16 +450,25 @@ impl Member {
     }
 
     fn voter_ids(&self) -> BTreeSet<MemberId> {
-        self.member_list.current().voters().map(|member| member.id()).collect()
+        self.member_list
+            .current()
+            .voters()
+            .map(|member| member.id())
+            .collect()
     }
 
-    /// Returns the number of started voters and the number of all voters, both excluding `except`. A voter has started
-    /// once the member list has its name.
+    /// Returns the number of started voters and the number of all voters, both excluding `except`.
+    /// A voter has started once the member list has its name.
     fn voter_counts(&self, except: Option<MemberId>) -> (usize, usize) {
         let member_list = self.member_list.current();
-        let voters: Vec<_> =
-            member_list.voters().filter(|member| Some(member.id()) != except).collect();
-        let started = voters.iter().filter(|member| !member.name.is_empty()).count();
+        let voters: Vec<_> = member_list
+            .voters()
+            .filter(|member| Some(member.id()) != except)
+            .collect();
+        let started = voters
+            .iter()
+            .filter(|member| !member.name.is_empty())
+            .count();
         (started, voters.len())
     }
 }
@@ -448,8 +501,13 @@ pub async fn auto_promote_learners(member: Arc<Member>) {
                 continue;
             }
             let change = MembershipChange::Promote(id);
-            // The entry has no command, so there is no result to check. Failures are retried on the next tick.
-            let _ = member.replication.consensus.change_membership(change, Bytes::new()).await;
+            // The entry has no command, so there is no result to check. Failures are retried on the
+            // next tick.
+            let _ = member
+                .replication
+                .consensus
+                .change_membership(change, Bytes::new())
+                .await;
             if member.replication.consensus.voters().contains(&id) {
                 tracing::info!(
                     "member-id" = format!("{id:x}"),

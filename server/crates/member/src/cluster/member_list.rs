@@ -1,7 +1,7 @@
 //! The in-memory member list.
 //!
-//! The list is replicated: only the apply thread changes it, in the same batch as the applied position. Readers see an
-//! immutable snapshot.
+//! The list is replicated: only the apply thread changes it, in the same batch as the applied
+//! position. Readers see an immutable snapshot.
 
 use std::sync::Arc;
 
@@ -42,7 +42,9 @@ pub struct SharedMemberList {
 impl SharedMemberList {
     /// Wraps a loaded member list.
     pub fn new(member_list: MemberList) -> Self {
-        Self { current: ArcSwap::from_pointee(member_list) }
+        Self {
+            current: ArcSwap::from_pointee(member_list),
+        }
     }
 
     /// The member list as of the last applied command.
@@ -63,7 +65,8 @@ impl SharedMemberList {
     /// Applies a cluster request and returns the resulting member list.
     ///
     /// # Errors
-    /// `MemberNotFound` or `PeerURLExist` for an invalid member update. Return the error to the client.
+    /// `MemberNotFound` or `PeerURLExist` for an invalid member update. Return the error to the
+    /// client.
     pub fn apply(
         &self,
         applier: &mut Applier,
@@ -94,8 +97,8 @@ impl SharedMemberList {
         });
     }
 
-    /// Applies a membership change. Raft has already changed its configuration, so it is too late to reject the change.
-    /// Validate it with [`MemberList::check_change`] before proposing.
+    /// Applies a membership change. Raft has already changed its configuration, so it is too late
+    /// to reject the change. Validate it with [`MemberList::check_change`] before proposing.
     pub fn apply_membership(
         &self,
         applier: &mut Applier,
@@ -148,7 +151,10 @@ impl SharedMemberList {
         }
         let is_url_in_use = member_list.members.values().any(|member| {
             member.id != update.id
-                && member.peer_urls.iter().any(|url| update.peer_urls.contains(url))
+                && member
+                    .peer_urls
+                    .iter()
+                    .any(|url| update.peer_urls.contains(url))
         });
         if is_url_in_use {
             return Err(EtcdError::PeerURLExist);
@@ -206,7 +212,10 @@ fn log_change(change: &membership_command::Change) {
     match change {
         membership_command::Change::Add(member) => log_addition(member),
         membership_command::Change::Remove(id) => {
-            tracing::info!("removed-remote-peer-id" = format!("{id:x}"), "removed member")
+            tracing::info!(
+                "removed-remote-peer-id" = format!("{id:x}"),
+                "removed member"
+            )
         }
         membership_command::Change::Promote(id) => {
             tracing::info!("promoted-member-id" = format!("{id:x}"), "promote member")
@@ -225,14 +234,18 @@ fn log_addition(member: &MemberRecord) {
     );
 }
 
-/// Logs a cluster version change, using etcd's messages. Downgrade tools wait for the "ready to downgrade" line.
+/// Logs a cluster version change, using etcd's messages. Downgrade tools wait for the "ready to
+/// downgrade" line.
 fn log_cluster_version(before: &MemberList, after: &MemberList) {
     let Some(version) = after.version() else {
         return;
     };
     match before.version() {
         None => {
-            tracing::info!("cluster-version" = version.major_minor(), "set initial cluster version")
+            tracing::info!(
+                "cluster-version" = version.major_minor(),
+                "set initial cluster version"
+            )
         }
         Some(old) => {
             tracing::info!(
@@ -245,7 +258,10 @@ fn log_cluster_version(before: &MemberList, after: &MemberList) {
     if after.storage_version() == before.storage_version() {
         return;
     }
-    tracing::info!("new-storage-version" = version.to_string(), "updated storage version");
+    tracing::info!(
+        "new-storage-version" = version.to_string(),
+        "updated storage version"
+    );
     if let Some(target) = &after.downgrade_target {
         tracing::info!(
             "target-version" = target,
@@ -257,8 +273,12 @@ fn log_cluster_version(before: &MemberList, after: &MemberList) {
 
 /// Removes all members except `id`, and makes that member a voter.
 fn force_single_member(applier: &mut Applier, member_list: &mut MemberList, id: MemberId) {
-    let others: Vec<MemberId> =
-        member_list.members.keys().copied().filter(|other| *other != id).collect();
+    let others: Vec<MemberId> = member_list
+        .members
+        .keys()
+        .copied()
+        .filter(|other| *other != id)
+        .collect();
     for other in others {
         applier.delete_row(Table::Members, member_key(other));
         applier.put_row(Table::Members, removed_key(other), Bytes::new());
@@ -272,5 +292,9 @@ fn force_single_member(applier: &mut Applier, member_list: &mut MemberList, id: 
 }
 
 fn put_member(applier: &mut Applier, member: &MemberRecord) {
-    applier.put_row(Table::Members, member_key(member.id()), member.encode_to_vec().into());
+    applier.put_row(
+        Table::Members,
+        member_key(member.id()),
+        member.encode_to_vec().into(),
+    );
 }

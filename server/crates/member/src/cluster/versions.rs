@@ -1,7 +1,8 @@
 //! The cluster version, and downgrades.
 //!
-//! The leader polls the members for their versions. It sets the cluster version to the lowest, raises it once all have
-//! upgraded, and lowers it for a downgrade. The downgrade ends when every member runs the target version.
+//! The leader polls the members for their versions. It sets the cluster version to the lowest,
+//! raises it once all have upgraded, and lowers it for a downgrade. The downgrade ends when every
+//! member runs the target version.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,8 @@ enum VersionDecision {
     InvalidTarget,
 }
 
-/// Decides the cluster version. `lowest` is the lowest member version, or `None` if a member did not respond.
+/// Decides the cluster version. `lowest` is the lowest member version, or `None` if a member did
+/// not respond.
 fn decide_cluster_version(
     cluster: Option<Version>,
     lowest: Option<Version>,
@@ -77,8 +79,9 @@ impl Member {
     /// Handles the Downgrade RPC.
     ///
     /// # Errors
-    /// `WrongDowngradeVersionFormat` or `InvalidDowngradeTargetVersion`: fix the request. `DowngradeInProcess`: cancel
-    /// the running downgrade first. `ClusterVersionUnavailable` or a timeout: retry.
+    /// `WrongDowngradeVersionFormat` or `InvalidDowngradeTargetVersion`: fix the request.
+    /// `DowngradeInProcess`: cancel the running downgrade first. `ClusterVersionUnavailable` or
+    /// a timeout: retry.
     pub async fn downgrade(
         &self,
         request: &DowngradeRequest,
@@ -118,7 +121,9 @@ impl Member {
     async fn check_downgrade(&self, target: Version) -> Result<(), RequestError> {
         self.replication.linearize().await?;
         let member_list = self.member_list.current();
-        let cluster = member_list.version().ok_or(EtcdError::ClusterVersionUnavailable)?;
+        let cluster = member_list
+            .version()
+            .ok_or(EtcdError::ClusterVersionUnavailable)?;
         if target != cluster.previous_minor() {
             return Err(EtcdError::InvalidDowngradeTargetVersion.into());
         }
@@ -148,7 +153,9 @@ impl Member {
             enabled: target.is_some(),
             target_version: target.map(|target| target.to_string()).unwrap_or_default(),
         };
-        self.propose(Request::DowngradeInfoSet(request)).await.map(drop)
+        self.propose(Request::DowngradeInfoSet(request))
+            .await
+            .map(drop)
     }
 
     fn downgrade_response(&self) -> DowngradeResponse {
@@ -176,12 +183,15 @@ impl Member {
         futures::future::join_all(requests).await
     }
 
-    /// Polls all members and updates the cluster version if needed. A new cluster waits for every member to respond,
-    /// unless `grace_expired`.
+    /// Polls all members and updates the cluster version if needed. A new cluster waits for every
+    /// member to respond, unless `grace_expired`.
     async fn update_cluster_version(&self, grace_expired: bool) {
         let versions = self.member_versions().await;
-        let lowest =
-            if versions.contains(&None) { None } else { versions.into_iter().flatten().min() };
+        let lowest = if versions.contains(&None) {
+            None
+        } else {
+            versions.into_iter().flatten().min()
+        };
         let member_list = self.member_list.current();
         let cluster = member_list.version();
         if cluster.is_none() && lowest.is_none() && !grace_expired {
@@ -210,7 +220,9 @@ impl Member {
                 "changing the cluster version"
             ),
         }
-        let set = ClusterVersionSet { version: version.to_string() };
+        let set = ClusterVersionSet {
+            version: version.to_string(),
+        };
         match self.propose(Request::ClusterVersionSet(set)).await {
             Ok(_) => {
                 tracing::info!(
@@ -270,7 +282,10 @@ pub async fn monitor_downgrade(member: Arc<Member>) {
         if !is_downgraded(target, &member.member_versions().await) {
             continue;
         }
-        tracing::info!("cluster-version" = target.to_string(), "the cluster has been downgraded");
+        tracing::info!(
+            "cluster-version" = target.to_string(),
+            "the cluster has been downgraded"
+        );
         if let Err(error) = member.cancel_downgrade().await {
             tracing::warn!(%error, "failed to cancel downgrade");
         }
@@ -303,14 +318,24 @@ mod tests {
             assert_eq!(parsed, Ok(expected.to_owned()), "{text}");
         }
         for text in ["", "3", "nonsense", "3.6.0.1", "3.x", "v3.6.0", "3..0"] {
-            assert_eq!(parse_target(text), Err(EtcdError::WrongDowngradeVersionFormat), "{text}");
+            assert_eq!(
+                parse_target(text),
+                Err(EtcdError::WrongDowngradeVersionFormat),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn the_cluster_version_is_the_lowest_of_the_members() {
-        assert_eq!(decide_cluster_version(None, version("3.7.3"), None), Set(Version::new(3, 7)));
-        assert_eq!(decide_cluster_version(None, None, None), Set(Version::OLDEST));
+        assert_eq!(
+            decide_cluster_version(None, version("3.7.3"), None),
+            Set(Version::new(3, 7))
+        );
+        assert_eq!(
+            decide_cluster_version(None, None, None),
+            Set(Version::OLDEST)
+        );
         assert_eq!(decide("3.0.0", "3.7.3", None), Set(Version::new(3, 7)));
         assert_eq!(decide_cluster_version(version("3.0.0"), None, None), Keep);
         assert_eq!(decide("3.7.0", "3.7.3", None), Keep);

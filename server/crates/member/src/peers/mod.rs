@@ -54,15 +54,18 @@ impl PeerResolver for Peers {
 }
 
 impl Member {
-    /// Whether a request's member ID refers to this member. 0 means whichever member the client called.
+    /// Whether a request's member ID refers to this member. 0 means whichever member the client
+    /// called.
     pub(crate) fn is_this_member(&self, id: MemberId) -> bool {
         id.0 == 0 || id == self.replication.member_id
     }
 
-    /// Forwards a request to a peer and returns its response. The caller must have authorized the client.
+    /// Forwards a request to a peer and returns its response. The caller must have authorized the
+    /// client.
     ///
     /// # Errors
-    /// `MemberNotFound` for an unknown ID, `Unknown` if the peer is unreachable or times out, or the peer's own error.
+    /// `MemberNotFound` for an unknown ID, `Unknown` if the peer is unreachable or times out, or
+    /// the peer's own error.
     pub(crate) async fn call_member<T: Message + Default>(
         &self,
         member: MemberId,
@@ -70,12 +73,15 @@ impl Member {
         body: Bytes,
         timeout: Duration,
     ) -> Result<T, RequestError> {
-        // Reject unknown IDs, or a client could make us allocate connection state for any number of made-up members.
+        // Reject unknown IDs, or a client could make us allocate connection state for any number of
+        // made-up members.
         if !self.member_list.current().members.contains_key(&member) {
             return Err(EtcdError::MemberNotFound.into());
         }
         let consensus = &self.replication.consensus;
-        let response = consensus.call_peer(member, call as u32, body, timeout).await;
+        let response = consensus
+            .call_peer(member, call as u32, body, timeout)
+            .await;
         let response = response.map_err(|error| RequestError::Unknown(error.to_string()))?;
         PeerResponse::decode_result(response).map_err(|error| match error {
             LeaderCallError::NotLeader => EtcdError::NotLeader.into(),

@@ -41,10 +41,15 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    /// Creates a service that reports to `events` and passes connections that do not speak the peer protocol to `http`.
-    /// Slow calls run on the current runtime.
+    /// Creates a service that reports to `events` and passes connections that do not speak the peer
+    /// protocol to `http`. Slow calls run on the current runtime.
     pub fn new(events: mpsc::Sender<PeerEvent>, http: mpsc::Sender<BoxedStream>) -> Self {
-        Self { member: OnceLock::new(), runtime: Handle::current(), events, http }
+        Self {
+            member: OnceLock::new(),
+            runtime: Handle::current(),
+            events,
+            http,
+        }
     }
 
     /// Starts serving calls for `member`.
@@ -75,9 +80,9 @@ async fn dispatch(
             Ok(Bytes::new())
         }
         PeerCall::ServerVersion => Ok(Bytes::from_static(version::ETCD_VERSION.as_bytes())),
-        PeerCall::Status => {
-            Ok(PeerResponse::encode_result(member.status().map_err(LeaderCallError::from)))
-        }
+        PeerCall::Status => Ok(PeerResponse::encode_result(
+            member.status().map_err(LeaderCallError::from),
+        )),
         PeerCall::RecentMetricsAndEvents => {
             let seconds: [u8; 4] = body[..].try_into().map_err(|_| "invalid body length")?;
             let recent = member.local_overview(u32::from_be_bytes(seconds));
@@ -85,29 +90,41 @@ async fn dispatch(
         }
         PeerCall::Defragment => {
             let result = member.defragment().await;
-            Ok(PeerResponse::encode_result(result.map_err(LeaderCallError::from)))
+            Ok(PeerResponse::encode_result(
+                result.map_err(LeaderCallError::from),
+            ))
         }
         PeerCall::RepairSource => {
             Ok(serde_json::to_vec(&member.report_as_repair_source().await)?.into())
         }
         PeerCall::MoveLeader => {
             let target: [u8; 8] = body[..].try_into().map_err(|_| "invalid body length")?;
-            let result = member.move_leader(MemberId(u64::from_be_bytes(target))).await;
-            Ok(PeerResponse::encode_result(result.map_err(LeaderCallError::from)))
+            let result = member
+                .move_leader(MemberId(u64::from_be_bytes(target)))
+                .await;
+            Ok(PeerResponse::encode_result(
+                result.map_err(LeaderCallError::from),
+            ))
         }
         PeerCall::HashKv => {
             let request = PeerHashKvRequest::decode(body)?;
             check_keyspace(request.keyspace)?;
             if request.applied_index > 0 {
-                member.replication.wait_applied(LogIndex(request.applied_index)).await?;
+                member
+                    .replication
+                    .wait_applied(LogIndex(request.applied_index))
+                    .await?;
             }
             let hash = member.keyspace.hash_kv(request.revision).await;
             let hash = hash.map(|hash| member.keyspace.hash_response(&hash));
-            Ok(PeerResponse::encode_result(hash.map_err(LeaderCallError::from)))
+            Ok(PeerResponse::encode_result(
+                hash.map_err(LeaderCallError::from),
+            ))
         }
         PeerCall::Propose => {
             let (term, command) = decode_proposal(body)?;
-            // Validate before proposing: a committed entry that cannot be applied would make every member crash-loop.
+            // Validate before proposing: a committed entry that cannot be applied would make every
+            // member crash-loop.
             if decode_command(command.clone())?.request.is_none() {
                 return Err("this version does not support the command".into());
             }
@@ -139,7 +156,8 @@ impl PeerHandler for PeerService {
                 .ok_or_else(|| format!("this version does not support the call {method}"))?;
             let member = member.ok_or("this member is still starting")?;
             let response = async move {
-                // Concurrent calls per connection are limited, so free the slot once the caller has timed out.
+                // Concurrent calls per connection are limited, so free the slot once the caller has
+                // timed out.
                 let timeout = match call {
                     PeerCall::Defragment | PeerCall::HashKv => Duration::MAX,
                     _ => member.replication.request_timeout(),
@@ -150,7 +168,8 @@ impl PeerHandler for PeerService {
             };
             match call {
                 PeerCall::Ping | PeerCall::ServerVersion | PeerCall::Propose => response.await,
-                // These read the store or take locks, which would delay heartbeats on the Raft thread.
+                // These read the store or take locks, which would delay heartbeats on the Raft
+                // thread.
                 PeerCall::Status
                 | PeerCall::RecentMetricsAndEvents
                 | PeerCall::Defragment
@@ -166,7 +185,9 @@ impl PeerHandler for PeerService {
 
     fn handle_non_peer_connection(&self, first: Bytes, stream: metastore_consensus::BoxedStream) {
         // If the queue is full, shed the connection.
-        let _ = self.http.try_send(Box::new(PeekedStream::new(first, stream)));
+        let _ = self
+            .http
+            .try_send(Box::new(PeekedStream::new(first, stream)));
     }
 
     fn on_removed(&self) {

@@ -26,8 +26,8 @@ use tokio::net::{TcpStream, UnixStream};
 /// ALPN protocols of the peer listeners. Peers do not use ALPN, and HTTP clients get HTTP/1.1.
 const PROTOCOLS: &[&str] = &["http/1.1"];
 
-/// When to race a second connection attempt. The kernel retransmits a SYN after 1, 3 and 7 seconds, so a fresh attempt
-/// reaches a recovered host sooner.
+/// When to race a second connection attempt. The kernel retransmits a SYN after 1, 3 and 7 seconds,
+/// so a fresh attempt reaches a recovered host sooner.
 const HEDGED_CONNECT_DELAY: Duration = Duration::from_millis(1500);
 
 async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
@@ -48,7 +48,10 @@ async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
 pub fn peer_address(url: &ListenUrl) -> PeerAddress {
     let encrypted = url.scheme.is_secure();
     match url.socket_path() {
-        Some(path) => PeerAddress::Unix { path: PathBuf::from(path), encrypted },
+        Some(path) => PeerAddress::Unix {
+            path: PathBuf::from(path),
+            encrypted,
+        },
         None => PeerAddress::Tcp {
             host: url.host.trim_matches(['[', ']']).to_owned(),
             port: url.port,
@@ -65,11 +68,13 @@ pub struct PeerDialer {
 }
 
 impl PeerDialer {
-    /// Loads the TLS files for dialing peers. `server_name`, if set, is expected in their certificates instead of the
-    /// URL's host. `local_address` is the source address of TCP connections.
+    /// Loads the TLS files for dialing peers. `server_name`, if set, is expected in their
+    /// certificates instead of the URL's host. `local_address` is the source address of TCP
+    /// connections.
     ///
     /// # Errors
-    /// A [`TlsError`] if a certificate, key or CA file is unreadable or invalid. Fix the configuration.
+    /// A [`TlsError`] if a certificate, key or CA file is unreadable or invalid. Fix the
+    /// configuration.
     pub fn open(
         settings: &TlsSettings,
         server_name: Option<String>,
@@ -87,15 +92,20 @@ impl PeerDialer {
     /// An I/O error if connecting or the TLS handshake fails. Retry with backoff.
     pub async fn dial(&self, address: &PeerAddress) -> io::Result<BoxedStream> {
         match address {
-            PeerAddress::Tcp { host, port, encrypted } => {
+            PeerAddress::Tcp {
+                host,
+                port,
+                encrypted,
+            } => {
                 let stream = connect_tcp(host, *port, self.local_address)
                     .await
                     .map_err(|error| dial_error(address, &error))?;
                 self.maybe_start_tls(stream, host, *encrypted).await
             }
             PeerAddress::Unix { path, encrypted } => {
-                let stream =
-                    UnixStream::connect(path).await.map_err(|error| dial_error(address, &error))?;
+                let stream = UnixStream::connect(path)
+                    .await
+                    .map_err(|error| dial_error(address, &error))?;
                 self.maybe_start_tls(stream, "localhost", *encrypted).await
             }
         }
@@ -140,7 +150,10 @@ fn dial_error(address: &PeerAddress, error: &io::Error) -> io::Error {
         // Resolver errors have no specific kind.
         _ => error.to_string(),
     };
-    io::Error::new(error.kind(), format!("dial {network} {address}: connect: {reason}"))
+    io::Error::new(
+        error.kind(),
+        format!("dial {network} {address}: connect: {reason}"),
+    )
 }
 
 /// Loads the server-side peer TLS configuration, or returns `None` if no certificate is configured.
@@ -162,7 +175,8 @@ pub struct PeerSocket {
     pub socket: BoundSocket,
     /// The TLS configuration, if TLS is enabled.
     pub tls: Option<Arc<ServerTls>>,
-    /// Whether plaintext is accepted. If `tls` is also set, a connection's first byte selects the protocol.
+    /// Whether plaintext is accepted. If `tls` is also set, a connection's first byte selects the
+    /// protocol.
     pub insecure: bool,
 }
 
@@ -173,7 +187,8 @@ struct PeerListener {
     handler: Arc<dyn PeerHandler>,
 }
 
-/// Peeks at the first byte. Returns whether it starts a TLS handshake, and the stream with the byte put back.
+/// Peeks at the first byte. Returns whether it starts a TLS handshake, and the stream with the byte
+/// put back.
 async fn detect_tls(mut stream: AnyStream) -> io::Result<(bool, AnyStream)> {
     let first = stream.read_u8().await?;
     let stream = PeekedStream::new(Bytes::copy_from_slice(&[first]), stream);
@@ -190,14 +205,20 @@ pub fn listeners(
 ) -> io::Result<Vec<Box<dyn Listener>>> {
     sockets
         .into_iter()
-        .map(|PeerSocket { socket, tls, insecure }| {
-            Ok(Box::new(PeerListener {
-                socket: socket.register(ListenerKind::Peers)?,
-                tls,
-                insecure,
-                handler: Arc::clone(handler),
-            }) as Box<dyn Listener>)
-        })
+        .map(
+            |PeerSocket {
+                 socket,
+                 tls,
+                 insecure,
+             }| {
+                Ok(Box::new(PeerListener {
+                    socket: socket.register(ListenerKind::Peers)?,
+                    tls,
+                    insecure,
+                    handler: Arc::clone(handler),
+                }) as Box<dyn Listener>)
+            },
+        )
         .collect()
 }
 

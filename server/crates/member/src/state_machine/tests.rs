@@ -88,8 +88,8 @@ impl Member {
     fn restart(self) -> Self {
         let Self { dir, kind, machine } = self;
         drop(Arc::into_inner(machine).expect("no other reference to the state machine"));
-        // Wait for the thread that deletes a replaced store. Unlike a real restart, reopening leaves that thread
-        // running.
+        // Wait for the thread that deletes a replaced store. Unlike a real restart, reopening
+        // leaves that thread running.
         eventually("the replaced store is removed", || {
             let store = fs::read_dir(dir.path().join("store")).unwrap();
             let is_directory = |entry: &fs::DirEntry| entry.path().is_dir();
@@ -100,7 +100,10 @@ impl Member {
     }
 
     fn apply(&self, request: Request) {
-        let command = Command { request: Some(request), ..Command::default() };
+        let command = Command {
+            request: Some(request),
+            ..Command::default()
+        };
         self.apply_command(&command).unwrap();
     }
 
@@ -133,7 +136,10 @@ impl Member {
 
     fn compact(&self) -> i64 {
         let revision = self.machine.keyspace().reader().revision();
-        self.apply(Request::Compaction(CompactionRequest { revision, physical: false }));
+        self.apply(Request::Compaction(CompactionRequest {
+            revision,
+            physical: false,
+        }));
         revision
     }
 
@@ -145,7 +151,9 @@ impl Member {
             let file = file.unwrap();
             fs::copy(file.path(), incoming.join(file.file_name())).unwrap();
         }
-        self.machine.install_snapshot(&incoming, sent.applied).unwrap();
+        self.machine
+            .install_snapshot(&incoming, sent.applied)
+            .unwrap();
     }
 
     /// Asserts that the snapshot covers everything applied.
@@ -193,13 +201,17 @@ fn every_valid_transaction_can_be_decoded() {
     let mut accepted = 0;
     for _ in 0..128 {
         request = TxnRequest {
-            success: vec![RequestOp { request: Some(Operation::RequestTxn(request)) }],
+            success: vec![RequestOp {
+                request: Some(Operation::RequestTxn(request)),
+            }],
             ..TxnRequest::default()
         };
         if validate::txn(&request, 128).is_ok() {
             accepted += 1;
-            let command =
-                Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
+            let command = Command {
+                request: Some(Request::Txn(request.clone())),
+                ..Command::default()
+            };
             decode_command(command.encode_to_vec().into()).unwrap();
         }
     }
@@ -209,8 +221,15 @@ fn every_valid_transaction_can_be_decoded() {
 #[test]
 fn a_command_for_another_keyspace_stops_the_member() {
     let member = Member::new(EngineKind::Memory);
-    let put = PutRequest { key: Bytes::from_static(b"key"), ..PutRequest::default() };
-    let command = Command { keyspace: 7, request: Some(Request::Put(put)), ..Command::default() };
+    let put = PutRequest {
+        key: Bytes::from_static(b"key"),
+        ..PutRequest::default()
+    };
+    let command = Command {
+        keyspace: 7,
+        request: Some(Request::Put(put)),
+        ..Command::default()
+    };
     let error = member.apply_command(&command).unwrap_err().to_string();
     assert!(error.contains("keyspace 7"), "{error}");
     assert_eq!(member.machine.keyspace().reader().revision(), 1);
@@ -225,7 +244,10 @@ fn first_event() -> Event {
         version: 1,
         ..KeyValue::default()
     };
-    Event { kv: Some((&pair).into()), ..Event::default() }
+    Event {
+        kv: Some((&pair).into()),
+        ..Event::default()
+    }
 }
 
 /// One command of each kind, encoded.
@@ -242,7 +264,9 @@ fn commands() -> Vec<Vec<u8>> {
         range_end: Bytes::from_static(b"c"),
         prev_kv: true,
     };
-    let operation = |request| RequestOp { request: Some(request) };
+    let operation = |request| RequestOp {
+        request: Some(request),
+    };
     let member = MemberRecord {
         id: 1,
         name: "one".to_owned(),
@@ -271,19 +295,37 @@ fn commands() -> Vec<Vec<u8>> {
             ],
             failure: vec![operation(Operation::RequestDeleteRange(delete))],
         }),
-        Request::Compaction(CompactionRequest { revision: 2, physical: true }),
-        Request::LeaseCheckpoint(LeaseCheckpointRequest {
-            checkpoints: vec![LeaseCheckpoint { id: 7, remaining_ttl: 9 }],
+        Request::Compaction(CompactionRequest {
+            revision: 2,
+            physical: true,
         }),
-        Request::LeaseRevoke(LeaseRevokeCommand { id: 7, expired_in_term: 1 }),
-        Request::Alarm(AlarmRequest { action: 1, member_id: 1, alarm: 1 }),
-        Request::Bootstrap(Bootstrap { cluster_id: 1, members: vec![member] }),
+        Request::LeaseCheckpoint(LeaseCheckpointRequest {
+            checkpoints: vec![LeaseCheckpoint {
+                id: 7,
+                remaining_ttl: 9,
+            }],
+        }),
+        Request::LeaseRevoke(LeaseRevokeCommand {
+            id: 7,
+            expired_in_term: 1,
+        }),
+        Request::Alarm(AlarmRequest {
+            action: 1,
+            member_id: 1,
+            alarm: 1,
+        }),
+        Request::Bootstrap(Bootstrap {
+            cluster_id: 1,
+            members: vec![member],
+        }),
         Request::MemberPublish(MemberPublish {
             id: 1,
             name: "one".to_owned(),
             client_urls: vec!["http://a:2".to_owned()],
         }),
-        Request::ClusterVersionSet(ClusterVersionSet { version: "3.7.0".to_owned() }),
+        Request::ClusterVersionSet(ClusterVersionSet {
+            version: "3.7.0".to_owned(),
+        }),
         Request::AuthUserAdd(UserAddCommand {
             name: "root".to_owned(),
             ..UserAddCommand::default()
@@ -330,19 +372,21 @@ fn a_mutated_command_is_rejected_or_applied() {
     let corpus = commands();
     let corpus: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
     let mut members = std::iter::repeat_with(|| Member::new(EngineKind::Memory))
-        // Switch to a new member every 200 commands, because most commands are rejected once a command has enabled
-        // auth.
+        // Switch to a new member every 200 commands, because most commands are rejected once a
+        // command has enabled auth.
         .flat_map(|member| std::iter::repeat_n(Rc::new(member), 200));
     metastore_mutations::for_each_mutation(&corpus, &[], |bytes| {
         if let Ok(command) = decode_command(Bytes::copy_from_slice(bytes)) {
             let member = members.next().expect("the iterator is infinite");
-            member.apply_command(&command).expect("a decodable command can be applied");
+            member
+                .apply_command(&command)
+                .expect("a decodable command can be applied");
         }
     });
 }
 
-/// In a live migration, a lease grant may be mirrored only after the cutover. The lease must still be created, because
-/// the source cluster has already acknowledged the grant to its client.
+/// In a live migration, a lease grant may be mirrored only after the cutover. The lease must still
+/// be created, because the source cluster has already acknowledged the grant to its client.
 #[test]
 fn a_lease_grant_mirrored_after_the_cutover_is_applied() {
     let member = Member::new(EngineKind::Memory);
@@ -359,7 +403,12 @@ fn a_lease_grant_mirrored_after_the_cutover_is_applied() {
         granted_leases: vec![LeaseGrantRequest { id: 7, ttl: 60 }],
         ..MirrorBatch::default()
     })));
-    let lease = member.machine.keyspace().reader().lease(LeaseId(7)).unwrap();
+    let lease = member
+        .machine
+        .keyspace()
+        .reader()
+        .lease(LeaseId(7))
+        .unwrap();
     assert_eq!(lease.map(|lease| lease.granted_ttl), Some(60));
 }
 
@@ -382,12 +431,23 @@ fn waiters_for_the_last_mirrored_revision_wake_only_once_it_is_readable() {
     let state = member.machine.keyspace();
     assert!(state.mirror.is_mirroring());
 
-    let last_change = MirrorBatch { events: vec![first_event()], ..MirrorBatch::default() };
-    let requests = [Request::MirrorBatch(Box::new(last_change)), step(Step::Commit, 2, 2)];
-    let commands = requests.map(|request| Command { request: Some(request), ..Command::default() });
+    let last_change = MirrorBatch {
+        events: vec![first_event()],
+        ..MirrorBatch::default()
+    };
+    let requests = [
+        Request::MirrorBatch(Box::new(last_change)),
+        step(Step::Commit, 2, 2),
+    ];
+    let commands = requests.map(|request| Command {
+        request: Some(request),
+        ..Command::default()
+    });
     let mut batch = state.begin(commands.iter()).unwrap();
     for (index, command) in (3..).zip(&commands) {
-        batch.execute(command, Term(1), LogIndex(index), false).unwrap();
+        batch
+            .execute(command, Term(1), LogIndex(index), false)
+            .unwrap();
     }
     assert!(state.mirror.is_authoritative());
     let mut waiter = std::pin::pin!(state.mirror.wait_for_revision(2));
@@ -411,7 +471,9 @@ fn an_installed_snapshot_becomes_the_current_one() {
             }
             second.install_from(&first);
             second.assert_snapshot_is_current();
-            eventually("the older snapshot is removed", || second.snapshot_count() == 1);
+            eventually("the older snapshot is removed", || {
+                second.snapshot_count() == 1
+            });
             let second = second.restart();
             second.assert_snapshot_is_current();
 
@@ -438,7 +500,9 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
         follower.machine.retain_newer_snapshot(built.unwrap());
         drop(old_engine);
         follower.assert_snapshot_is_current();
-        eventually("the older snapshot is removed", || follower.snapshot_count() == 1);
+        eventually("the older snapshot is removed", || {
+            follower.snapshot_count() == 1
+        });
 
         // A crash may leave both the older and the newer snapshot on disk.
         let other = Member::new(kind);
@@ -462,10 +526,15 @@ fn snapshot_can_be_replaced_at_the_same_index() {
         // Build a second snapshot without applying any entry, as a defragmentation does.
         let second = member.machine.build_snapshot().unwrap();
         assert_eq!(first.applied, second.applied);
-        assert!(first.directory.exists(), "the first snapshot is still referenced");
+        assert!(
+            first.directory.exists(),
+            "the first snapshot is still referenced"
+        );
         assert!(second.directory.exists());
         drop((first, second));
-        eventually("the older snapshot is removed", || member.snapshot_count() == 1);
+        eventually("the older snapshot is removed", || {
+            member.snapshot_count() == 1
+        });
         let member = member.restart();
         member.assert_snapshot_is_current();
 
@@ -525,8 +594,8 @@ async fn a_pending_compaction_in_a_snapshot_is_resumed() {
     }
 }
 
-/// The snapshot lacks the compacted revisions, so hashing the compaction would give a different result than on the
-/// other members, and raise an alarm.
+/// The snapshot lacks the compacted revisions, so hashing the compaction would give a different
+/// result than on the other members, and raise an alarm.
 #[tokio::test]
 async fn a_compaction_that_the_snapshot_sender_already_finished_is_not_hashed() {
     for kind in ENGINES {
@@ -552,16 +621,32 @@ async fn a_compaction_that_the_snapshot_sender_already_finished_is_not_hashed() 
 
 #[test]
 fn an_unknown_cutover_step_is_rejected() {
-    let step = metastore_proto::internal::CutoverStep { step: 100, ..Default::default() };
-    let command = Command { request: Some(Request::CutoverStep(step)), ..Command::default() };
-    let error = decode_command(command.encode_to_vec().into()).unwrap_err().to_string();
-    assert!(error.contains("a newer version wrote this command"), "{error}");
+    let step = metastore_proto::internal::CutoverStep {
+        step: 100,
+        ..Default::default()
+    };
+    let command = Command {
+        request: Some(Request::CutoverStep(step)),
+        ..Command::default()
+    };
+    let error = decode_command(command.encode_to_vec().into())
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("a newer version wrote this command"),
+        "{error}"
+    );
 }
 
 #[test]
 fn the_memory_engine_rejects_a_rocksdb_store_that_has_no_snapshot() {
     let dir = tempfile::tempdir().unwrap();
-    let open = |kind| EngineDirectory::new(kind, dir.path()).unwrap().open().map(drop);
+    let open = |kind| {
+        EngineDirectory::new(kind, dir.path())
+            .unwrap()
+            .open()
+            .map(drop)
+    };
     open(EngineKind::RocksDb).unwrap();
     let error = open(EngineKind::Memory).unwrap_err().to_string();
     assert!(error.contains("start with --engine=rocksdb"), "{error}");

@@ -1,5 +1,5 @@
-//! Checks that a client certificate matches the client's IP address. etcd requires this of peers and metrics
-//! clients.
+//! Checks that a client certificate matches the client's IP address. etcd requires this of peers
+//! and metrics clients.
 
 use std::io;
 use std::net::IpAddr;
@@ -8,7 +8,8 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 use metastore_certificates::Certificate;
 
-/// Checks a certificate's subject alternative names against an address. A certificate without SANs always passes.
+/// Checks a certificate's subject alternative names against an address. A certificate without SANs
+/// always passes.
 pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> io::Result<()> {
     let addresses: Vec<_> = certificate.ip_addresses().collect();
     let dns_names: Vec<_> = certificate.dns_names().collect();
@@ -33,7 +34,9 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> io::Res
         Ok(resolved) => {
             let is_match = resolved.iter().any(|name| {
                 names.contains(&name.as_str())
-                    || wildcards.iter().any(|wildcard| name.ends_with(&wildcard[1..]))
+                    || wildcards
+                        .iter()
+                        .any(|wildcard| name.ends_with(&wildcard[1..]))
             });
             if is_match {
                 return Ok(());

@@ -9,11 +9,26 @@ use super::TlsError;
 const SUPPORTED: &[(&str, SupportedCipherSuite)] = &[
     ("TLS_AES_128_GCM_SHA256", suites::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", suites::TLS13_AES_256_GCM_SHA384),
-    ("TLS_CHACHA20_POLY1305_SHA256", suites::TLS13_CHACHA20_POLY1305_SHA256),
-    ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", suites::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
-    ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", suites::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
-    ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", suites::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
-    ("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", suites::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384),
+    (
+        "TLS_CHACHA20_POLY1305_SHA256",
+        suites::TLS13_CHACHA20_POLY1305_SHA256,
+    ),
+    (
+        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+        suites::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+    ),
+    (
+        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+        suites::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+    ),
+    (
+        "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+        suites::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+    ),
+    (
+        "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+        suites::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+    ),
     (
         "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
         suites::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
@@ -27,10 +42,14 @@ const SUPPORTED: &[(&str, SupportedCipherSuite)] = &[
         "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
         suites::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
     ),
-    ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", suites::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
+    (
+        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
+        suites::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+    ),
 ];
 
-/// Suites that etcd accepts but we reject, because they lack forward secrecy or use CBC, 3DES or RC4.
+/// Suites that etcd accepts but we reject, because they lack forward secrecy or use CBC, 3DES or
+/// RC4.
 const WEAK: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -63,7 +82,8 @@ fn find(name: &str) -> Result<SupportedCipherSuite, TlsError> {
 /// Validates cipher suite names.
 ///
 /// # Errors
-/// [`TlsError::UnknownCipherSuite`] or [`TlsError::WeakCipherSuite`]. Remove the name from the list.
+/// [`TlsError::UnknownCipherSuite`] or [`TlsError::WeakCipherSuite`]. Remove the name from the
+/// list.
 pub fn check_names(names: &[String]) -> Result<(), TlsError> {
     names.iter().try_for_each(|name| find(name).map(|_| ()))
 }
@@ -94,7 +114,10 @@ mod tests {
     #[test]
     fn unknown_and_weak_suites_are_rejected() {
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(check_names(&names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"])), Ok(()));
+        assert_eq!(
+            check_names(&names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"])),
+            Ok(())
+        );
         assert_eq!(
             check_names(&names(&["a"])).unwrap_err().to_string(),
             "unexpected TLS cipher suite \"a\""
@@ -108,7 +131,10 @@ mod tests {
         let all = select(&[]).expect("all");
         let one = select(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256".to_owned()]).expect("known");
         let tls12_count = |suites: &[SupportedCipherSuite]| {
-            suites.iter().filter(|suite| suite.tls13().is_none()).count()
+            suites
+                .iter()
+                .filter(|suite| suite.tls13().is_none())
+                .count()
         };
         assert_eq!(one.len() - tls12_count(&one), all.len() - tls12_count(&all));
         assert_eq!(tls12_count(&one), 1);

@@ -59,10 +59,14 @@ impl ClientTls {
         };
         // A resumed session would not check the certificate again.
         config.resumption = Resumption::disabled();
-        Ok(Self { config: Arc::new(config), server_name: None })
+        Ok(Self {
+            config: Arc::new(config),
+            server_name: None,
+        })
     }
 
-    /// Expects this name in every server certificate, regardless of the URL. etcd does this for DNS discovery.
+    /// Expects this name in every server certificate, regardless of the URL. etcd does this for DNS
+    /// discovery.
     #[must_use]
     pub fn with_server_name(mut self, server_name: Option<String>) -> Self {
         self.server_name = server_name;
@@ -73,8 +77,10 @@ impl ClientTls {
     #[must_use]
     pub fn with_alpn(mut self, protocols: &[&str]) -> Self {
         let mut config = ClientConfig::clone(&self.config);
-        config.alpn_protocols =
-            protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        config.alpn_protocols = protocols
+            .iter()
+            .map(|protocol| protocol.as_bytes().to_vec())
+            .collect();
         self.config = Arc::new(config);
         self
     }
@@ -82,8 +88,8 @@ impl ClientTls {
     /// Performs the handshake with `host`. The caller applies the timeout.
     ///
     /// # Errors
-    /// An I/O error, worded as in etcd, if either side rejects the other's certificate or the connection fails.
-    /// Reconnect with backoff.
+    /// An I/O error, worded as in etcd, if either side rejects the other's certificate or the
+    /// connection fails. Reconnect with backoff.
     pub fn connect<'a>(
         &'a self,
         stream: BoxedStream,

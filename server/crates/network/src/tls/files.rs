@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::TlsError;
 use super::text::open_error;
 
-/// A file is *settled* once it has not changed for this long. Until then it is always reread, because two writes in one
-/// clock tick get the same timestamp.
+/// A file is *settled* once it has not changed for this long. Until then it is always reread,
+/// because two writes in one clock tick get the same timestamp.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// Metadata for detecting changes, or `None` if the file is missing.
@@ -47,7 +47,8 @@ impl FileStamp {
             return true;
         };
         let ctime = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds + 1);
-        now.duration_since(ctime).is_ok_and(|age| age > SETTLED_AFTER)
+        now.duration_since(ctime)
+            .is_ok_and(|age| age > SETTLED_AFTER)
     }
 }
 
@@ -79,7 +80,12 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
         Ok(Self {
             paths,
             parse: Box::new(parse),
-            current: ArcSwap::from_pointee(Version { stamps, is_settled, contents, value }),
+            current: ArcSwap::from_pointee(Version {
+                stamps,
+                is_settled,
+                contents,
+                value,
+            }),
             reload_lock: Mutex::new(()),
         })
     }
@@ -135,7 +141,10 @@ fn stat(paths: &[PathBuf]) -> (Vec<FileStamp>, bool) {
 
 fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, TlsError> {
     let unreadable = |path, error| TlsError::Unreadable(open_error(path, &error));
-    paths.iter().map(|path| std::fs::read(path).map_err(|error| unreadable(path, error))).collect()
+    paths
+        .iter()
+        .map(|path| std::fs::read(path).map_err(|error| unreadable(path, error)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -172,6 +181,9 @@ mod tests {
         else {
             panic!("opening a missing file should fail");
         };
-        assert_eq!(error.to_string(), "open /nowhere/a.pem: no such file or directory");
+        assert_eq!(
+            error.to_string(),
+            "open /nowhere/a.pem: no such file or directory"
+        );
     }
 }

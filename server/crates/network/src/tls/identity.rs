@@ -20,8 +20,10 @@ impl Identity {
     /// Fails if a file is unreadable or the key does not match the certificate.
     pub(super) fn open(cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
         let paths = vec![cert_file.to_owned(), key_file.to_owned()];
-        WatchedFiles::open(paths, |contents| Ok(certified_key(&contents[0], &contents[1])?))
-            .map(Self)
+        WatchedFiles::open(paths, |contents| {
+            Ok(certified_key(&contents[0], &contents[1])?)
+        })
+        .map(Self)
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! A listener or dialer passes [`TlsSettings`] and gets a [`ServerTls`] or a [`ClientTls`].
 //!
-//! Every handshake checks for changed files (one `stat` each), so certificates, keys, CAs and CRLs can be rotated at
-//! any time. If a file is invalid, we log a warning and keep the previous contents, since the file is probably being
-//! replaced.
+//! Every handshake checks for changed files (one `stat` each), so certificates, keys, CAs and CRLs
+//! can be rotated at any time. If a file is invalid, we log a warning and keep the previous
+//! contents, since the file is probably being replaced.
 
 mod addresses;
 mod cipher_suites;
@@ -33,7 +33,8 @@ pub use server::{AcceptedConnection, Endpoint, Remote, ServerTls};
 pub use settings::{TlsSettings, TlsVersion};
 pub use text::{handshake_error, open_error};
 
-/// A TLS configuration error, or a revoked certificate. Not retryable until the settings or files change.
+/// A TLS configuration error, or a revoked certificate. Not retryable until the settings or files
+/// change.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum TlsError {

@@ -21,9 +21,13 @@ pub(super) struct RevocationList {
 }
 
 impl RevocationList {
-    /// As in etcd, the file need not exist yet. Until it does, connections that present a certificate are rejected.
+    /// As in etcd, the file need not exist yet. Until it does, connections that present a
+    /// certificate are rejected.
     pub(super) fn new(path: &Path) -> Self {
-        let revocations = Self { path: path.to_owned(), watched: ArcSwapOption::empty() };
+        let revocations = Self {
+            path: path.to_owned(),
+            watched: ArcSwapOption::empty(),
+        };
         if let Err(error) = revocations.serials() {
             tracing::warn!(
                 %error,
@@ -44,7 +48,8 @@ impl RevocationList {
         Ok(serials)
     }
 
-    /// Rejects a chain that contains a revoked certificate. Rejects every chain until the CRL has been loaded.
+    /// Rejects a chain that contains a revoked certificate. Rejects every chain until the CRL has
+    /// been loaded.
     pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
         let serials = self.serials()?;
         for certificate in chain {
@@ -67,7 +72,9 @@ fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
         vec![CertificateRevocationListDer::from(contents.to_vec())]
     };
     if lists.is_empty() {
-        return Err(TlsError::RevocationList("the file contains no CRL".to_owned()));
+        return Err(TlsError::RevocationList(
+            "the file contains no CRL".to_owned(),
+        ));
     }
     let mut serials = HashSet::new();
     for list in &lists {

@@ -50,8 +50,10 @@ pub fn generate(
     hosts: &[String],
     years: u64,
 ) -> Result<GeneratedCertificate, TlsError> {
-    let generated =
-        GeneratedCertificate { cert_file: dir.join("cert.pem"), key_file: dir.join("key.pem") };
+    let generated = GeneratedCertificate {
+        cert_file: dir.join("cert.pem"),
+        key_file: dir.join("key.pem"),
+    };
     if years == 0 {
         return Err(TlsError::Settings(
             "selfSignedCertValidity is invalid,it should be greater than 0".to_owned(),
@@ -61,13 +63,20 @@ pub fn generate(
         return Ok(generated);
     }
     let to_error = |error: &dyn std::fmt::Display| {
-        TlsError::Settings(format!("cannot generate a certificate in {}: {error}", dir.display()))
+        TlsError::Settings(format!(
+            "cannot generate a certificate in {}: {error}",
+            dir.display()
+        ))
     };
     let years = u32::try_from(years).map_err(|error| to_error(&error))?;
     let not_after = SystemTime::now()
         .checked_add(YEAR.saturating_mul(years))
         .ok_or_else(|| to_error(&"--self-signed-cert-validity is too large"))?;
-    tracing::warn!(hosts = hosts.join(","), years, "automatically generate certificates");
+    tracing::warn!(
+        hosts = hosts.join(","),
+        years,
+        "automatically generate certificates"
+    );
     let (certificate, key) = create_pem(hosts, not_after).map_err(|error| to_error(&error))?;
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -93,7 +102,9 @@ fn is_valid_now(cert_file: &Path) -> bool {
 fn create_pem(hosts: &[String], not_after: SystemTime) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::OrganizationName, "etcd");
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, "etcd");
     params.not_before = SystemTime::now().into();
     params.not_after = not_after.into();
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -153,7 +164,10 @@ mod tests {
         std::fs::remove_dir(&key_file).expect("removed");
         std::fs::write(&key_file, "the previous key").expect("written");
         generate(dir.path(), &[], 1).expect("generated");
-        assert_ne!(std::fs::read(&key_file).expect("readable"), b"the previous key");
+        assert_ne!(
+            std::fs::read(&key_file).expect("readable"),
+            b"the previous key"
+        );
     }
 
     #[test]

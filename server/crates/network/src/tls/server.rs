@@ -57,8 +57,8 @@ pub struct ServerTls {
 
 /// Starts a runtime for handshakes, which lives as long as the process.
 ///
-/// Even an unauthenticated handshake costs nearly a millisecond of CPU time. On the Raft or client threads, a burst of
-/// connections would delay heartbeats and requests.
+/// Even an unauthenticated handshake costs nearly a millisecond of CPU time. On the Raft or client
+/// threads, a burst of connections would delay heartbeats and requests.
 fn start_handshake_runtime() -> io::Result<Handle> {
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     let runtime = Builder::new_multi_thread()
@@ -79,11 +79,14 @@ pub(super) fn provider(settings: &TlsSettings) -> Result<Arc<CryptoProvider>, Tl
 pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocolVersion> {
     let min_version = settings.min_version.unwrap_or(TlsVersion::Tls12);
     let max_version = settings.max_version.unwrap_or(TlsVersion::Tls13);
-    [(TlsVersion::Tls13, &rustls::version::TLS13), (TlsVersion::Tls12, &rustls::version::TLS12)]
-        .into_iter()
-        .filter(|(version, _)| (min_version..=max_version).contains(version))
-        .map(|(_, version)| version)
-        .collect()
+    [
+        (TlsVersion::Tls13, &rustls::version::TLS13),
+        (TlsVersion::Tls12, &rustls::version::TLS12),
+    ]
+    .into_iter()
+    .filter(|(version, _)| (min_version..=max_version).contains(version))
+    .map(|(_, version)| version)
+    .collect()
 }
 
 pub(super) fn key_pair_paths(settings: &TlsSettings) -> Result<(&Path, &Path), TlsError> {
@@ -118,8 +121,10 @@ impl ServerTls {
             builder.with_client_cert_verifier(Arc::new(NoClientAuth))
         };
         let mut config = builder.with_cert_resolver(identity);
-        config.alpn_protocols =
-            protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        config.alpn_protocols = protocols
+            .iter()
+            .map(|protocol| protocol.as_bytes().to_vec())
+            .collect();
         if requires_certificates {
             // A resumed session would not check the certificate again.
             config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -135,7 +140,8 @@ impl ServerTls {
         })
     }
 
-    /// Requires a client certificate's subject alternative names, if any, to match the remote address.
+    /// Requires a client certificate's subject alternative names, if any, to match the remote
+    /// address.
     #[must_use]
     pub fn with_san_verification(mut self, enabled: bool) -> Self {
         self.verifies_sans = enabled;
@@ -172,8 +178,14 @@ impl ServerTls {
             }
         };
         let (_, connection) = stream.get_ref();
-        let Some(chain) = connection.peer_certificates().filter(|chain| !chain.is_empty()) else {
-            return Some(AcceptedConnection { stream, common_name: None });
+        let Some(chain) = connection
+            .peer_certificates()
+            .filter(|chain| !chain.is_empty())
+        else {
+            return Some(AcceptedConnection {
+                stream,
+                common_name: None,
+            });
         };
         let certificate = match Certificate::from_der(&chain[0]) {
             Ok(certificate) => certificate,
@@ -188,14 +200,20 @@ impl ServerTls {
             reason = san_check.err().map(|error| error.to_string());
         }
         if let (None, Some(revocations)) = (&reason, &self.revocations) {
-            reason = revocations.check(chain).err().map(|error| error.to_string());
+            reason = revocations
+                .check(chain)
+                .err()
+                .map(|error| error.to_string());
         }
         if let Some(reason) = reason {
             let server_name = connection.server_name().unwrap_or_default().to_owned();
             self.log_rejection(remote, &reason, Some(&certificate), &server_name, false);
             return None;
         }
-        Some(AcceptedConnection { stream, common_name: Some(certificate.common_name) })
+        Some(AcceptedConnection {
+            stream,
+            common_name: Some(certificate.common_name),
+        })
     }
 
     fn log_rejection(
@@ -208,15 +226,23 @@ impl ServerTls {
     ) {
         use metastore_telemetry::log;
         // Log EOF at debug level, as etcd does: load balancer probes disconnect all the time.
-        let level = if is_eof { log::Level::Debug } else { log::Level::Warn };
+        let level = if is_eof {
+            log::Level::Debug
+        } else {
+            log::Level::Warn
+        };
         let message = match self.endpoint {
             Endpoint::Client => "rejected connection on client endpoint",
             Endpoint::Peer => "rejected connection on peer endpoint",
         };
-        let mut fields =
-            vec![("remote-addr", remote.text.as_str().into()), ("server-name", server_name.into())];
+        let mut fields = vec![
+            ("remote-addr", remote.text.as_str().into()),
+            ("server-name", server_name.into()),
+        ];
         if let Some(certificate) = certificate {
-            let addresses = certificate.ip_addresses().map(|address| address.to_string());
+            let addresses = certificate
+                .ip_addresses()
+                .map(|address| address.to_string());
             let names = certificate.dns_names().map(str::to_owned);
             fields.push(("subject", certificate.subject.as_str().into()));
             fields.push(("ip-addresses", addresses.collect::<Vec<_>>().into()));
@@ -240,7 +266,10 @@ impl Remote {
     pub fn tcp(address: SocketAddr) -> Self {
         // A dual-stack socket reports IPv4 clients as IPv4-mapped IPv6 addresses.
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-        Self { address: Some(address), text: address.to_string() }
+        Self {
+            address: Some(address),
+            text: address.to_string(),
+        }
     }
 
     /// The address, or `None` for a Unix socket.
@@ -252,7 +281,10 @@ impl Remote {
     /// The other end of a Unix socket, which has no name.
     #[must_use]
     pub fn unix() -> Self {
-        Self { address: None, text: "@".to_owned() }
+        Self {
+            address: None,
+            text: "@".to_owned(),
+        }
     }
 }
 

@@ -38,7 +38,8 @@ pub struct TlsSettings {
     pub cert_file: Option<PathBuf>,
     /// `--key-file`: the private key of the server certificate.
     pub key_file: Option<PathBuf>,
-    /// `--client-cert-file`: the certificate for outgoing connections. Defaults to [`Self::cert_file`].
+    /// `--client-cert-file`: the certificate for outgoing connections. Defaults to
+    /// [`Self::cert_file`].
     pub client_cert_file: Option<PathBuf>,
     /// `--client-key-file`.
     pub client_key_file: Option<PathBuf>,
@@ -56,8 +57,8 @@ pub struct TlsSettings {
     pub skip_client_san_verification: bool,
     /// `--auto-tls`.
     pub auto: bool,
-    /// Skips certificate verification, either because an option disables it or because the certificates are
-    /// self-signed.
+    /// Skips certificate verification, either because an option disables it or because the
+    /// certificates are self-signed.
     pub skips_verification: bool,
     /// `--tls-min-version`. Defaults to TLS 1.2.
     pub min_version: Option<TlsVersion>,
@@ -87,8 +88,8 @@ impl TlsSettings {
         self.trusted_ca_file.is_some() && !self.is_empty()
     }
 
-    /// Switches to a self-signed certificate. As in etcd, this clears all client verification settings, because
-    /// self-signed certificates cannot be verified.
+    /// Switches to a self-signed certificate. As in etcd, this clears all client verification
+    /// settings, because self-signed certificates cannot be verified.
     pub fn use_self_signed(&mut self, cert_file: &Path, key_file: &Path) {
         *self = Self {
             cert_file: Some(cert_file.to_owned()),
@@ -107,7 +108,9 @@ impl TlsSettings {
 
 /// Formats an optional path. An unset path is empty, as in etcd.
 pub(super) fn path_text(path: &Option<PathBuf>) -> String {
-    path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
+    path.as_ref()
+        .map(|path| path.display().to_string())
+        .unwrap_or_default()
 }
 
 /// Formats the settings as etcd does in its startup log.

@@ -1,4 +1,5 @@
-//! Formats file and handshake errors as etcd (Go's standard library) does, because users and scripts search for them.
+//! Formats file and handshake errors as etcd (Go's standard library) does, because users and
+//! scripts search for them.
 
 use std::io;
 use std::path::Path;
@@ -27,7 +28,10 @@ pub fn handshake_error(error: &io::Error) -> String {
         io::ErrorKind::BrokenPipe => return "write: broken pipe".to_owned(),
         _ => {}
     }
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+    match error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<Error>())
+    {
         Some(error) => tls_error(error),
         None => error.to_string(),
     }

@@ -56,7 +56,8 @@ enum Roots {
     File(WatchedFiles<TrustStore>),
     /// The system's CAs. They are loaded lazily, because most members never need them.
     System(LazyLock<TrustStore>),
-    /// Any issuer is accepted. The remote side only has to prove that it holds the certificate's private key.
+    /// Any issuer is accepted. The remote side only has to prove that it holds the certificate's
+    /// private key.
     None,
 }
 
@@ -127,7 +128,10 @@ impl Verifier {
 
 impl AllowedNames {
     fn new(settings: &TlsSettings) -> Result<Self, TlsError> {
-        match (settings.allowed_common_names.as_slice(), settings.allowed_hostnames.as_slice()) {
+        match (
+            settings.allowed_common_names.as_slice(),
+            settings.allowed_hostnames.as_slice(),
+        ) {
             ([], []) => Ok(Self::All),
             (names, []) => Ok(Self::CommonNames(names.to_vec())),
             ([], names) => Ok(Self::HostNames(names.to_vec())),
@@ -184,8 +188,9 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let certificate =
-            self.verify(leaf, intermediates, Usage::Client, now).map_err(|error| {
+        let certificate = self
+            .verify(leaf, intermediates, Usage::Client, now)
+            .map_err(|error| {
                 let alert = match &error {
                     VerifyError::Expired(_) => CertificateError::Expired,
                     VerifyError::UnknownAuthority(_) => CertificateError::UnknownIssuer,

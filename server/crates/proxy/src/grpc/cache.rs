@@ -1,7 +1,8 @@
 //! An LRU cache of serializable reads, invalidated by writes through this proxy.
 //!
-//! As in etcd, a cached response may be arbitrarily stale, because the proxy does not see writes that bypass it.
-//! Serializable reads allow that. Unlike etcd's cache, this one never stores a response that raced with a write.
+//! As in etcd, a cached response may be arbitrarily stale, because the proxy does not see writes
+//! that bypass it. Serializable reads allow that. Unlike etcd's cache, this one never stores a
+//! response that raced with a write.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -26,7 +27,10 @@ pub struct Interval {
 impl Interval {
     /// Returns the interval that contains only `key`.
     pub fn of_key(key: &Bytes) -> Self {
-        Self { key: key.clone(), range_end: Bytes::new() }
+        Self {
+            key: key.clone(),
+            range_end: Bytes::new(),
+        }
     }
 
     /// Whether the intervals have a key in common.
@@ -92,7 +96,9 @@ struct Entry {
 
 impl Entry {
     fn bytes(&self) -> usize {
-        let CacheKey { encoded, interval, .. } = &self.cache_key;
+        let CacheKey {
+            encoded, interval, ..
+        } = &self.cache_key;
         encoded.len() + interval.key.len() + interval.range_end.len() + self.response.len()
     }
 }
@@ -123,7 +129,11 @@ impl Cache {
         let mut state = self.state.lock();
         let id = state.tick();
         state.reads.insert(id, (cache_key.interval.clone(), false));
-        PendingRead { cache: self, id, cache_key }
+        PendingRead {
+            cache: self,
+            id,
+            cache_key,
+        }
     }
 
     /// Evicts the responses for the current revision that overlap `changed`.
@@ -196,7 +206,11 @@ impl State {
         let used_at = self.tick();
         self.lru.insert(used_at, cache_key.encoded.clone());
         let key = cache_key.encoded.clone();
-        let entry = Entry { cache_key, response, used_at };
+        let entry = Entry {
+            cache_key,
+            response,
+            used_at,
+        };
         self.bytes += entry.bytes();
         self.entries.insert(key, entry);
         while self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
@@ -221,7 +235,10 @@ mod tests {
     use super::*;
 
     fn interval(key: &'static str, range_end: &'static str) -> Interval {
-        Interval { key: key.into(), range_end: range_end.into() }
+        Interval {
+            key: key.into(),
+            range_end: range_end.into(),
+        }
     }
 
     fn cache_key_of(key: &'static str, range_end: &'static str, revision: i64) -> CacheKey {
@@ -233,7 +250,9 @@ mod tests {
     }
 
     fn fill(cache: &Cache, cache_key: &CacheKey) {
-        cache.begin(cache_key.clone()).complete(&Bytes::from_static(b"response"));
+        cache
+            .begin(cache_key.clone())
+            .complete(&Bytes::from_static(b"response"));
     }
 
     fn is_cached(cache: &Cache, cache_key: &CacheKey) -> bool {
@@ -257,7 +276,11 @@ mod tests {
             fill(&cache, &cache_key);
             assert!(is_cached(&cache, &cache_key));
             cache.invalidate(&interval(changed.0, changed.1));
-            assert_eq!(is_cached(&cache, &cache_key), stays_cached, "{requested:?} {changed:?}");
+            assert_eq!(
+                is_cached(&cache, &cache_key),
+                stays_cached,
+                "{requested:?} {changed:?}"
+            );
         }
     }
 
@@ -297,7 +320,13 @@ mod tests {
         let cache = Cache::default();
         for byte in 0..4 {
             let encoded = vec![byte; BYTES_MAX / 4].into();
-            fill(&cache, &CacheKey { encoded, ..cache_key_of("a", "", 0) });
+            fill(
+                &cache,
+                &CacheKey {
+                    encoded,
+                    ..cache_key_of("a", "", 0)
+                },
+            );
         }
         assert_eq!(cache.size(), 3);
     }

@@ -1,5 +1,5 @@
-//! `--experimental-enable-grpc-logging`: logs each request and response in the format of etcd's proxy. Unlike etcd, it
-//! redacts values, passwords and tokens.
+//! `--experimental-enable-grpc-logging`: logs each request and response in the format of etcd's
+//! proxy. Unlike etcd, it redacts values, passwords and tokens.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -47,8 +47,10 @@ impl CallLog {
     /// Creates the logger for one call to the gRPC method at `path`.
     pub fn new(path: &str, remote: Option<SocketAddr>) -> Self {
         // A request like CONNECT has no path.
-        let (service, method) =
-            path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
+        let (service, method) = path
+            .strip_prefix('/')
+            .and_then(|path| path.split_once('/'))
+            .unwrap_or_default();
         Self {
             service: service.to_owned(),
             method: method.to_owned(),
@@ -76,7 +78,11 @@ impl CallLog {
         }
         let code = CODE_NAMES[status.code() as usize];
         let error = format!("rpc error: code = {code} desc = {}", status.message());
-        self.log_line(Side::Cluster, "", vec![("grpc.response.error", error.into())]);
+        self.log_line(
+            Side::Cluster,
+            "",
+            vec![("grpc.response.error", error.into())],
+        );
     }
 
     fn log_message(&self, side: Side, message: Bytes) {
@@ -97,9 +103,10 @@ impl CallLog {
 
     fn log_line(&self, side: Side, content: &str, mut fields: Vec<(&str, Value)>) {
         let (text, content_field) = match side {
-            Side::Client => {
-                ("received payload logged as grpc.request.content field", "grpc.request.content")
-            }
+            Side::Client => (
+                "received payload logged as grpc.request.content field",
+                "grpc.request.content",
+            ),
             Side::Cluster => (
                 "returned response payload logged as grpc.response.content field",
                 "grpc.response.content",
@@ -127,7 +134,12 @@ struct LoggedBody {
 
 impl LoggedBody {
     fn new(log: CallLog, side: Side, body: Body) -> Self {
-        Self { log, side, body, buffer: BytesMut::new() }
+        Self {
+            log,
+            side,
+            body,
+            buffer: BytesMut::new(),
+        }
     }
 
     fn feed(&mut self, data: &[u8]) {

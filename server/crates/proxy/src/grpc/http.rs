@@ -1,4 +1,5 @@
-//! The proxy's HTTP endpoints: `/metrics`, `/health`, `/proxy/metrics`, `/proxy/health` and `/debug/pprof/`.
+//! The proxy's HTTP endpoints: `/metrics`, `/health`, `/proxy/metrics`, `/proxy/health` and
+//! `/debug/pprof/`.
 
 use std::io;
 use std::time::Duration;
@@ -90,8 +91,15 @@ impl HttpProxy {
             .header(header::HOST, authority)
             .body(Empty::<Bytes>::new())
             .map_err(io::Error::other)?;
-        let response = sender.send_request(request).await.map_err(io::Error::other)?;
-        let body = response.into_body().collect().await.map_err(io::Error::other)?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(io::Error::other)?;
+        let body = response
+            .into_body()
+            .collect()
+            .await
+            .map_err(io::Error::other)?;
         Ok(body.to_bytes())
     }
 
@@ -110,7 +118,10 @@ impl HttpProxy {
 }
 
 async fn probe_read(upstream: &Cluster) -> anyhow::Result<()> {
-    let request = RangeRequest { key: "a".into(), ..Default::default() };
+    let request = RangeRequest {
+        key: "a".into(),
+        ..Default::default()
+    };
     let read = upstream.invoke::<_, RangeResponse>(rpc::RANGE.path(), &request);
     let status = match tokio::time::timeout(READ_TIMEOUT, read).await {
         Ok(Ok(_)) => return Ok(()),
@@ -125,7 +136,10 @@ async fn probe_read(upstream: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn probe_watch(upstream: &Cluster) {
-    let create = WatchCreateRequest { key: "a".into(), ..Default::default() };
+    let create = WatchCreateRequest {
+        key: "a".into(),
+        ..Default::default()
+    };
     if let Ok(mut watch) = upstream.watch(&HeaderMap::new(), create).await {
         let _ = watch.next().await;
     }
@@ -133,7 +147,11 @@ async fn probe_watch(upstream: &Cluster) {
 
 fn health(result: anyhow::Result<()>) -> HttpResponse {
     match result {
-        Ok(()) => text(StatusCode::OK, PLAIN_TEXT, r#"{"health":"true","reason":""}"#),
+        Ok(()) => text(
+            StatusCode::OK,
+            PLAIN_TEXT,
+            r#"{"health":"true","reason":""}"#,
+        ),
         Err(reason) => {
             let reason = serde_json::Value::String(reason.to_string());
             let body = format!(r#"{{"health":"false","reason":{reason}}}"#);

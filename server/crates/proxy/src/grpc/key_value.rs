@@ -33,19 +33,25 @@ pub struct KeyValueProxy {
 impl KeyValueProxy {
     /// Creates a service that reaches the cluster through `kv`.
     pub fn new(kv: UpstreamKv, metrics: ProxyMetrics) -> Self {
-        Self { kv, cache: Cache::default(), metrics }
+        Self {
+            kv,
+            cache: Cache::default(),
+            metrics,
+        }
     }
 
     /// Handles `Range`.
     ///
     /// # Errors
-    /// `InvalidArgument` for an empty key, `OutOfRange` for a compacted revision, or the cluster's gRPC error. Return it to the client.
+    /// `InvalidArgument` for an empty key, `OutOfRange` for a compacted revision, or the cluster's
+    /// gRPC error. Return it to the client.
     pub async fn range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: RangeRequest = decode(message.clone())?;
         if request.key.is_empty() {
             return Err(EtcdError::EmptyKey.into());
         }
-        // Authenticated requests bypass the cache, so that one user's response is never served to another.
+        // Authenticated requests bypass the cache, so that one user's response is never served to
+        // another.
         if !is_anonymous(headers) {
             return self.kv.range(headers, request, message).await;
         }
@@ -73,7 +79,8 @@ impl KeyValueProxy {
     /// Handles `RangeStream`.
     ///
     /// # Errors
-    /// `InvalidArgument` for an empty key, or the cluster's gRPC error if the stream cannot be opened. Return it to the client.
+    /// `InvalidArgument` for an empty key, or the cluster's gRPC error if the stream cannot be
+    /// opened. Return it to the client.
     pub async fn range_stream(
         &self,
         headers: &HeaderMap,
@@ -111,38 +118,54 @@ impl KeyValueProxy {
         }))
     }
 
-    /// Handles `Put`. Fails with the cluster's gRPC error, or `Unavailable` if no member is reachable.
+    /// Handles `Put`. Fails with the cluster's gRPC error, or `Unavailable` if no member is
+    /// reachable.
     pub async fn put(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: PutRequest = decode(message.clone())?;
         let interval = Interval::of_key(&request.key);
         let path = rpc::PUT.path();
         let (prefix, strip) = (Namespace::prefix_put, Namespace::strip_put);
-        let forward = self.kv.write(path, headers, request, message, prefix, strip);
+        let forward = self
+            .kv
+            .write(path, headers, request, message, prefix, strip);
         self.write(forward, &[interval]).await
     }
 
-    /// Handles `DeleteRange`. Fails with the cluster's gRPC error, or `Unavailable` if no member is reachable.
+    /// Handles `DeleteRange`. Fails with the cluster's gRPC error, or `Unavailable` if no member is
+    /// reachable.
     pub async fn delete_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: DeleteRangeRequest = decode(message.clone())?;
-        let interval = Interval { key: request.key.clone(), range_end: request.range_end.clone() };
+        let interval = Interval {
+            key: request.key.clone(),
+            range_end: request.range_end.clone(),
+        };
         let path = rpc::DELETE_RANGE.path();
-        let (prefix, strip) = (Namespace::prefix_delete_range, Namespace::strip_delete_range);
-        let forward = self.kv.write(path, headers, request, message, prefix, strip);
+        let (prefix, strip) = (
+            Namespace::prefix_delete_range,
+            Namespace::strip_delete_range,
+        );
+        let forward = self
+            .kv
+            .write(path, headers, request, message, prefix, strip);
         self.write(forward, &[interval]).await
     }
 
-    /// Handles `Txn`. Fails with the cluster's gRPC error, or `Unavailable` if no member is reachable.
+    /// Handles `Txn`. Fails with the cluster's gRPC error, or `Unavailable` if no member is
+    /// reachable.
     pub async fn txn(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: TxnRequest = decode(message.clone())?;
         let mut changed = Vec::new();
         collect_invalidations(&request, &mut changed);
         let path = rpc::TXN.path();
         let (prefix, strip) = (Namespace::prefix_txn, Namespace::strip_txn);
-        let forward = self.kv.write(path, headers, request, message, prefix, strip);
+        let forward = self
+            .kv
+            .write(path, headers, request, message, prefix, strip);
         self.write(forward, &changed).await
     }
 
-    /// Handles `Compact`. Fails with the cluster's gRPC error, or `Unavailable` if no member is reachable.
+    /// Handles `Compact`. Fails with the cluster's gRPC error, or `Unavailable` if no member is
+    /// reachable.
     pub async fn compact(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: CompactionRequest = decode(message.clone())?;
         let path = rpc::COMPACT.path();
@@ -156,7 +179,10 @@ impl KeyValueProxy {
         forward: impl Future<Output = Result<Bytes, Status>>,
         changed: &[Interval],
     ) -> Result<Bytes, Status> {
-        let write = PendingWrite { cache: &self.cache, changed };
+        let write = PendingWrite {
+            cache: &self.cache,
+            changed,
+        };
         let response = forward.await;
         drop(write);
         self.update_cache_gauge();
@@ -168,8 +194,8 @@ impl KeyValueProxy {
     }
 }
 
-/// A write in flight, which invalidates the cache when dropped. Failed and cancelled writes invalidate the cache too,
-/// since the cluster may have executed them.
+/// A write in flight, which invalidates the cache when dropped. Failed and cancelled writes
+/// invalidate the cache too, since the cluster may have executed them.
 struct PendingWrite<'a> {
     cache: &'a Cache,
     changed: &'a [Interval],
@@ -189,16 +215,23 @@ fn is_anonymous(headers: &HeaderMap) -> bool {
 }
 
 fn cache_key(request: &RangeRequest) -> CacheKey {
-    let normalized = RangeRequest { serializable: true, ..request.clone() };
+    let normalized = RangeRequest {
+        serializable: true,
+        ..request.clone()
+    };
     CacheKey {
         encoded: encode(&normalized),
-        interval: Interval { key: request.key.clone(), range_end: request.range_end.clone() },
+        interval: Interval {
+            key: request.key.clone(),
+            range_end: request.range_end.clone(),
+        },
         revision: request.revision,
     }
 }
 
-/// Collects the keys to invalidate in the cache: the keys that either branch of a transaction writes, and the compared
-/// keys, because the client may have seen a newer version of a compared key than the cache holds.
+/// Collects the keys to invalidate in the cache: the keys that either branch of a transaction
+/// writes, and the compared keys, because the client may have seen a newer version of a compared
+/// key than the cache holds.
 fn collect_invalidations(request: &TxnRequest, changed: &mut Vec<Interval>) {
     changed.extend(request.compare.iter().map(|compare| Interval {
         key: compare.key.clone(),
@@ -207,8 +240,10 @@ fn collect_invalidations(request: &TxnRequest, changed: &mut Vec<Interval>) {
     for RequestOp { request } in request.success.iter().chain(&request.failure) {
         match request {
             Some(Request::RequestPut(put)) => changed.push(Interval::of_key(&put.key)),
-            Some(Request::RequestDeleteRange(delete)) => changed
-                .push(Interval { key: delete.key.clone(), range_end: delete.range_end.clone() }),
+            Some(Request::RequestDeleteRange(delete)) => changed.push(Interval {
+                key: delete.key.clone(),
+                range_end: delete.range_end.clone(),
+            }),
             Some(Request::RequestTxn(txn)) => collect_invalidations(txn, changed),
             Some(Request::RequestRange(_)) | None => {}
         }

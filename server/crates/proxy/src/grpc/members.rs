@@ -86,13 +86,21 @@ pub struct Members {
 }
 
 fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 impl Members {
     /// Creates a tracker with no known proxies.
     pub fn new(upstream: Cluster, namespace: Namespace, options: MemberOptions) -> Arc<Self> {
-        Arc::new(Self { upstream, namespace, options, registrations: Mutex::default() })
+        Arc::new(Self {
+            upstream,
+            namespace,
+            options,
+            registrations: Mutex::default(),
+        })
     }
 
     /// Registers this proxy and watches the others, if so configured.
@@ -109,7 +117,8 @@ impl Members {
     /// Handles `MemberList`.
     ///
     /// # Errors
-    /// The cluster's gRPC error, or `Unknown` if a registration is malformed. Return it to the client.
+    /// The cluster's gRPC error, or `Unknown` if a registration is malformed. Return it to the
+    /// client.
     pub async fn list(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         if self.options.advertise_url.is_empty() {
             let path = rpc::MEMBER_LIST.path();
@@ -128,7 +137,10 @@ impl Members {
                 ..Default::default()
             });
         }
-        let response = MemberListResponse { header: None, members };
+        let response = MemberListResponse {
+            header: None,
+            members,
+        };
         Ok(response.encode_to_vec().into())
     }
 
@@ -150,9 +162,14 @@ impl Members {
 
     /// Registers this proxy and keeps its lease alive. Returns when the lease has expired.
     async fn register_once(&self) -> Result<(), Status> {
-        let grant = LeaseGrantRequest { ttl: self.options.ttl_seconds, ..Default::default() };
-        let lease: LeaseGrantResponse =
-            self.upstream.invoke(rpc::LEASE_GRANT.path(), &grant).await?;
+        let grant = LeaseGrantRequest {
+            ttl: self.options.ttl_seconds,
+            ..Default::default()
+        };
+        let lease: LeaseGrantResponse = self
+            .upstream
+            .invoke(rpc::LEASE_GRANT.path(), &grant)
+            .await?;
         let internal = |error: serde_json::Error| Status::internal(error.to_string());
         let metadata = Metadata { name: host_name() };
         let registration = Registration {
@@ -212,8 +229,11 @@ impl Members {
         let prefix = self.key_prefix();
         let key = self.namespace.key(prefix.as_bytes());
         let range_end = prefix_end(&key);
-        let range =
-            RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() };
+        let range = RangeRequest {
+            key: key.clone(),
+            range_end: range_end.clone(),
+            ..Default::default()
+        };
         let listed: RangeResponse = self.upstream.invoke(rpc::RANGE.path(), &range).await?;
         let registrations = listed
             .kvs

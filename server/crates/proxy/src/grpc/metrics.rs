@@ -32,15 +32,23 @@ impl ProxyMetrics {
             "Events that the cluster did not have to send again, because several clients watch the same keys.",
         )
         .expect("the name is valid");
-        registry.register(Box::new(events_coalescing.clone())).expect("the name is unique");
+        registry
+            .register(Box::new(events_coalescing.clone()))
+            .expect("the name is unique");
         Self {
             watchers_coalescing: gauge(
                 "watchers_coalescing_total",
                 "Client watches that share an upstream watch with another.",
             ),
             events_coalescing,
-            cache_keys: gauge("cache_keys_total", "Cached responses to serializable reads."),
-            cache_hits: gauge("cache_hits_total", "Serializable reads served from the cache."),
+            cache_keys: gauge(
+                "cache_keys_total",
+                "Cached responses to serializable reads.",
+            ),
+            cache_hits: gauge(
+                "cache_hits_total",
+                "Serializable reads served from the cache.",
+            ),
             cache_misses: gauge(
                 "cache_misses_total",
                 "Serializable reads that went to the cluster.",

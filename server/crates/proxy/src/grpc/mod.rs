@@ -88,8 +88,11 @@ enum ProxyCommand {
 
 /// Runs the subcommand. The arguments start with its name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let extract_options =
-        |arguments: CommandLine| arguments.command.map(|ProxyCommand::Start(options)| *options);
+    let extract_options = |arguments: CommandLine| {
+        arguments
+            .command
+            .map(|ProxyCommand::Start(options)| *options)
+    };
     command_line::run(arguments, extract_options, start)
 }
 
@@ -103,12 +106,17 @@ fn start(options: Options) -> anyhow::Result<()> {
     if options.enable_pprof {
         profiles::start();
     }
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(run_proxy(options))
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?
+        .block_on(run_proxy(options))
 }
 
 async fn run_proxy(options: Options) -> anyhow::Result<()> {
     let listen_tls = listen_tls(&options)?;
-    let is_closed = listen_tls.as_ref().is_some_and(TlsSettings::rejects_anonymous_clients);
+    let is_closed = listen_tls
+        .as_ref()
+        .is_some_and(TlsSettings::rejects_anonymous_clients);
     // etcd's proxy allows this, and some deployments use it to terminate TLS.
     if !options.cert.is_empty() && !is_closed {
         tracing::warn!(
@@ -118,7 +126,10 @@ async fn run_proxy(options: Options) -> anyhow::Result<()> {
         );
     }
     let socket = bind(&options.listen_addr).await?;
-    tracing::info!(address = options.listen_addr, "listening for gRPC proxy client requests");
+    tracing::info!(
+        address = options.listen_addr,
+        "listening for gRPC proxy client requests"
+    );
     let metrics_socket = match options.metrics_addr.as_str() {
         "" => None,
         url => Some(bind_metrics(url, listen_tls.as_ref())?),
@@ -161,8 +172,11 @@ fn listen_tls(options: &Options) -> anyhow::Result<Option<TlsSettings>> {
             .rsplit_once(':')
             .map_or("", |(host, _)| host)
             .trim_matches(['[', ']']);
-        let hosts: Vec<_> =
-            Some(host).filter(|host| !host.is_empty()).map(str::to_owned).into_iter().collect();
+        let hosts: Vec<_> = Some(host)
+            .filter(|host| !host.is_empty())
+            .map(str::to_owned)
+            .into_iter()
+            .collect();
         let years = options.self_signed_cert_validity;
         let generated = tls::generate(&directory, &hosts, years)?;
         settings.use_self_signed(&generated.cert_file, &generated.key_file);
@@ -176,7 +190,12 @@ fn endpoint(tls: Option<&TlsSettings>, traffic: Traffic) -> anyhow::Result<Clien
         .map(|settings| ServerTls::open(settings, Endpoint::Client, traffic.protocols()))
         .transpose()
         .map_err(|error| anyhow!("failed to create TLS listener: {error}"))?;
-    Ok(ClientEndpoint { traffic, insecure: tls.is_none(), tls, client_cert_auth: false })
+    Ok(ClientEndpoint {
+        traffic,
+        insecure: tls.is_none(),
+        tls,
+        client_cert_auth: false,
+    })
 }
 
 async fn bind(address: &str) -> anyhow::Result<BoundSocket> {
@@ -221,7 +240,11 @@ async fn connect(options: &Options) -> anyhow::Result<Cluster> {
     }
     .find()
     .await?;
-    let endpoints = if discovered.is_empty() { &options.endpoints } else { &discovered };
+    let endpoints = if discovered.is_empty() {
+        &options.endpoints
+    } else {
+        &discovered
+    };
     let limit = |bytes: i64, default: usize| match usize::try_from(bytes) {
         Ok(0) | Err(_) => default,
         Ok(bytes) => bytes,
@@ -243,11 +266,15 @@ fn dial_tls(options: &Options) -> anyhow::Result<Option<ClientTls>> {
     let Some(settings) = options.dial_tls() else {
         return Ok(None);
     };
-    // If the proxy's certificate had a common name, the cluster would authenticate every client as that user.
+    // If the proxy's certificate had a common name, the cluster would authenticate every client as
+    // that user.
     if let Some(cert_file) = &settings.cert_file {
         let name = tls::common_name(cert_file)?;
         if !name.is_empty() {
-            bail!("cert has non empty Common Name ({name}): {}", cert_file.display());
+            bail!(
+                "cert has non empty Common Name ({name}): {}",
+                cert_file.display()
+            );
         }
     }
     if settings.skips_verification {
@@ -339,14 +366,20 @@ impl Proxy {
     ) -> anyhow::Result<Self> {
         let namespace = Namespace::new(&options.namespace);
         let metrics = ProxyMetrics::new();
-        let watches =
-            WatchProxy::new(upstream.clone(), namespace.clone(), metrics.events_coalescing.clone());
+        let watches = WatchProxy::new(
+            upstream.clone(),
+            namespace.clone(),
+            metrics.events_coalescing.clone(),
+        );
         let advertise_url = options.advertise_client_url.as_str();
         let self_client = match advertise_url {
             "" => None,
             url => {
                 let tls = listen_tls.map(ClientTls::open).transpose();
-                let dial = DialOptions { tls: tls?, ..DialOptions::default() };
+                let dial = DialOptions {
+                    tls: tls?,
+                    ..DialOptions::default()
+                };
                 tracing::info!("grpcProxyAdvertiseClientURL" = url, "create proxy client");
                 Some(Cluster::new(&[url.to_owned()], dial)?)
             }
@@ -381,7 +414,8 @@ impl Proxy {
         })
     }
 
-    /// Handles a gRPC call. The caller takes care of compression, so the messages here are uncompressed.
+    /// Handles a gRPC call. The caller takes care of compression, so the messages here are
+    /// uncompressed.
     async fn call_grpc(
         self: Arc<Self>,
         request: Request<RequestBody>,
@@ -411,7 +445,10 @@ impl Proxy {
         let headers = forwarded_headers(request.headers());
         let body = request.into_body();
         let result = match rpc.call_type() {
-            CallType::Unary => self.unary(rpc.path(), &headers, body).await.map(unary_response),
+            CallType::Unary => self
+                .unary(rpc.path(), &headers, body)
+                .await
+                .map(unary_response),
             CallType::ServerStream if rpc.path() == rpc::RANGE_STREAM.path() => {
                 match call::Requests::new(body, RECEIVE_BYTES_MAX).single().await {
                     Ok(message) => self.key_value.range_stream(&headers, message).await,
@@ -435,7 +472,9 @@ impl Proxy {
         headers: &HeaderMap,
         body: RequestBody,
     ) -> Result<Bytes, Status> {
-        let message = call::Requests::new(body, RECEIVE_BYTES_MAX).single().await?;
+        let message = call::Requests::new(body, RECEIVE_BYTES_MAX)
+            .single()
+            .await?;
         let key_value = &self.key_value;
         if path == rpc::RANGE.path() {
             return key_value.range(headers, message).await;
@@ -469,15 +508,21 @@ impl Proxy {
         response.keys = response
             .keys
             .iter()
-            .filter_map(|key| self.namespace.strip(key).map(|stripped| key.slice_ref(stripped)))
+            .filter_map(|key| {
+                self.namespace
+                    .strip(key)
+                    .map(|stripped| key.slice_ref(stripped))
+            })
             .collect();
         Ok(response.encode_to_vec().into())
     }
 }
 
 fn unary_response(message: Bytes) -> Response<Body> {
-    let frames =
-        [Ok(Frame::data(framed(&message))), trailers(&Status::ok("")).map(Frame::trailers)];
+    let frames = [
+        Ok(Frame::data(framed(&message))),
+        trailers(&Status::ok("")).map(Frame::trailers),
+    ];
     call::with_body(Body::new(StreamBody::new(futures::stream::iter(frames))))
 }
 

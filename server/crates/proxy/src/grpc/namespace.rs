@@ -1,7 +1,7 @@
 //! `--namespace`: a key prefix that is invisible to clients.
 //!
-//! As in clientv3's `namespace` package, it applies to key-value calls, watches and the keys of leases, but not to
-//! locks, elections, permissions or cluster operations.
+//! As in clientv3's `namespace` package, it applies to key-value calls, watches and the keys of
+//! leases, but not to locks, elections, permissions or cluster operations.
 
 use bytes::Bytes;
 use metastore_proto::EncodedKeyValue;
@@ -73,8 +73,8 @@ impl Namespace {
         Ok(())
     }
 
-    /// Prefixes all keys of a transaction. Fails with `EmptyKey` if a key is empty, because the cluster could not
-    /// detect an empty key once it has the prefix.
+    /// Prefixes all keys of a transaction. Fails with `EmptyKey` if a key is empty, because the
+    /// cluster could not detect an empty key once it has the prefix.
     pub fn prefix_txn(&self, request: &mut TxnRequest) -> Result<(), EtcdError> {
         for Compare { key, range_end, .. } in &mut request.compare {
             self.prefix_interval(key, range_end)?;
@@ -139,7 +139,8 @@ impl Namespace {
         }
     }
 
-    /// Strips the prefix from a key-value pair. Skips a pair that is malformed or outside the namespace.
+    /// Strips the prefix from a key-value pair. Skips a pair that is malformed or outside the
+    /// namespace.
     fn strip_pair(&self, pair: &mut EncodedKeyValue) {
         let Ok(mut fields) = pair.decode() else {
             return;
@@ -181,14 +182,19 @@ mod tests {
                 ..Default::default()
             })),
         };
-        let nested = TxnRequest { failure: vec![put("b")], ..Default::default() };
+        let nested = TxnRequest {
+            failure: vec![put("b")],
+            ..Default::default()
+        };
         let mut request = TxnRequest {
             compare: vec![Compare {
                 key: "a".into(),
                 range_end: "\0".into(),
                 ..Default::default()
             }],
-            success: vec![RequestOp { request: Some(request_op::Request::RequestTxn(nested)) }],
+            success: vec![RequestOp {
+                request: Some(request_op::Request::RequestTxn(nested)),
+            }],
             failure: Vec::new(),
         };
         namespace.prefix_txn(&mut request).expect("no key is empty");
@@ -198,7 +204,10 @@ mod tests {
             panic!("expected a nested transaction");
         };
         assert_eq!(nested.failure[0], put("ns/b"));
-        assert_eq!(namespace.prefix_put(&mut PutRequest::default()), Err(EtcdError::EmptyKey));
+        assert_eq!(
+            namespace.prefix_put(&mut PutRequest::default()),
+            Err(EtcdError::EmptyKey)
+        );
     }
 
     #[test]

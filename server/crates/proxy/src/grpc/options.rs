@@ -12,7 +12,8 @@ pub struct Options {
     /// `host:port` to listen on for clients
     #[arg(long, default_value = "127.0.0.1:23790")]
     pub listen_addr: String,
-    /// Discover the endpoints from the SRV records of this DNS domain, instead of using --endpoints
+    /// Discover the endpoints from the SRV records of this DNS domain, instead of using
+    /// --endpoints
     #[arg(long, default_value = "")]
     pub discovery_srv: String,
     /// Suffix of the SRV service name: `name` looks up `_etcd-client-name`
@@ -42,7 +43,8 @@ pub struct Options {
     /// Address at which clients reach this proxy, as returned by `MemberList`
     #[arg(long, default_value = "127.0.0.1:23790")]
     pub advertise_client_url: String,
-    /// Key prefix under which proxies register. Must be the same for all proxies of a cluster. Empty: do not register
+    /// Key prefix under which proxies register. Must be the same for all proxies of a cluster.
+    /// Empty: do not register
     #[arg(long, default_value = "")]
     pub resolver_prefix: String,
     /// TTL of the registration under --resolver-prefix, in seconds
@@ -81,8 +83,8 @@ pub struct Options {
     /// CA bundle for verifying the cluster's certificates. Empty: the system trust store
     #[arg(long, default_value = "")]
     pub cacert: String,
-    /// Accept any certificate from the cluster. An attacker between proxy and cluster can then read
-    /// and change everything
+    /// Accept any certificate from the cluster. An attacker between proxy and cluster can then
+    /// read and change everything
     #[arg(long, action = Set, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub insecure_skip_tls_verify: bool,
     /// Server certificate for clients. Empty: no TLS, unless --auto-tls is set
@@ -129,7 +131,9 @@ pub struct Options {
 fn parse_duration_flag(text: &str) -> anyhow::Result<Duration> {
     // A negative duration disables the feature, like zero.
     let nanoseconds = parse_duration(text)?;
-    Ok(Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0)))
+    Ok(Duration::from_nanos(
+        u64::try_from(nanoseconds).unwrap_or(0),
+    ))
 }
 
 fn optional_path(text: &str) -> Option<std::path::PathBuf> {
@@ -149,7 +153,10 @@ impl Options {
             bail!("invalid resolver-prefix {:?}", self.resolver_prefix);
         }
         if !self.resolver_prefix.is_empty() && self.advertise_client_url.is_empty() {
-            bail!("invalid advertise-client-url {:?}", self.advertise_client_url);
+            bail!(
+                "invalid advertise-client-url {:?}",
+                self.advertise_client_url
+            );
         }
         if self.auto_tls && self.self_signed_cert_validity == 0 {
             bail!("selfSignedCertValidity is invalid,it should be greater than 0");
@@ -203,7 +210,9 @@ impl Options {
 
     /// The TLS settings for upstream connections. If `None`, only `https://` endpoints use TLS.
     pub fn dial_tls(&self) -> Option<TlsSettings> {
-        let has_files = [&self.cacert, &self.cert, &self.key].iter().any(|file| !file.is_empty());
+        let has_files = [&self.cacert, &self.cert, &self.key]
+            .iter()
+            .any(|file| !file.is_empty());
         (has_files || self.insecure_skip_tls_verify).then(|| TlsSettings {
             cert_file: optional_path(&self.cert),
             key_file: optional_path(&self.key),
@@ -263,14 +272,21 @@ mod tests {
             (&["--resolver-prefix=a"][..], "invalid resolver-ttl 0"),
             (&["--resolver-ttl=5"], "invalid resolver-prefix \"\""),
             (
-                &["--resolver-prefix=a", "--resolver-ttl=5", "--advertise-client-url="],
+                &[
+                    "--resolver-prefix=a",
+                    "--resolver-ttl=5",
+                    "--advertise-client-url=",
+                ],
                 "invalid advertise-client-url \"\"",
             ),
             (
                 &["--auto-tls", "--self-signed-cert-validity=0"],
                 "selfSignedCertValidity is invalid,it should be greater than 0",
             ),
-            (&["--tls-min-version=TLS1.1"], "tls-min-version is invalid: unexpected TLS version"),
+            (
+                &["--tls-min-version=TLS1.1"],
+                "tls-min-version is invalid: unexpected TLS version",
+            ),
             (
                 &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
                 "min version (TLS1.3) is greater than max version (TLS1.2)",

@@ -14,7 +14,8 @@ use tonic::Status;
 
 use super::namespace::Namespace;
 
-/// How many times per endpoint a monotonic read is retried while the responses are stale, as in clientv3.
+/// How many times per endpoint a monotonic read is retried while the responses are stale, as in
+/// clientv3.
 const ATTEMPTS_PER_ENDPOINT: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The same error message as clientv3's.
@@ -46,14 +47,18 @@ pub fn encode(message: &impl Message) -> Bytes {
 impl UpstreamKv {
     /// Creates the client. `is_monotonic` corresponds to `--experimental-serializable-ordering`.
     pub fn new(upstream: Cluster, namespace: Namespace, is_monotonic: bool) -> Self {
-        Self { upstream, namespace, highest_revision: is_monotonic.then(AtomicI64::default) }
+        Self {
+            upstream,
+            namespace,
+            highest_revision: is_monotonic.then(AtomicI64::default),
+        }
     }
 
     /// Reads a range. `message` is the encoded `request`.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` if the cluster is unreachable, or `Unknown` if no member has reached the
-    /// highest revision returned so far. Return the status to the client.
+    /// The cluster's status, `Unavailable` if the cluster is unreachable, or `Unknown` if no member
+    /// has reached the highest revision returned so far. Return the status to the client.
     pub async fn range(
         &self,
         headers: &HeaderMap,
@@ -70,11 +75,12 @@ impl UpstreamKv {
         Ok(encode(&response))
     }
 
-    /// Forwards a write, applying the namespace with `add_prefix` and `strip_prefix`. `message` is the encoded `request`.
+    /// Forwards a write, applying the namespace with `add_prefix` and `strip_prefix`. `message` is
+    /// the encoded `request`.
     ///
     /// # Errors
-    /// The cluster's status, or `Unavailable` if the cluster is unreachable. Do not retry: the write may have been
-    /// applied.
+    /// The cluster's status, or `Unavailable` if the cluster is unreachable. Do not retry: the
+    /// write may have been applied.
     pub async fn write<Request: Message, Response: Message + Default>(
         &self,
         path: &str,
@@ -94,7 +100,8 @@ impl UpstreamKv {
         Ok(encode(&response))
     }
 
-    /// Reads a range. If reads must be monotonic, retries while the response's revision is below `highest_revision`.
+    /// Reads a range. If reads must be monotonic, retries while the response's revision is below
+    /// `highest_revision`.
     async fn monotonic_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let path = rpc::RANGE.path();
         let Some(highest) = &self.highest_revision else {

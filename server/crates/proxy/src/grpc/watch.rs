@@ -6,13 +6,15 @@
 //! client streams ─► receivers ─┘      (one group of broadcasts per `WatchKey`)
 //! ```
 //!
-//! A receiver is one watch of one client. A broadcast is one upstream watch together with its receivers. A new receiver
-//! always gets its own broadcast first, so that the cluster authorizes the watch and picks its start revision. That
-//! broadcast is later merged into another one with the same `WatchKey` that is at the same or an earlier revision. Each
-//! receiver tracks its next revision, so it gets every event exactly once.
+//! A receiver is one watch of one client. A broadcast is one upstream watch together with its
+//! receivers. A new receiver always gets its own broadcast first, so that the cluster authorizes
+//! the watch and picks its start revision. That broadcast is later merged into another one with the
+//! same `WatchKey` that is at the same or an earlier revision. Each receiver tracks its next
+//! revision, so it gets every event exactly once.
 //!
-//! A lost upstream watch is transparently resumed after its last event. Only clients with the same credentials share a
-//! watch, so that no client receives events that it lacks the permission to read.
+//! A lost upstream watch is transparently resumed after its last event. Only clients with the same
+//! credentials share a watch, so that no client receives events that it lacks the permission to
+//! read.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -47,11 +49,13 @@ use super::namespace::Namespace;
 
 /// Maximum size of a client message (grpc-go's default).
 pub const RECEIVE_BYTES_MAX: usize = 4 << 20;
-/// The maximum number of responses queued per client, as in etcd. A client whose queue overflows is disconnected.
+/// The maximum number of responses queued per client, as in etcd. A client whose queue overflows is
+/// disconnected.
 const QUEUED_RESPONSES_MAX: usize = 1024;
 /// Delay before an upstream watch is reopened.
 const REOPEN_DELAY: Duration = Duration::from_millis(100);
-/// Larger responses are split if the client requested fragments. This is etcd's maximum request size plus overhead.
+/// Larger responses are split if the client requested fragments. This is etcd's maximum request
+/// size plus overhead.
 const FRAGMENT_BYTES: usize = (3 << 19) + (512 << 10);
 /// The watch id in the response to a rejected create request.
 const NO_WATCH_ID: i64 = -1;
@@ -91,9 +95,17 @@ impl WatchKey {
         let (key, range_end) = if namespace.is_empty() {
             (request.key.clone(), request.range_end.clone())
         } else {
-            (namespace.key(&request.key), namespace.range_end(&request.range_end))
+            (
+                namespace.key(&request.key),
+                namespace.range_end(&request.range_end),
+            )
         };
-        Self { key, range_end, prev_kv: request.prev_kv, credentials }
+        Self {
+            key,
+            range_end,
+            prev_kv: request.prev_kv,
+            credentials,
+        }
     }
 
     fn headers(&self) -> HeaderMap {
@@ -117,8 +129,8 @@ struct Broadcast {
     /// The first revision not yet sent. 0 until the start revision is known.
     next_revision: i64,
     is_created: bool,
-    /// Whether the upstream watch has caught up. Until then, the cluster may cancel it as compacted, so broadcasts at
-    /// later revisions must not be merged into this broadcast.
+    /// Whether the upstream watch has caught up. Until then, the cluster may cancel it as
+    /// compacted, so broadcasts at later revisions must not be merged into this broadcast.
     is_synced: bool,
     receivers: HashMap<u64, Receiver>,
     _task: UpstreamTask,
@@ -167,11 +179,14 @@ struct Watches {
 }
 
 impl ClientStream {
-    /// Queues a response. If the queue is full, ends the stream, so that the client reconnects and resumes.
+    /// Queues a response. If the queue is full, ends the stream, so that the client reconnects and
+    /// resumes.
     fn send(&self, response: &WatchResponse) {
         let sent = self.responses.try_send(frame::encode(response));
         if let Err(mpsc::error::TrySendError::Full(_)) = sent {
-            self.fail(Status::unavailable("the client reads its watches too slowly"));
+            self.fail(Status::unavailable(
+                "the client reads its watches too slowly",
+            ));
         }
     }
 
@@ -183,7 +198,8 @@ impl ClientStream {
         });
     }
 
-    /// Picks the id of a new watch: the requested one, or the next free one. `None` if the requested one is taken.
+    /// Picks the id of a new watch: the requested one, or the next free one. `None` if the
+    /// requested one is taken.
     fn choose_id(&self, requested: i64) -> Option<i64> {
         let mut watches = self.watches.lock();
         if requested != 0 {
@@ -226,8 +242,13 @@ impl WatchProxy {
             .iter()
             .map(|group| {
                 let group = group.lock();
-                let receivers = group.broadcasts.iter().map(|broadcast| broadcast.receivers.len());
-                receivers.map(|count| count.saturating_sub(1)).sum::<usize>()
+                let receivers = group
+                    .broadcasts
+                    .iter()
+                    .map(|broadcast| broadcast.receivers.len());
+                receivers
+                    .map(|count| count.saturating_sub(1))
+                    .sum::<usize>()
             })
             .sum()
     }
@@ -239,10 +260,15 @@ impl WatchProxy {
         let stream = Arc::new(ClientStream {
             responses,
             final_status,
-            requires_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
+            requires_leader: headers
+                .get("hasleader")
+                .is_some_and(|value| value == "true"),
             watches: Mutex::default(),
         });
-        let guard = StreamGuard { proxy: self.clone(), stream: Arc::clone(&stream) };
+        let guard = StreamGuard {
+            proxy: self.clone(),
+            stream: Arc::clone(&stream),
+        };
         tokio::spawn(self.clone().handle_requests(headers, body, stream));
         let frames = async_stream::stream! {
             let _guard = guard;
@@ -264,8 +290,8 @@ impl WatchProxy {
         call::with_body(Body::new(StreamBody::new(frames)))
     }
 
-    /// Handles a client's requests until it disconnects. Requests are handled sequentially, because clients match create
-    /// responses to requests by order.
+    /// Handles a client's requests until it disconnects. Requests are handled sequentially, because
+    /// clients match create responses to requests by order.
     async fn handle_requests(
         self,
         headers: HeaderMap,
@@ -284,7 +310,8 @@ impl WatchProxy {
             match request {
                 Some(Ok(request)) => self.handle(&headers, request, &stream).await,
                 Some(Err(status)) => return stream.fail(status),
-                // As in etcd's proxy, a client that has half-closed its stream gets no more responses.
+                // As in etcd's proxy, a client that has half-closed its stream gets no more
+                // responses.
                 None => return stream.fail(Status::cancelled("context canceled")),
             }
         }
@@ -363,7 +390,8 @@ impl WatchProxy {
         let mut locked_group = group.lock();
         let broadcast_id = self.allocate_id();
         let run_upstream =
-            self.clone().run_upstream(watch_key, Arc::clone(&group), broadcast_id, start_revision);
+            self.clone()
+                .run_upstream(watch_key, Arc::clone(&group), broadcast_id, start_revision);
         locked_group.broadcasts.push(Broadcast {
             id: broadcast_id,
             next_revision: start_revision,
@@ -407,8 +435,9 @@ impl WatchProxy {
         broadcast_id: u64,
         mut start_revision: i64,
     ) {
-        while let Err(status) =
-            self.run_upstream_once(&watch_key, &group, broadcast_id, start_revision).await
+        while let Err(status) = self
+            .run_upstream_once(&watch_key, &group, broadcast_id, start_revision)
+            .await
         {
             match group.lock().on_upstream_lost(broadcast_id, &status) {
                 Some(next_revision) => start_revision = next_revision,
@@ -418,7 +447,9 @@ impl WatchProxy {
         }
         let mut groups = self.0.groups.lock();
         if group.lock().broadcasts.is_empty()
-            && groups.get(&watch_key).is_some_and(|current| Arc::ptr_eq(current, &group))
+            && groups
+                .get(&watch_key)
+                .is_some_and(|current| Arc::ptr_eq(current, &group))
         {
             groups.remove(&watch_key);
         }
@@ -448,7 +479,9 @@ impl WatchProxy {
                     self.0.namespace.strip_event(event);
                 }
             }
-            let is_needed = group.lock().dispatch(broadcast_id, response, &self.0.events_coalesced);
+            let is_needed = group
+                .lock()
+                .dispatch(broadcast_id, response, &self.0.events_coalesced);
             if !is_needed {
                 return Ok(());
             }
@@ -473,7 +506,9 @@ fn excluded_event_types(create: &WatchCreateRequest) -> Vec<EventType> {
 
 impl BroadcastGroup {
     fn position(&self, id: u64) -> Option<usize> {
-        self.broadcasts.iter().position(|broadcast| broadcast.id == id)
+        self.broadcasts
+            .iter()
+            .position(|broadcast| broadcast.id == id)
     }
 
     fn remove(&mut self, receiver_id: u64) -> Option<Receiver> {
@@ -488,7 +523,8 @@ impl BroadcastGroup {
         removed
     }
 
-    /// Handles a broken upstream watch. Returns the revision to resume from, or `None` if the watch cannot resume.
+    /// Handles a broken upstream watch. Returns the revision to resume from, or `None` if the watch
+    /// cannot resume.
     fn on_upstream_lost(&mut self, id: u64, status: &Status) -> Option<i64> {
         let position = self.position(id)?;
         let broadcast = &mut self.broadcasts[position];
@@ -511,13 +547,19 @@ impl BroadcastGroup {
             cancel_reason: status.message().to_owned(),
             ..Default::default()
         };
-        for receiver in self.broadcasts.swap_remove(position).receivers.into_values() {
+        for receiver in self
+            .broadcasts
+            .swap_remove(position)
+            .receivers
+            .into_values()
+        {
             receiver.send_canceled(&response);
         }
         None
     }
 
-    /// Sends a response to the receivers of a broadcast. Returns whether its upstream watch is still needed.
+    /// Sends a response to the receivers of a broadcast. Returns whether its upstream watch is
+    /// still needed.
     fn dispatch(
         &mut self,
         id: u64,
@@ -528,8 +570,8 @@ impl BroadcastGroup {
             return false;
         };
         if response.canceled {
-            // A reopened watch uses its original auth token, which may have expired. Fail the clients' streams, so that
-            // they reconnect with a fresh token.
+            // A reopened watch uses its original auth token, which may have expired. Fail the
+            // clients' streams, so that they reconnect with a fresh token.
             let reason = Status::unavailable(strip_status_code(&response.cancel_reason));
             if self.broadcasts[position].is_created && needs_login(&reason) {
                 for receiver in self.broadcasts.swap_remove(position).receivers.values() {
@@ -537,7 +579,12 @@ impl BroadcastGroup {
                 }
                 return false;
             }
-            for receiver in self.broadcasts.swap_remove(position).receivers.into_values() {
+            for receiver in self
+                .broadcasts
+                .swap_remove(position)
+                .receivers
+                .into_values()
+            {
                 receiver.send_canceled(&response);
             }
             return false;
@@ -546,10 +593,13 @@ impl BroadcastGroup {
         self.try_merge(position)
     }
 
-    /// Tries to merge the broadcast at `position` into another one at the same or an earlier revision. Returns whether
-    /// its upstream watch is still needed, which is false after a merge.
+    /// Tries to merge the broadcast at `position` into another one at the same or an earlier
+    /// revision. Returns whether its upstream watch is still needed, which is false after a
+    /// merge.
     fn try_merge(&mut self, position: usize) -> bool {
-        let Broadcast { id, next_revision, .. } = self.broadcasts[position];
+        let Broadcast {
+            id, next_revision, ..
+        } = self.broadcasts[position];
         let other = self.broadcasts.iter().position(|other| {
             let has_all_needed_events = other.next_revision == next_revision
                 || (other.is_synced && other.next_revision < next_revision);
@@ -588,8 +638,11 @@ impl Broadcast {
             }
             return;
         }
-        let events: Vec<(i64, Event)> =
-            response.events.into_iter().map(|event| (revision_of(&event), event)).collect();
+        let events: Vec<(i64, Event)> = response
+            .events
+            .into_iter()
+            .map(|event| (revision_of(&event), event))
+            .collect();
         if let Some((last_revision, _)) = events.last() {
             self.next_revision = self.next_revision.max(last_revision + 1);
         }
@@ -675,7 +728,11 @@ impl Receiver {
         self.stream.watches.lock().by_id.remove(&self.watch_id);
         self.stream.send(&WatchResponse {
             header: response.header,
-            watch_id: if was_created { self.watch_id } else { NO_WATCH_ID },
+            watch_id: if was_created {
+                self.watch_id
+            } else {
+                NO_WATCH_ID
+            },
             created: !was_created,
             canceled: true,
             compact_revision: response.compact_revision,
@@ -698,7 +755,11 @@ fn fragments(response: WatchResponse) -> Vec<WatchResponse> {
     if response.encoded_len() < FRAGMENT_BYTES {
         return vec![response];
     }
-    let empty = WatchResponse { events: Vec::new(), fragment: true, ..response };
+    let empty = WatchResponse {
+        events: Vec::new(),
+        fragment: true,
+        ..response
+    };
     let mut parts = vec![empty.clone()];
     let mut bytes = 0;
     for event in response.events {
@@ -733,10 +794,17 @@ mod tests {
                 receivers: HashMap::new(),
                 _task: UpstreamTask::default(),
             });
-            let header = Some(ResponseHeader { revision: 9, ..Default::default() });
+            let header = Some(ResponseHeader {
+                revision: 9,
+                ..Default::default()
+            });
             group.dispatch(
                 id,
-                WatchResponse { header, created: true, ..Default::default() },
+                WatchResponse {
+                    header,
+                    created: true,
+                    ..Default::default()
+                },
                 &events_coalesced,
             )
         };

@@ -16,7 +16,10 @@ use metastore_raft_log::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-pub const IDENTITY: LogIdentity = LogIdentity { cluster_id: 0xc1, member_id: MemberId(0xa2) };
+pub const IDENTITY: LogIdentity = LogIdentity {
+    cluster_id: 0xc1,
+    member_id: MemberId(0xa2),
+};
 
 pub fn log_directory() -> &'static Path {
     Path::new("/member/raft")
@@ -35,7 +38,9 @@ pub fn submit_and_wait(request: impl FnOnce(Completion)) -> io::Result<()> {
     request(Box::new(move |result| {
         sender.send(result).unwrap();
     }));
-    receiver.recv_timeout(Duration::from_secs(60)).expect("the completion runs")
+    receiver
+        .recv_timeout(Duration::from_secs(60))
+        .expect("the completion runs")
 }
 
 /// The effect of one record on the model.
@@ -71,7 +76,10 @@ impl Model {
                 self.last = *last_kept;
             }
             Change::Purge(up_to) => {
-                if self.purged.is_some_and(|purged| purged.index >= up_to.index) {
+                if self
+                    .purged
+                    .is_some_and(|purged| purged.index >= up_to.index)
+                {
                     return;
                 }
                 self.purged = Some(*up_to);
@@ -104,12 +112,17 @@ impl Model {
         let state = log.state();
         let first = state.purged.map_or(0, |purged| purged.index.0 + 1);
         let end = state.last.map_or(0, |last| last.index.0 + 1);
-        let entries = log.read(LogIndex(first), LogIndex(end), usize::MAX).unwrap();
+        let entries = log
+            .read(LogIndex(first), LogIndex(end), usize::MAX)
+            .unwrap();
         Self {
             purged: state.purged,
             last: state.last,
             vote: state.vote,
-            entries: entries.into_iter().map(|entry| (entry.index.0, entry)).collect(),
+            entries: entries
+                .into_iter()
+                .map(|entry| (entry.index.0, entry))
+                .collect(),
         }
     }
 
@@ -125,7 +138,10 @@ impl Model {
         } else if from < first {
             assert!(matches!(result, Err(LogError::Purged { .. })), "{result:?}");
         } else if from >= self.next_index() {
-            assert!(matches!(result, Err(LogError::Missing { .. })), "{result:?}");
+            assert!(
+                matches!(result, Err(LogError::Missing { .. })),
+                "{result:?}"
+            );
         } else {
             let mut expected = Vec::new();
             let mut bytes = 0;
@@ -207,7 +223,11 @@ impl Driver {
             .map(|index| {
                 let mut payload = vec![0; random.random_range(0..=payload_bytes_max)];
                 random.fill(&mut payload[..]);
-                LogEntry { index: LogIndex(index), term: Term(self.term), payload: payload.into() }
+                LogEntry {
+                    index: LogIndex(index),
+                    term: Term(self.term),
+                    payload: payload.into(),
+                }
             })
             .collect();
         for entry in &entries {
@@ -235,7 +255,10 @@ impl Driver {
     }
 
     fn truncate(&mut self, log: &RaftLog, random: &mut StdRng) {
-        let near_end = self.model.next_index().saturating_sub(random.random_range(0..10));
+        let near_end = self
+            .model
+            .next_index()
+            .saturating_sub(random.random_range(0..10));
         let position = match random.random_range(0..10) {
             0 if self.model.purged.is_none() => None,
             0..3 => match self.random_position(random) {
@@ -264,8 +287,8 @@ impl Driver {
         log.purge(position, self.ack_callback());
     }
 
-    /// Checks a reopened log: it must equal the base plus a prefix of the changes that includes all acknowledged ones.
-    /// The recovered state becomes the new `base`.
+    /// Checks a reopened log: it must equal the base plus a prefix of the changes that includes all
+    /// acknowledged ones. The recovered state becomes the new `base`.
     pub fn check_recovered(&mut self, log: &RaftLog) {
         let actual = Model::from_log(log);
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
@@ -288,7 +311,9 @@ impl Driver {
         }
         if let Some(committed) = log.state().committed {
             assert!(
-                actual.last.is_some_and(|last| committed.index <= last.index),
+                actual
+                    .last
+                    .is_some_and(|last| committed.index <= last.index),
                 "the commit hint is past the last entry"
             );
         }

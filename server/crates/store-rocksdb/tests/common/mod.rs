@@ -17,7 +17,11 @@ pub const INLINE_BYTES: usize = 32;
 
 /// Options with minimal memory, so that a few thousand rows trigger flushes and compactions.
 pub fn small_options() -> RocksDbOptions {
-    RocksDbOptions { memory_bytes: 0, inline_bytes: INLINE_BYTES, ..RocksDbOptions::default() }
+    RocksDbOptions {
+        memory_bytes: 0,
+        inline_bytes: INLINE_BYTES,
+        ..RocksDbOptions::default()
+    }
 }
 
 pub fn open(directory: &Path) -> RocksDbEngine {
@@ -42,7 +46,8 @@ pub struct Model {
 impl Model {
     pub fn apply(&mut self, batch: &WriteBatch) {
         for (revision, tombstone, record) in &batch.put_revisions {
-            self.revisions.insert(*revision, (*tombstone, record.clone()));
+            self.revisions
+                .insert(*revision, (*tombstone, record.clone()));
         }
         for revision in &batch.delete_revisions {
             self.revisions.remove(revision);
@@ -70,9 +75,17 @@ impl Model {
             "latest"
         );
         let (from, to) = (Revision::NONE, Revision::new(i64::MAX, i64::MAX));
-        assert_eq!(scan_revisions(engine, from, to), self.scan_revisions(from, to), "revisions");
+        assert_eq!(
+            scan_revisions(engine, from, to),
+            self.scan_revisions(from, to),
+            "revisions"
+        );
         for table in Table::ALL {
-            assert_eq!(scan_rows(engine, table, b""), self.scan_rows(table, b""), "{table:?}");
+            assert_eq!(
+                scan_rows(engine, table, b""),
+                self.scan_rows(table, b""),
+                "{table:?}"
+            );
         }
     }
 
@@ -82,7 +95,11 @@ impl Model {
         direction: Direction,
         limit: usize,
     ) -> Vec<(Bytes, LatestRow)> {
-        let rows = self.latest.clone().into_iter().filter(|(key, _)| range.contains(key));
+        let rows = self
+            .latest
+            .clone()
+            .into_iter()
+            .filter(|(key, _)| range.contains(key));
         match direction {
             Direction::Forward => rows.take(limit).collect(),
             Direction::Backward => rows.rev().take(limit).collect(),
@@ -111,7 +128,9 @@ impl Model {
 }
 
 fn as_stored(mut row: LatestRow) -> LatestRow {
-    row.key_value = row.key_value.filter(|key_value| key_value.0.len() <= INLINE_BYTES);
+    row.key_value = row
+        .key_value
+        .filter(|key_value| key_value.0.len() <= INLINE_BYTES);
     row
 }
 
@@ -170,7 +189,10 @@ pub fn latest_row(revision: Revision, value: &[u8]) -> LatestRow {
 }
 
 pub fn record(previous: Revision, value: &[u8]) -> RevisionRecord {
-    RevisionRecord { previous, key_value: EncodedKeyValue(Bytes::copy_from_slice(value)) }
+    RevisionRecord {
+        previous,
+        key_value: EncodedKeyValue(Bytes::copy_from_slice(value)),
+    }
 }
 
 /// The row of each table that holds the number of the last batch.
@@ -188,7 +210,9 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
         let key = Bytes::from(format!("key-{}", hash % 200));
         let value = vec![b'v'; (hash % 700) as usize];
         let tombstone = hash.is_multiple_of(7);
-        batch.put_revisions.push((revision, tombstone, record(Revision::NONE, &value)));
+        batch
+            .put_revisions
+            .push((revision, tombstone, record(Revision::NONE, &value)));
         let row = (!hash.is_multiple_of(11)).then(|| latest_row(revision, &value));
         batch.latest.push((key, row));
     }
@@ -206,12 +230,16 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
 
 pub fn write_numbered_batches(engine: &dyn Engine, numbers: RangeInclusive<i64>) {
     for number in numbers {
-        engine.write(numbered_batch(number)).expect("the batch is written");
+        engine
+            .write(numbered_batch(number))
+            .expect("the batch is written");
     }
 }
 
 pub fn decode_counter(row: Option<Bytes>) -> i64 {
-    row.map_or(0, |row| i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes")))
+    row.map_or(0, |row| {
+        i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes"))
+    })
 }
 
 /// The number of the last batch that the engine holds; asserts that all tables agree.

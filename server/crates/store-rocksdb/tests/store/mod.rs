@@ -29,7 +29,9 @@ impl Store {
 
     /// Executes the requests and commits them as one batch.
     pub fn apply(&mut self, requests: impl IntoIterator<Item = Request>) -> Committed {
-        requests.into_iter().for_each(|request| self.execute(request));
+        requests
+            .into_iter()
+            .for_each(|request| self.execute(request));
         self.applier.commit().expect("the engine works")
     }
 
@@ -39,22 +41,41 @@ impl Store {
 
     pub fn delete_prefix(&mut self, prefix: &str) -> Committed {
         let RangeRequest { key, range_end, .. } = list(prefix);
-        self.apply([Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })])
+        self.apply([Request::DeleteRange(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        })])
     }
 
     /// Compacts the store and runs garbage collection to completion.
     pub fn compact_at(&mut self, revision: i64) {
-        self.apply([Request::Compaction(CompactionRequest { revision, physical: false })]);
-        while self.reader.collect_garbage_step(1000).expect("the engine works") {}
+        self.apply([Request::Compaction(CompactionRequest {
+            revision,
+            physical: false,
+        })]);
+        while self
+            .reader
+            .collect_garbage_step(1000)
+            .expect("the engine works")
+        {}
     }
 }
 
 pub fn put(prefix: &str, number: usize, value: &[u8]) -> PutRequest {
     let key = format!("{prefix}{number:08}").into();
-    PutRequest { key, value: Bytes::copy_from_slice(value), ..PutRequest::default() }
+    PutRequest {
+        key,
+        value: Bytes::copy_from_slice(value),
+        ..PutRequest::default()
+    }
 }
 
 pub fn list(prefix: &str) -> RangeRequest {
     let range_end = prefix_end(prefix.as_bytes());
-    RangeRequest { key: prefix.to_owned().into(), range_end, ..RangeRequest::default() }
+    RangeRequest {
+        key: prefix.to_owned().into(),
+        range_end,
+        ..RangeRequest::default()
+    }
 }

@@ -21,8 +21,8 @@ use crate::{StoreOptions, encoding, history_index, open, verify};
 
 const BATCH_COMMANDS_MAX: u64 = 6;
 
-/// Runs `steps` rounds of random commands and reads on an empty engine and on the model. Compares responses, events,
-/// leases, HashKV, and the state after reopening.
+/// Runs `steps` rounds of random commands and reads on an empty engine and on the model. Compares
+/// responses, events, leases, HashKV, and the state after reopening.
 ///
 /// # Panics
 /// At the first difference.
@@ -60,8 +60,8 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
     run.check_after_gc();
 }
 
-/// Checks that a batch that is written to the engine but not yet published to readers is invisible, even if the batch
-/// deletes a key, compacts to that deletion and recreates the key.
+/// Checks that a batch that is written to the engine but not yet published to readers is invisible,
+/// even if the batch deletes a key, compacts to that deletion and recreates the key.
 ///
 /// # Panics
 /// If the key is missing.
@@ -73,29 +73,56 @@ pub fn check_read_before_publication(engine: SharedEngine) {
     let published = reader.revision();
 
     execute(&mut applier, delete("k"));
-    let compaction = CompactionRequest { revision: applier.revision(), physical: false };
+    let compaction = CompactionRequest {
+        revision: applier.revision(),
+        physical: false,
+    };
     execute(&mut applier, Request::Compaction(compaction));
     execute(&mut applier, put("k", "new"));
     let changes = applier.write().expect("the engine works");
     for revision in [0, published] {
-        let request = RangeRequest { key: "k".into(), revision, ..RangeRequest::default() };
+        let request = RangeRequest {
+            key: "k".into(),
+            revision,
+            ..RangeRequest::default()
+        };
         let response = reader.range(&request).expect("nothing is compacted yet");
-        let values: Vec<Bytes> =
-            response.kvs.iter().map(|pair| pair.decode().expect("a stored pair").value).collect();
+        let values: Vec<Bytes> = response
+            .kvs
+            .iter()
+            .map(|pair| pair.decode().expect("a stored pair").value)
+            .collect();
         assert_eq!(values, ["old"], "read at revision {revision}");
     }
-    let range_with_key =
-        RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
-    assert_eq!(reader.range(&range_with_key).expect("the engine works").kvs.len(), 1);
-    let range_without_key = RangeRequest { key: "l".into(), ..range_with_key };
-    let response =
-        reader.try_range(&range_without_key, &ReadBudget::short()).expect("the engine works");
-    assert!(response.is_some(), "a deletion outside the range must not use up the budget");
+    let range_with_key = RangeRequest {
+        key: "a".into(),
+        range_end: "z".into(),
+        ..RangeRequest::default()
+    };
+    assert_eq!(
+        reader
+            .range(&range_with_key)
+            .expect("the engine works")
+            .kvs
+            .len(),
+        1
+    );
+    let range_without_key = RangeRequest {
+        key: "l".into(),
+        ..range_with_key
+    };
+    let response = reader
+        .try_range(&range_without_key, &ReadBudget::short())
+        .expect("the engine works");
+    assert!(
+        response.is_some(),
+        "a deletion outside the range must not use up the budget"
+    );
     applier.publish(changes).expect("the engine works");
 }
 
-/// Checks that wrong key counts are not fatal: whether too large, too small or malformed, they are rebuilt, and
-/// readers see correct counts from then on.
+/// Checks that wrong key counts are not fatal: whether too large, too small or malformed, they are
+/// rebuilt, and readers see correct counts from then on.
 ///
 /// # Panics
 /// If a count stays wrong, or the rebuild is not reported.
@@ -125,12 +152,18 @@ pub fn check_key_count_rebuild(engine: SharedEngine) {
         let options = StoreOptions::default();
         let (mut applier, reader) = open(engine.clone(), options.clone()).expect("store reopens");
         let mut counts_rebuilt = false;
-        // The store notices that a count is too small when it deletes keys, and too large when it splits the counted
-        // block of keys.
+        // The store notices that a count is too small when it deletes keys, and too large when it
+        // splits the counted block of keys.
         for number in 0..KEYS / 2 {
             execute(&mut applier, delete(key(number)));
-            execute(&mut applier, put(format!("{}-{live_keys}", key(number)), "value"));
-            execute(&mut applier, put(format!("{}-{live_keys}+", key(number)), "value"));
+            execute(
+                &mut applier,
+                put(format!("{}-{live_keys}", key(number)), "value"),
+            );
+            execute(
+                &mut applier,
+                put(format!("{}-{live_keys}+", key(number)), "value"),
+            );
             live_keys += 1;
             if number % 100 == 0 {
                 counts_rebuilt |= applier.commit().expect("the engine works").counts_rebuilt;
@@ -141,7 +174,11 @@ pub fn check_key_count_rebuild(engine: SharedEngine) {
         assert_eq!(count_all(&reader), live_keys, "{corrupt_count:?}");
         applier.commit().expect("the engine works");
         let (mut applier, reader) = open(engine.clone(), options).expect("store reopens");
-        assert_eq!(count_all(&reader), live_keys, "{corrupt_count:?} after reopening");
+        assert_eq!(
+            count_all(&reader),
+            live_keys,
+            "{corrupt_count:?} after reopening"
+        );
         for number in 0..KEYS / 2 {
             execute(&mut applier, put(key(number), "value"));
             live_keys += 1;
@@ -184,8 +221,10 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
                 applier.commit().expect("the engine works");
             }
         }
-        let compaction =
-            CompactionRequest { revision: applier.revision() - 3000 / round, physical: false };
+        let compaction = CompactionRequest {
+            revision: applier.revision() - 3000 / round,
+            physical: false,
+        };
         if compaction.revision > 0 {
             execute(&mut applier, Request::Compaction(compaction));
         }
@@ -193,23 +232,33 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
         while reader.collect_garbage_step(300).expect("the engine works") {}
         check_history_index(&reader);
         for revision in reader.compact_revision().max(1)..=reader.revision() {
-            let request = RangeRequest { key: "k".into(), revision, ..RangeRequest::default() };
+            let request = RangeRequest {
+                key: "k".into(),
+                revision,
+                ..RangeRequest::default()
+            };
             let response = reader.range(&request).expect("read succeeds");
             let actual = response
                 .kvs
                 .first()
                 .map_or(0, |pair| pair.decode().expect("a stored pair").mod_revision);
-            assert_eq!(actual, mod_revisions[revision as usize], "at revision {revision}");
+            assert_eq!(
+                actual, mod_revisions[revision as usize],
+                "at revision {revision}"
+            );
         }
     }
 }
 
-/// Checks that, after garbage collection, the history index has exactly one row per overwrite and deletion after the
-/// compact revision, and that the `latest` table has only live keys.
+/// Checks that, after garbage collection, the history index has exactly one row per overwrite and
+/// deletion after the compact revision, and that the `latest` table has only live keys.
 fn check_history_index(reader: &Reader) {
     let engine = reader.engine();
     let mut expected = Vec::new();
-    let (from, to) = (Revision::new(reader.compact_revision() + 1, 0), Revision::new(i64::MAX, 0));
+    let (from, to) = (
+        Revision::new(reader.compact_revision() + 1, 0),
+        Revision::new(i64::MAX, 0),
+    );
     engine
         .scan_revisions(from, to, &mut |revision, tombstone, record| {
             let fields = encoding::fields(&record.key_value).expect("a stored pair");
@@ -229,33 +278,55 @@ fn check_history_index(reader: &Reader) {
     assert_eq!(actual, expected);
     let mut rows = 0;
     engine
-        .scan_latest(&KeyRange::all(), Direction::Forward, RowParts::Metadata, &mut |_, _| {
-            rows += 1;
-            ControlFlow::Continue(())
-        })
+        .scan_latest(
+            &KeyRange::all(),
+            Direction::Forward,
+            RowParts::Metadata,
+            &mut |_, _| {
+                rows += 1;
+                ControlFlow::Continue(())
+            },
+        )
         .expect("the engine works");
     assert_eq!(rows, reader.key_count().expect("the engine works"));
 }
 
 /// Executes a request, and panics if it fails.
 pub fn execute(applier: &mut Applier, request: Request) {
-    let command = Command { request: Some(request), ..Command::default() };
-    let result = applier.execute(&command, Term(1)).expect("the engine works");
+    let command = Command {
+        request: Some(request),
+        ..Command::default()
+    };
+    let result = applier
+        .execute(&command, Term(1))
+        .expect("the engine works");
     result.expect("the command succeeds");
 }
 
 fn count_all(reader: &Reader) -> i64 {
     let (key, range_end) = ("\0".into(), "\0".into());
-    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let request = RangeRequest {
+        key,
+        range_end,
+        count_only: true,
+        ..RangeRequest::default()
+    };
     reader.range(&request).expect("read succeeds").count
 }
 
 fn put(key: impl Into<Bytes>, value: &'static str) -> Request {
-    Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
+    Request::Put(PutRequest {
+        key: key.into(),
+        value: value.into(),
+        ..PutRequest::default()
+    })
 }
 
 fn delete(key: impl Into<Bytes>) -> Request {
-    Request::DeleteRange(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() })
+    Request::DeleteRange(DeleteRangeRequest {
+        key: key.into(),
+        ..DeleteRangeRequest::default()
+    })
 }
 
 struct DifferentialTest {
@@ -286,17 +357,22 @@ impl DifferentialTest {
         }
         if self.random.one_in(3) {
             let records = 1 + self.random.below(20) as usize;
-            self.reader.collect_garbage_step(records).expect("the engine works");
+            self.reader
+                .collect_garbage_step(records)
+                .expect("the engine works");
         }
     }
 
-    /// Executes commands that a crash will lose. Large deletions reach the engine before the commit, but must stay
-    /// invisible.
+    /// Executes commands that a crash will lose. Large deletions reach the engine before the
+    /// commit, but must stay invisible.
     fn execute_without_commit(&mut self) {
         let hash = self.reader.hash().expect("the engine works");
         for _ in 0..self.random.below(4 * BATCH_COMMANDS_MAX) {
             let command = self.random.command(self.applier.revision());
-            let _ = self.applier.execute(&command, Term(7)).expect("the engine works");
+            let _ = self
+                .applier
+                .execute(&command, Term(7))
+                .expect("the engine works");
             self.check_range();
         }
         self.check_leases();
@@ -308,23 +384,32 @@ impl DifferentialTest {
         let old_revision = self.model.revision;
         let old_model = self.model.clone();
         let count = 1 + self.random.below(BATCH_COMMANDS_MAX);
-        let commands: Vec<Command> =
-            (0..count).map(|_| self.random.command(self.model.revision)).collect();
+        let commands: Vec<Command> = (0..count)
+            .map(|_| self.random.command(self.model.revision))
+            .collect();
         if self.random.one_in(2) {
-            self.applier.prefetch(commands.iter()).expect("the engine works");
+            self.applier
+                .prefetch(commands.iter())
+                .expect("the engine works");
         }
         for command in &commands {
             let expected = self.model.execute(command, TERM);
-            let result = self.applier.execute(command, TERM).expect("the engine works");
+            let result = self
+                .applier
+                .execute(command, TERM)
+                .expect("the engine works");
             assert_eq!(result, expected, "{command:?}");
             assert_eq!(self.applier.revision(), self.model.revision);
             // Readers see nothing yet.
             assert_eq!(self.reader.revision(), old_revision);
         }
         let is_watched = !self.preload_prev_kv && self.random.one_in(2);
-        self.applier.load_omitted_events(|_| is_watched).expect("the engine works");
+        self.applier
+            .load_omitted_events(|_| is_watched)
+            .expect("the engine works");
         let changes = self.applier.write().expect("the engine works");
-        // Readers run concurrently with the apply thread, and must not see the batch until it is published.
+        // Readers run concurrently with the apply thread, and must not see the batch until it is
+        // published.
         let new_model = std::mem::replace(&mut self.model, old_model);
         for _ in 0..self.random.below(3) {
             self.check_range();
@@ -344,11 +429,14 @@ impl DifferentialTest {
 
     fn check_committed(&self, old_revision: i64, committed: &Committed) {
         assert_eq!(committed.revision, self.model.revision);
-        // Do not check a batch that compacted its own changes: the store reports their events, but the model has
-        // already dropped their records.
+        // Do not check a batch that compacted its own changes: the store reports their events, but
+        // the model has already dropped their records.
         if self.model.compact_revision <= old_revision {
-            let batches: Vec<_> =
-                committed.events.iter().map(|batch| self.fill_omitted(batch)).collect();
+            let batches: Vec<_> = committed
+                .events
+                .iter()
+                .map(|batch| self.fill_omitted(batch))
+                .collect();
             self.check_batches(&batches, old_revision + 1, self.preload_prev_kv);
         }
     }
@@ -363,7 +451,9 @@ impl DifferentialTest {
                 &|key| range.contains(key),
                 true,
             );
-            full_batch.events.append(&mut scan.expect("read succeeds").batches[0].events);
+            full_batch
+                .events
+                .append(&mut scan.expect("read succeeds").batches[0].events);
             full_batch.events.sort_by_key(|event| event.revision);
             full_batch.events.dedup_by_key(|event| event.revision);
         }
@@ -385,14 +475,21 @@ impl DifferentialTest {
                 let mut event_pair = record.pair.clone();
                 event_pair.mod_revision = main;
                 assert_eq!(event.key_value, EncodedKeyValue::from(&event_pair));
-                let previous =
-                    if event.created { None } else { self.model.previous_pair(&event.key, main) };
+                let previous = if event.created {
+                    None
+                } else {
+                    self.model.previous_pair(&event.key, main)
+                };
                 let previous = previous.as_ref().map(EncodedKeyValue::from);
                 if with_previous || event.previous_key_value.is_some() {
                     assert_eq!(event.previous_key_value, previous, "{event:?}");
                 }
                 let loaded_previous = self.reader.previous_key_value(event.previous);
-                assert_eq!(loaded_previous.expect("the engine works"), previous, "{event:?}");
+                assert_eq!(
+                    loaded_previous.expect("the engine works"),
+                    previous,
+                    "{event:?}"
+                );
             }
         }
         assert_eq!(expected.next(), None);
@@ -434,7 +531,9 @@ impl DifferentialTest {
         loop {
             let limit = 1 + self.random.below(5) as usize;
             let chunk = cursor.next_chunk(limit, &ReadBudget::long(&|_| true));
-            let chunk = chunk.expect("nothing is compacted").expect("the budget is unlimited");
+            let chunk = chunk
+                .expect("nothing is compacted")
+                .expect("the budget is unlimited");
             assert!(chunk.kvs.len() <= limit);
             assert!(chunk.done || !chunk.kvs.is_empty());
             kvs.extend(chunk.kvs);
@@ -462,12 +561,19 @@ impl DifferentialTest {
                 })
                 .collect()
         };
-        request = TxnRequest { success: ranges(), failure: ranges(), ..request };
+        request = TxnRequest {
+            success: ranges(),
+            failure: ranges(),
+            ..request
+        };
         let expected = self.model.read_only_txn(&request);
         let response = client_result(self.reader.read_only_txn(&request));
         assert_eq!(response, expected, "{request:?}");
-        if let Some(response) =
-            client_result(self.reader.try_read_only_txn(&request, &ReadBudget::short())).transpose()
+        if let Some(response) = client_result(
+            self.reader
+                .try_read_only_txn(&request, &ReadBudget::short()),
+        )
+        .transpose()
         {
             assert_eq!(response, expected, "{request:?} with a budget");
         }
@@ -477,7 +583,11 @@ impl DifferentialTest {
         let revision = self.random.revision_near(self.model.revision);
         let expected = self.model.hash_kv(revision);
         let response = client_result(self.reader.hash_kv(revision));
-        assert_eq!(response.map(|response| response.hash), expected, "HashKV({revision})");
+        assert_eq!(
+            response.map(|response| response.hash),
+            expected,
+            "HashKV({revision})"
+        );
         if let Ok(response) = response {
             assert_eq!(response.revision, self.model.revision);
             assert_eq!(response.compact_revision, self.model.compact_revision);
@@ -490,7 +600,9 @@ impl DifferentialTest {
         let with_previous = self.random.one_in(2);
         let max_bytes = self.random.below(200) as usize;
         let match_all = |_: &[u8]| true;
-        let scan = self.reader.events(from, i64::MAX, max_bytes, &match_all, with_previous);
+        let scan = self
+            .reader
+            .events(from, i64::MAX, max_bytes, &match_all, with_previous);
         if from.max(0) < self.model.compact_revision {
             assert!(client_result(scan).is_err());
             return;
@@ -517,15 +629,28 @@ impl DifferentialTest {
         let lease = self.reader.lease(LeaseId(id)).expect("the engine works");
         let ttls = lease.map(|lease| (lease.granted_ttl, lease.remaining_ttl));
         assert_eq!(ttls, self.model.leases.get(&id).copied());
-        let keys = self.reader.lease_keys(LeaseId(id)).expect("the engine works");
+        let keys = self
+            .reader
+            .lease_keys(LeaseId(id))
+            .expect("the engine works");
         assert_eq!(keys, self.model.lease_keys(id));
-        assert_eq!(self.reader.leases().expect("the engine works").len(), self.model.leases.len());
+        assert_eq!(
+            self.reader.leases().expect("the engine works").len(),
+            self.model.leases.len()
+        );
     }
 
     /// After all garbage is collected the engine holds exactly the model's records.
     fn check_after_gc(&mut self) {
-        while self.reader.collect_garbage_step(7).expect("the engine works") {}
-        assert_eq!(self.reader.finished_compact_revision(), self.model.compact_revision);
+        while self
+            .reader
+            .collect_garbage_step(7)
+            .expect("the engine works")
+        {}
+        assert_eq!(
+            self.reader.finished_compact_revision(),
+            self.model.compact_revision
+        );
         let mut remaining = Vec::new();
         let leases = self.reader.leases().expect("the engine works").len() as u64;
         let mut logical_bytes = leases * crate::lease_rows::LEASE_BYTES as u64;
@@ -538,8 +663,11 @@ impl DifferentialTest {
                 ControlFlow::Continue(())
             })
             .expect("the engine works");
-        let expected: Vec<_> =
-            self.model.records_from(0).map(|record| (record.revision, record.tombstone)).collect();
+        let expected: Vec<_> = self
+            .model
+            .records_from(0)
+            .map(|record| (record.revision, record.tombstone))
+            .collect();
         assert_eq!(remaining, expected);
         check_history_index(&self.reader);
         assert_eq!(self.reader.logical_bytes(), logical_bytes);

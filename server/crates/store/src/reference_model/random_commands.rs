@@ -32,10 +32,14 @@ pub struct RandomCommands {
 impl RandomCommands {
     /// Creates a generator from `seed`.
     pub fn new(seed: u64, distribution: KeyDistribution) -> Self {
-        Self { state: seed, distribution }
+        Self {
+            state: seed,
+            distribution,
+        }
     }
 
-    /// A number below `bound`, which must not be 0. Uses SplitMix64, which is good enough to find bugs.
+    /// A number below `bound`, which must not be 0. Uses SplitMix64, which is good enough to find
+    /// bugs.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.state;
@@ -66,7 +70,10 @@ impl RandomCommands {
                 break request;
             }
         };
-        Command { request: Some(request), ..Command::default() }
+        Command {
+            request: Some(request),
+            ..Command::default()
+        }
     }
 
     fn request(&mut self, revision: i64) -> Request {
@@ -114,7 +121,10 @@ impl RandomCommands {
                 })),
             })
             .collect();
-        TxnRequest { success, ..TxnRequest::default() }
+        TxnRequest {
+            success,
+            ..TxnRequest::default()
+        }
     }
 
     fn put(&mut self) -> PutRequest {
@@ -141,13 +151,19 @@ impl RandomCommands {
         if range_end[..] == *b"\0" && !self.one_in(6) {
             range_end = Bytes::new();
         }
-        DeleteRangeRequest { key, range_end, prev_kv: self.one_in(2) }
+        DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: self.one_in(2),
+        }
     }
 
     fn txn(&mut self, revision: i64, depth: u64) -> TxnRequest {
         let ops = |random: &mut Self| {
             let count = random.below(5);
-            (0..count).map(|_| random.op(revision, depth)).collect::<Vec<_>>()
+            (0..count)
+                .map(|_| random.op(revision, depth))
+                .collect::<Vec<_>>()
         };
         let compares = self.below(3);
         TxnRequest {
@@ -164,17 +180,28 @@ impl RandomCommands {
             7 if depth > 0 => OpRequest::RequestTxn(self.txn(revision, depth - 1)),
             _ => OpRequest::RequestDeleteRange(self.delete()),
         };
-        RequestOp { request: Some(request) }
+        RequestOp {
+            request: Some(request),
+        }
     }
 
     fn compare(&mut self, revision: i64) -> Compare {
-        let (key, range_end) =
-            if self.one_in(4) { self.range() } else { (self.key(), Bytes::new()) };
+        let (key, range_end) = if self.one_in(4) {
+            self.range()
+        } else {
+            (self.key(), Bytes::new())
+        };
         let recent_revision = revision - self.below(20) as i64;
         let (target, union) = match self.below(5) {
             0 => (0, TargetUnion::Version(self.below(4) as i64)),
-            1 => (1, TargetUnion::CreateRevision(self.choose(&[0, recent_revision]))),
-            2 => (2, TargetUnion::ModRevision(self.choose(&[0, recent_revision]))),
+            1 => (
+                1,
+                TargetUnion::CreateRevision(self.choose(&[0, recent_revision])),
+            ),
+            2 => (
+                2,
+                TargetUnion::ModRevision(self.choose(&[0, recent_revision])),
+            ),
             3 => (3, TargetUnion::Value(self.value())),
             _ => (4, TargetUnion::Lease(self.choose(&[0, 1, 2]))),
         };
@@ -192,7 +219,11 @@ impl RandomCommands {
     /// A Range with random options. `revision` is the current revision.
     pub fn range_request(&mut self, revision: i64) -> RangeRequest {
         let (key, range_end) = self.range();
-        let mut request = RangeRequest { key, range_end, ..RangeRequest::default() };
+        let mut request = RangeRequest {
+            key,
+            range_end,
+            ..RangeRequest::default()
+        };
         if self.one_in(2) {
             request.limit = match self.distribution {
                 KeyDistribution::Narrow => self.below(8) as i64 - 1,
@@ -223,7 +254,8 @@ impl RandomCommands {
         request
     }
 
-    /// A revision that is usually near the current one, but sometimes in the future, far in the past, or negative.
+    /// A revision that is usually near the current one, but sometimes in the future, far in the
+    /// past, or negative.
     pub fn revision_near(&mut self, revision: i64) -> i64 {
         match self.below(12) {
             0 => revision + 1 + self.below(2) as i64,
@@ -245,7 +277,11 @@ impl RandomCommands {
             _ => {
                 let end = self.key();
                 // Usually put the bounds in order.
-                if key > end && !self.one_in(8) { (end, key) } else { (key, end) }
+                if key > end && !self.one_in(8) {
+                    (end, key)
+                } else {
+                    (key, end)
+                }
             }
         }
     }
@@ -259,7 +295,9 @@ impl RandomCommands {
             }
             KeyDistribution::Narrow => {
                 let length = 1 + self.below(3);
-                (0..length).map(|_| self.choose(&[0u8, b'a', b'b', b'c', 0xff])).collect()
+                (0..length)
+                    .map(|_| self.choose(&[0u8, b'a', b'b', b'c', 0xff]))
+                    .collect()
             }
         }
     }

@@ -36,17 +36,25 @@ use metastore_store::{
 /// The Raft term of every command.
 const TERM: Term = Term(5);
 
-/// Runs a script on a fresh store and checks each response. Every statement is committed. Garbage is collected only by
-/// `gc`.
+/// Runs a script on a fresh store and checks each response. Every statement is committed. Garbage
+/// is collected only by `gc`.
 pub fn check(script: &str) {
     let engine = Arc::new(MemoryEngine::new());
     let (applier, reader) = open(engine, StoreOptions::default()).expect("an empty store opens");
     let mut store = Store { applier, reader };
-    for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+    for line in script
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+    {
         let (statement, expected) = line.split_once("->").unwrap_or((line, ""));
         let response = store.run(statement.trim());
         if !expected.is_empty() {
-            assert_eq!(response, expected.trim(), "{statement}\nin the script{script}");
+            assert_eq!(
+                response,
+                expected.trim(),
+                "{statement}\nin the script{script}"
+            );
         }
     }
 }
@@ -76,16 +84,23 @@ impl Store {
             "put" => Request::Put(put(&words)),
             "del" => Request::DeleteRange(delete(&words)),
             "txn" => Request::Txn(txn(statement)),
-            "compact" => {
-                Request::Compaction(CompactionRequest { revision: number(1), physical: false })
-            }
-            "grant" => Request::LeaseGrant(LeaseGrantRequest { id: number(1), ttl: number(2) }),
+            "compact" => Request::Compaction(CompactionRequest {
+                revision: number(1),
+                physical: false,
+            }),
+            "grant" => Request::LeaseGrant(LeaseGrantRequest {
+                id: number(1),
+                ttl: number(2),
+            }),
             "revoke" => Request::LeaseRevoke(LeaseRevokeCommand {
                 id: number(1),
                 expired_in_term: words.get(2).map_or(0, |term| term.parse().expect("a term")),
             }),
             "checkpoint" => Request::LeaseCheckpoint(LeaseCheckpointRequest {
-                checkpoints: vec![LeaseCheckpoint { id: number(1), remaining_ttl: number(2) }],
+                checkpoints: vec![LeaseCheckpoint {
+                    id: number(1),
+                    remaining_ttl: number(2),
+                }],
             }),
             "get" => return show_read(self.reader.range(&get(&words)), |r| show_range(&r, &words)),
             "read" => {
@@ -93,8 +108,14 @@ impl Store {
                 return show_read(self.reader.read_only_txn(&request), |r| show_txn(&r));
             }
             "lease" => {
-                let lease = self.reader.lease(LeaseId(number(1))).expect("the engine works");
-                let keys = self.reader.lease_keys(LeaseId(number(1))).expect("the engine works");
+                let lease = self
+                    .reader
+                    .lease(LeaseId(number(1)))
+                    .expect("the engine works");
+                let keys = self
+                    .reader
+                    .lease_keys(LeaseId(number(1)))
+                    .expect("the engine works");
                 let keys: Vec<String> = keys.iter().map(|key| text(key)).collect();
                 let ttls = lease.map_or("none".to_owned(), |lease| {
                     format!("{}/{}", lease.remaining_ttl, lease.granted_ttl)
@@ -109,9 +130,13 @@ impl Store {
             "search" => {
                 let word = |index: usize| words.get(index).copied().unwrap_or_default().as_bytes();
                 let terms = word(2).split(|byte| *byte == b'+');
-                let terms: Vec<_> =
-                    terms.filter(|word| !word.is_empty()).map(<[u8]>::to_vec).collect();
-                let page = self.reader.search_keys(word(1), &terms, word(3), 2, &|| false);
+                let terms: Vec<_> = terms
+                    .filter(|word| !word.is_empty())
+                    .map(<[u8]>::to_vec)
+                    .collect();
+                let page = self
+                    .reader
+                    .search_keys(word(1), &terms, word(3), 2, &|| false);
                 let page = page.expect("the engine works");
                 let hits = page.matches.iter();
                 let hits = hits.map(|hit| format!("{}={} ", text(&hit.key), hit.bytes));
@@ -123,7 +148,11 @@ impl Store {
                 return revision.map_or("none".to_owned(), |revision| format!("@{revision}"));
             }
             "gc" => {
-                while self.reader.collect_garbage_step(2).expect("the engine works") {}
+                while self
+                    .reader
+                    .collect_garbage_step(2)
+                    .expect("the engine works")
+                {}
                 self.applier.commit().expect("the engine works");
                 return String::new();
             }
@@ -142,9 +171,15 @@ impl Store {
         if let Err(error) = validation {
             return format!("{error:?}");
         }
-        let command = Command { request: Some(request), ..Command::default() };
+        let command = Command {
+            request: Some(request),
+            ..Command::default()
+        };
         let before = self.applier.revision();
-        let result = self.applier.execute(&command, TERM).expect("the engine works");
+        let result = self
+            .applier
+            .execute(&command, TERM)
+            .expect("the engine works");
         if result.is_err() {
             assert_eq!(
                 self.applier.revision(),
@@ -174,7 +209,12 @@ fn show_result(result: Result<CommandResponse, EtcdError>) -> String {
         Ok(CommandResponse::Txn(response)) => show_txn(&response),
         Ok(CommandResponse::Compaction(response)) => show_header(response.header),
         Ok(CommandResponse::LeaseGrant(response)) => {
-            format!("{} {} {}", show_header(response.header), response.id, response.ttl)
+            format!(
+                "{} {} {}",
+                show_header(response.header),
+                response.id,
+                response.ttl
+            )
         }
         Ok(CommandResponse::LeaseRevoke(response)) => show_header(response.header),
         Ok(CommandResponse::LeaseCheckpoint(response)) => show_header(response.header),
@@ -194,7 +234,11 @@ fn show_put(response: &PutResponse) -> String {
 fn show_delete(response: &DeleteRangeResponse) -> String {
     let pairs = response.prev_kvs.iter().map(|pair| show_pair(pair, false));
     let pairs: String = pairs.map(|pair| format!(" prev {pair}")).collect();
-    format!("{} del {}{pairs}", show_header(response.header), response.deleted)
+    format!(
+        "{} del {}{pairs}",
+        show_header(response.header),
+        response.deleted
+    )
 }
 
 fn show_range(response: &RangeResponse, words: &[&str]) -> String {
@@ -202,14 +246,22 @@ fn show_range(response: &RangeResponse, words: &[&str]) -> String {
     let pairs = response.kvs.iter().map(|pair| show_pair(pair, full) + " ");
     let pairs: String = pairs.collect();
     let more = if response.more { " more" } else { "" };
-    format!("{} {pairs}/{}{more}", show_header(response.header), response.count)
+    format!(
+        "{} {pairs}/{}{more}",
+        show_header(response.header),
+        response.count
+    )
 }
 
 fn show_txn(response: &TxnResponse) -> String {
     let mut output = show_header(response.header);
     output += if response.succeeded { " then" } else { " else" };
     for op in &response.responses {
-        output += &match op.response.as_ref().expect("every operation has a response") {
+        output += &match op
+            .response
+            .as_ref()
+            .expect("every operation has a response")
+        {
             Response::ResponseRange(response) => format!(" [{}]", show_range(response, &[])),
             Response::ResponsePut(response) => format!(" [{}]", show_put(response)),
             Response::ResponseDeleteRange(response) => format!(" [{}]", show_delete(response)),
@@ -242,7 +294,10 @@ fn bytes(word: &str) -> bytes::Bytes {
 
 fn option<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
     let options = words.iter().filter_map(|word| word.split_once('='));
-    options.filter(|(key, _)| *key == name).map(|(_, value)| value).next()
+    options
+        .filter(|(key, _)| *key == name)
+        .map(|(_, value)| value)
+        .next()
 }
 
 fn number(words: &[&str], name: &str) -> i64 {
@@ -250,7 +305,9 @@ fn number(words: &[&str], name: &str) -> i64 {
 }
 
 fn put(words: &[&str]) -> PutRequest {
-    let value = words.get(2).filter(|word| !word.contains('=') && !word.starts_with("ignore"));
+    let value = words
+        .get(2)
+        .filter(|word| !word.contains('=') && !word.starts_with("ignore"));
     PutRequest {
         key: bytes(words[1]),
         value: value.map_or_else(bytes::Bytes::new, |value| bytes(value)),
@@ -335,7 +392,11 @@ fn ops(mut list: &str) -> Vec<RequestOp> {
     while !list.trim().is_empty() {
         let (op, rest) = split_top_level(list, ',');
         list = rest;
-        let op = op.trim().trim_start_matches('{').trim_end_matches('}').trim();
+        let op = op
+            .trim()
+            .trim_start_matches('{')
+            .trim_end_matches('}')
+            .trim();
         let words: Vec<&str> = op.split_whitespace().collect();
         parsed.push(RequestOp {
             request: Some(match words[0] {
@@ -350,7 +411,8 @@ fn ops(mut list: &str) -> Vec<RequestOp> {
     parsed
 }
 
-/// Parses a compare such as `m(a..c)>3`. Targets: v(ersion), c(reate), m(od), l(ease), val(ue). `!` means not equal.
+/// Parses a compare such as `m(a..c)>3`. Targets: v(ersion), c(reate), m(od), l(ease), val(ue). `!`
+/// means not equal.
 fn compare(word: &str) -> Compare {
     let (target, rest) = word.split_once('(').expect("a target");
     let (keys, rest) = rest.split_once(')').expect("a key");
@@ -365,7 +427,10 @@ fn compare(word: &str) -> Compare {
         _ => (4, TargetUnion::Lease(number())),
     };
     Compare {
-        result: ["=", ">", "<", "!"].iter().position(|r| *r == result).expect("a result") as i32,
+        result: ["=", ">", "<", "!"]
+            .iter()
+            .position(|r| *r == result)
+            .expect("a result") as i32,
         target,
         key: bytes(key),
         range_end: bytes(range_end),

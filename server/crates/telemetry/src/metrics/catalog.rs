@@ -1,7 +1,8 @@
 //! The table of all metrics: names, types, labels, help texts and handles.
 //!
-//! Except for `metastore_` metrics, the names, types, labels and buckets are those of etcd 3.7, so that existing
-//! dashboards and alerts work. The help texts are our own: they give the meaning, the unit and how to react.
+//! Except for `metastore_` metrics, the names, types, labels and buckets are those of etcd 3.7, so
+//! that existing dashboards and alerts work. The help texts are our own: they give the meaning, the
+//! unit and how to react.
 
 use prometheus::{
     Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
@@ -378,7 +379,11 @@ A metric with labels appears after its first sample. `grpc_server_handling_secon
             "\n## {heading}\n\n| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n"
         ));
         for metric in *metrics {
-            let labels: Vec<_> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
+            let labels: Vec<_> = metric
+                .labels
+                .iter()
+                .map(|label| format!("`{label}`"))
+                .collect();
             page.push_str(&format!(
                 "| `{}` | {} | {} | {} |\n",
                 metric.name,

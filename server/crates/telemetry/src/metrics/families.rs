@@ -50,8 +50,8 @@ impl Families {
         }
     }
 
-    /// Adds a histogram that was counted elsewhere. `counts` is not cumulative, and has one entry per catalog bucket
-    /// plus one for overflow.
+    /// Adds a histogram that was counted elsewhere. `counts` is not cumulative, and has one entry
+    /// per catalog bucket plus one for overflow.
     pub fn add_histogram(&mut self, name: &str, labels: Labels, counts: &[u64], sum: f64) {
         let Kind::Histogram(buckets) = catalog::find(name).kind else {
             panic!("{name} is not a histogram");
@@ -85,7 +85,11 @@ impl Families {
             catalog::find(name).labels.iter().collect::<BTreeSet<_>>(),
             "labels of {name}"
         );
-        debug_assert_eq!(labels.len(), catalog::find(name).labels.len(), "labels of {name}");
+        debug_assert_eq!(
+            labels.len(),
+            catalog::find(name).labels.len(),
+            "labels of {name}"
+        );
         // Go's Prometheus client also sorts labels.
         labels.sort_unstable_by_key(|(name, _)| *name);
         let pairs = labels

@@ -79,7 +79,8 @@ pub const fn request_kind(request: &Request) -> RequestKind {
     }
 }
 
-/// One metric's histograms by kind and success. Each is created on first use, so that unused ones are not exported.
+/// One metric's histograms by kind and success. Each is created on first use, so that unused ones
+/// are not exported.
 pub struct DurationHistograms {
     vector: HistogramVec,
     has_version_label: bool,

@@ -50,7 +50,9 @@ impl Buckets {
     pub fn bounds(self) -> Vec<f64> {
         match self {
             Self::Exponential { start, count } => {
-                std::iter::successors(Some(start), |bound| Some(bound * 2.0)).take(count).collect()
+                std::iter::successors(Some(start), |bound| Some(bound * 2.0))
+                    .take(count)
+                    .collect()
             }
             Self::Default => prometheus::DEFAULT_BUCKETS.to_vec(),
         }
@@ -74,15 +76,26 @@ pub(super) const fn exponential(start: f64, count: usize) -> Buckets {
 }
 
 pub(super) const fn counter(name: &'static str, help: &'static str) -> Metric {
-    Metric { name, kind: Kind::Counter, labels: &[], help }
+    Metric {
+        name,
+        kind: Kind::Counter,
+        labels: &[],
+        help,
+    }
 }
 
 pub(super) const fn gauge(name: &'static str, help: &'static str) -> Metric {
-    Metric { kind: Kind::Gauge, ..counter(name, help) }
+    Metric {
+        kind: Kind::Gauge,
+        ..counter(name, help)
+    }
 }
 
 pub(super) const fn histogram(name: &'static str, buckets: Buckets, help: &'static str) -> Metric {
-    Metric { kind: Kind::Histogram(buckets), ..counter(name, help) }
+    Metric {
+        kind: Kind::Histogram(buckets),
+        ..counter(name, help)
+    }
 }
 
 impl Metric {
@@ -114,7 +127,9 @@ fn register<C: Collector + Clone + 'static>(
     collector: prometheus::Result<C>,
 ) -> C {
     let collector = collector.expect("the catalog holds valid names");
-    registry.register(Box::new(collector.clone())).expect("metric names are unique");
+    registry
+        .register(Box::new(collector.clone()))
+        .expect("metric names are unique");
     collector
 }
 
@@ -150,7 +165,10 @@ impl Handle for Histogram {
 
 impl Handle for HistogramVec {
     fn register_in(metric: &Metric, registry: &Registry) -> Self {
-        register(registry, Self::new(metric.histogram_options(), metric.labels))
+        register(
+            registry,
+            Self::new(metric.histogram_options(), metric.labels),
+        )
     }
 }
 

@@ -8,8 +8,8 @@
 //!                 counters that live elsewhere, /proc
 //! ```
 //!
-//! Per-request events update a static counter or a cached handle. Values that the server tracks anyway
-//! are read at scrape time.
+//! Per-request events update a static counter or a cached handle. Values that the server tracks
+//! anyway are read at scrape time.
 
 pub mod catalog;
 mod families;

@@ -38,7 +38,8 @@ pub fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// This process's command line with passwords redacted, since the endpoints that show it are unauthenticated.
+/// This process's command line with passwords redacted, since the endpoints that show it are
+/// unauthenticated.
 pub fn command_line() -> Vec<String> {
     redact_passwords(std::env::args())
 }
@@ -77,7 +78,12 @@ fn stat() -> Option<Vec<u64>> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
     // The command name is in parentheses and may contain anything.
     let (_, numbers) = text.rsplit_once(')')?;
-    Some(numbers.split_whitespace().map(|number| number.parse().unwrap_or(0)).collect())
+    Some(
+        numbers
+            .split_whitespace()
+            .map(|number| number.parse().unwrap_or(0))
+            .collect(),
+    )
 }
 
 fn collect_stat(families: &mut Families) {
@@ -90,10 +96,15 @@ fn collect_stat(families: &mut Families) {
     );
     families.add("go_threads", number(field::THREADS));
     families.add("process_virtual_memory_bytes", number(field::VIRTUAL_BYTES));
-    families
-        .add("process_resident_memory_bytes", number(field::RESIDENT_PAGES) * page_size() as f64);
+    families.add(
+        "process_resident_memory_bytes",
+        number(field::RESIDENT_PAGES) * page_size() as f64,
+    );
     if let Some(boot) = boot_time_seconds() {
-        families.add("process_start_time_seconds", boot + number(field::START_TICKS) / user_hz);
+        families.add(
+            "process_start_time_seconds",
+            boot + number(field::START_TICKS) / user_hz,
+        );
     }
 }
 

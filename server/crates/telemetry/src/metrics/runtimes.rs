@@ -15,7 +15,10 @@ pub fn register(runtime: &tokio::runtime::Runtime) {
 
 /// Adds the task count.
 pub fn collect(families: &mut Families) {
-    let tasks: usize =
-        RUNTIMES.lock().iter().map(|runtime| runtime.metrics().num_alive_tasks()).sum();
+    let tasks: usize = RUNTIMES
+        .lock()
+        .iter()
+        .map(|runtime| runtime.metrics().num_alive_tasks())
+        .sum();
     families.add("go_goroutines", tasks as f64);
 }

@@ -9,8 +9,11 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::{CRDS, NAMESPACES, Object, PROTOBUF, protobuf};
 
 /// The finalizers that the API server adds when it marks an object for deletion.
-const DELETION_FINALIZERS: [&str; 3] =
-    ["foregroundDeletion", "orphan", "customresourcecleanup.apiextensions.k8s.io"];
+const DELETION_FINALIZERS: [&str; 3] = [
+    "foregroundDeletion",
+    "orphan",
+    "customresourcecleanup.apiextensions.k8s.io",
+];
 
 /// A field's new value.
 pub(super) enum Scalar<'a> {
@@ -23,7 +26,10 @@ pub(super) enum Scalar<'a> {
 /// An uncompressed value. Each method returns `None` if the value does not have the expected shape.
 pub(super) enum Editor {
     Json(Box<RawValue>),
-    Protobuf { message: &'static str, envelope: Vec<u8> },
+    Protobuf {
+        message: &'static str,
+        envelope: Vec<u8>,
+    },
 }
 
 type JsonFields = BTreeMap<String, Box<RawValue>>;
@@ -76,11 +82,21 @@ impl Editor {
             (Self::Json(json), Self::Json(source)) => {
                 let mut value = Some(source.clone());
                 for name in path {
-                    value = serde_json::from_str::<JsonFields>(value?.get()).ok()?.remove(*name);
+                    value = serde_json::from_str::<JsonFields>(value?.get())
+                        .ok()?
+                        .remove(*name);
                 }
                 replace_json(&json, path, value).map(Self::Json)
             }
-            (Self::Protobuf { message, mut envelope }, Self::Protobuf { envelope: source, .. }) => {
+            (
+                Self::Protobuf {
+                    message,
+                    mut envelope,
+                },
+                Self::Protobuf {
+                    envelope: source, ..
+                },
+            ) => {
                 // Many kinds have no status.
                 if let Some(path) = protobuf::field_path(message, path) {
                     let field = protobuf::raw_field(source, &path)?;
@@ -108,7 +124,11 @@ fn replace_json(
     let mut fields: JsonFields = serde_json::from_str(object.get()).ok()?;
     let (name, rest) = path.split_first()?;
     let old = fields.remove(*name);
-    let new = if rest.is_empty() { value } else { Some(replace_json(&old?, rest, value)?) };
+    let new = if rest.is_empty() {
+        value
+    } else {
+        Some(replace_json(&old?, rest, value)?)
+    };
 
     fields.extend(new.map(|new| ((*name).to_owned(), new)));
     to_raw_value(&fields).ok()
@@ -153,7 +173,11 @@ impl Object<'_> {
     /// Returns a volume with the policy `Retain`.
     pub(crate) fn with_retain_policy(&self) -> Option<Bytes> {
         let path = ["spec", self.name.policy_field()?];
-        Some(Editor::new(self)?.set(&path, Scalar::Text("Retain"))?.finish())
+        Some(
+            Editor::new(self)?
+                .set(&path, Scalar::Text("Retain"))?
+                .finish(),
+        )
     }
 
     /// Returns a Lease as `holder` would renew it at `now`. An empty holder releases it.

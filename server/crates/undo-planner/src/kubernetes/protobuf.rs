@@ -10,13 +10,15 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use serde_json::{Map, Value, json};
 
-/// The web UI's table of field names. `.ci/scripts/kubernetes-fields.py` writes it and explains its format.
+/// The web UI's table of field names. `.ci/scripts/kubernetes-fields.py` writes it and explains its
+/// format.
 const FIELD_TABLE: &str = include_str!("../../../gateway/ui/kubernetes.txt");
 const DEPTH_MAX: usize = 64;
 
 struct Field {
     name: &'static str,
-    /// The field's type: empty (string), `#` (integer), `?` (bool), `!` (bytes), `~` (float), or a message's full name.
+    /// The field's type: empty (string), `#` (integer), `?` (bool), `!` (bytes), `~` (float), or a
+    /// message's full name.
     kind: String,
     /// Whether a zero value appears in the JSON instead of being omitted.
     keeps_zero: bool,
@@ -42,7 +44,15 @@ static MESSAGES: LazyLock<HashMap<&'static str, HashMap<u32, Field>>> = LazyLock
                 Some(local) => format!("{package}.{local}"),
                 None => kind.trim_end_matches('0').to_owned(),
             };
-            (number, Field { name, kind, keeps_zero, collection })
+            (
+                number,
+                Field {
+                    name,
+                    kind,
+                    keeps_zero,
+                    collection,
+                },
+            )
         };
         (message, fields.split_whitespace().map(field).collect())
     };
@@ -95,12 +105,17 @@ pub fn message_name(api_version: &str, kind: &str) -> Option<&'static str> {
 /// Converts an object to JSON. Unknown fields are keyed by field number.
 pub fn to_json(api_version: &str, kind: &str, bytes: &[u8]) -> Option<Value> {
     let name = message_name(api_version, kind).unwrap_or_default();
-    let mut object =
-        Map::from_iter([("apiVersion".into(), json!(api_version)), ("kind".into(), json!(kind))]);
+    let mut object = Map::from_iter([
+        ("apiVersion".into(), json!(api_version)),
+        ("kind".into(), json!(kind)),
+    ]);
     add_fields(&mut object, bytes, name, 0)?;
     if object.remove("1").is_some() {
         let metadata = WireValue::Bytes(encoded_field_bytes(bytes, 1)?);
-        object.insert("metadata".into(), convert(metadata, "meta.v1.ObjectMeta", 0)?);
+        object.insert(
+            "metadata".into(),
+            convert(metadata, "meta.v1.ObjectMeta", 0)?,
+        );
     }
     Some(object.into())
 }
@@ -112,7 +127,11 @@ fn add_fields(
     depth: usize,
 ) -> Option<()> {
     let push = |object: &mut Map<String, Value>, name: &str, value| {
-        object.entry(name).or_insert(json!([])).as_array_mut().map(|list| list.push(value))
+        object
+            .entry(name)
+            .or_insert(json!([]))
+            .as_array_mut()
+            .map(|list| list.push(value))
     };
     for (number, raw) in fields(bytes).filter(|_| depth < DEPTH_MAX)? {
         let Some(field) = MESSAGES.get(message).and_then(|fields| fields.get(&number)) else {
@@ -123,7 +142,10 @@ fn add_fields(
             (Some('%'), WireValue::Bytes(entry)) => {
                 let bytes_field = |number| encoded_field_bytes(entry, number).unwrap_or_default();
                 let value = convert(WireValue::Bytes(bytes_field(2)), &field.kind, depth)?;
-                let map = object.entry(field.name).or_insert(json!({})).as_object_mut()?;
+                let map = object
+                    .entry(field.name)
+                    .or_insert(json!({}))
+                    .as_object_mut()?;
                 map.insert(String::from_utf8_lossy(bytes_field(1)).into(), value);
             }
             (Some(_), _) => push(object, field.name, convert(raw, &field.kind, depth)?)?,
@@ -149,7 +171,10 @@ fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
         WireValue::Bytes(bytes) => bytes,
     };
     let bytes_field = |number| encoded_field_bytes(bytes, number).unwrap_or_default();
-    let int_field = |tag| match fields(bytes)?.into_iter().find(|(number, _)| *number == tag) {
+    let int_field = |tag| match fields(bytes)?
+        .into_iter()
+        .find(|(number, _)| *number == tag)
+    {
         Some((_, WireValue::Varint(number))) => Some(number as i64),
         _ => Some(0),
     };
@@ -158,7 +183,11 @@ fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
         "!" | "#" | "?" => json!(BASE64_STANDARD.encode(bytes)),
         "~" => json!(f64::from_le_bytes(bytes.try_into().ok()?)),
         "meta.v1.Time" | "meta.v1.MicroTime" if bytes.is_empty() => Value::Null,
-        "meta.v1.Time" => json!(jiff::Timestamp::from_second(int_field(1)?).ok()?.to_string()),
+        "meta.v1.Time" => json!(
+            jiff::Timestamp::from_second(int_field(1)?)
+                .ok()?
+                .to_string()
+        ),
         "meta.v1.MicroTime" => {
             let time =
                 jiff::Timestamp::new(int_field(1)?, i32::try_from(int_field(2)?).ok()?).ok()?;
@@ -182,8 +211,10 @@ fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
 pub fn field_path(mut message: &'static str, names: &[&str]) -> Option<Vec<u32>> {
     let mut path = vec![2];
     for name in names {
-        let (number, field) =
-            MESSAGES.get(message)?.iter().find(|(_, field)| field.name == *name)?;
+        let (number, field) = MESSAGES
+            .get(message)?
+            .iter()
+            .find(|(_, field)| field.name == *name)?;
         path.push(*number);
         message = &field.kind;
     }
@@ -208,7 +239,9 @@ pub fn raw_field(message: &[u8], path: &[u32]) -> Option<Vec<u8>> {
     if !rest.is_empty() {
         return raw_field(encoded_field_bytes(message, *first)?, rest);
     }
-    let fields = split(message)?.into_iter().filter(|(number, _)| number == first);
+    let fields = split(message)?
+        .into_iter()
+        .filter(|(number, _)| number == first);
     Some(fields.flat_map(|(_, field)| field).copied().collect())
 }
 
@@ -227,7 +260,13 @@ pub fn replace_field(message: &[u8], path: &[u32], replacement: &[u8]) -> Option
     fields.retain(|(number, _)| number != first);
     fields.push((*first, &new));
     fields.sort_by_key(|(number, _)| *number);
-    Some(fields.into_iter().flat_map(|(_, field)| field).copied().collect())
+    Some(
+        fields
+            .into_iter()
+            .flat_map(|(_, field)| field)
+            .copied()
+            .collect(),
+    )
 }
 
 /// A Kubernetes `runtime.Unknown` message that wraps a `RangeAllocation`.

@@ -36,7 +36,11 @@ impl Registry {
             SNAPSHOT_CLAIMS => (SNAPSHOT_VOLUMES, "/status/boundVolumeSnapshotContentName"),
             _ => return None,
         };
-        let name = claim.json().pointer(path)?.as_str().filter(|name| !name.is_empty())?;
+        let name = claim
+            .json()
+            .pointer(path)?
+            .as_str()
+            .filter(|name| !name.is_empty())?;
         Some(self.key(resource, name))
     }
 
@@ -51,13 +55,20 @@ impl Registry {
         let (spec, phase) = (&json["spec"], &json["status"]["phase"]);
 
         let claim = || {
-            let text = |name| spec[reference][name].as_str().filter(|text| !text.is_empty());
+            let text = |name| {
+                spec[reference][name]
+                    .as_str()
+                    .filter(|text| !text.is_empty())
+            };
             let name = format!("{}/{}", text("namespace")?, text("name")?);
             Some((self.key(claim_resource, &name), text("uid")?.to_owned()))
         };
         Some(Volume {
             claim: claim(),
-            policy: spec[object.name.policy_field()?].as_str().unwrap_or_default().to_owned(),
+            policy: spec[object.name.policy_field()?]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
             is_released: phase == "Released" || phase == "Failed",
         })
     }
@@ -88,9 +99,15 @@ pub struct VolumeHistory {
 impl VolumeHistory {
     /// Records a put of `pair`, or a deletion whose previous value is `pair`.
     pub fn observe(&mut self, registry: &Registry, pair: &KeyValue, is_deletion: bool) {
-        let is_volume = registry.parse_key(&pair.key).is_some_and(|name| name.is_volume());
-        let Some(object) = is_volume.then(|| registry.object(pair)).flatten() else { return };
-        let Some((uid, volume)) = object.uid().zip(registry.volume(&object)) else { return };
+        let is_volume = registry
+            .parse_key(&pair.key)
+            .is_some_and(|name| name.is_volume());
+        let Some(object) = is_volume.then(|| registry.object(pair)).flatten() else {
+            return;
+        };
+        let Some((uid, volume)) = object.uid().zip(registry.volume(&object)) else {
+            return;
+        };
 
         // A VolumeSnapshotContent has no phase, and is marked for deletion before it is reclaimed.
         let is_finalized = is_deletion && object.is_terminating() && volume.deletes_data();
@@ -107,7 +124,9 @@ impl VolumeHistory {
 
     /// Records that a volume was deleted in revisions that were not observed.
     pub fn observe_disappearance(&mut self, registry: &Registry, last_seen: &KeyValue) {
-        let uid = registry.object(last_seen).and_then(|object| object.uid().map(str::to_owned));
+        let uid = registry
+            .object(last_seen)
+            .and_then(|object| object.uid().map(str::to_owned));
         let Some(uid) = uid else { return };
 
         self.observe(registry, last_seen, true);

@@ -26,13 +26,18 @@ impl<'a> After<'a> {
         let registry = input.registry;
         let target =
             |write: &'a Write| write.target.as_ref().and_then(|pair| registry.object(pair));
-        let writes: BTreeMap<_, _> =
-            writes.iter().map(|write| (&write.key()[..], (write, target(write)))).collect();
+        let writes: BTreeMap<_, _> = writes
+            .iter()
+            .map(|write| (&write.key()[..], (write, target(write))))
+            .collect();
 
         let mut by_name: HashMap<&str, Vec<&[u8]>> = HashMap::new();
         let mut holders: HashMap<String, Vec<Bytes>> = HashMap::new();
         let mut unknown_holders = HashSet::new();
-        for object in live.all().chain(writes.values().filter_map(|(_, object)| object.as_ref())) {
+        for object in live
+            .all()
+            .chain(writes.values().filter_map(|(_, object)| object.as_ref()))
+        {
             let (name, pair) = (object.name, object.pair);
             by_name.entry(name.name).or_default().push(&pair.key[..]);
             match object.allocations() {
@@ -47,11 +52,22 @@ impl<'a> After<'a> {
         for address in live.list(IP_ADDRESSES, "") {
             let parent = &address.json()["spec"]["parentRef"];
             let [namespace, name] = ["namespace", "name"].map(|field| parent[field].as_str());
-            let service = format!("{}/{}", namespace.unwrap_or_default(), name.unwrap_or_default());
+            let service = format!(
+                "{}/{}",
+                namespace.unwrap_or_default(),
+                name.unwrap_or_default()
+            );
             let holders = holders.entry(address.name.name.to_owned()).or_default();
             holders.push(registry.key(SERVICES, &service));
         }
-        Self { input, live, writes, by_name, holders, unknown_holders }
+        Self {
+            input,
+            live,
+            writes,
+            by_name,
+            holders,
+            unknown_holders,
+        }
     }
 
     pub fn writes(&self) -> impl Iterator<Item = &'a Write> {
@@ -79,7 +95,10 @@ impl<'a> After<'a> {
         objects.retain(|object| self.write(&object.pair.key).is_none());
 
         let prefix = self.input.registry.key(resource, prefix);
-        let written = self.writes.iter().filter(|(key, _)| key.starts_with(&prefix));
+        let written = self
+            .writes
+            .iter()
+            .filter(|(key, _)| key.starts_with(&prefix));
         objects.extend(written.filter_map(|(_, (_, object))| object.as_ref()));
         objects
     }
@@ -100,6 +119,9 @@ impl<'a> After<'a> {
         };
 
         let keys = self.by_name.get(&owner.name[..])?;
-        keys.iter().filter_map(|key| self.get(key)).filter(is_in_scope).find(is_owner)
+        keys.iter()
+            .filter_map(|key| self.get(key))
+            .filter(is_in_scope)
+            .find(is_owner)
     }
 }

@@ -20,7 +20,8 @@ impl<'a> EncodingsInUse<'a> {
     pub fn add(&mut self, object: &Object<'a>) {
         let (resource, encoding) = (object.name.resource, Encoding::detect(&object.pair.value));
         self.encrypts_more_than_secrets |= encoding.is_encrypted() && resource != "secrets";
-        self.api_versions.insert((resource, object.api_version.clone()));
+        self.api_versions
+            .insert((resource, object.api_version.clone()));
 
         let encodings = self.by_resource.entry(resource).or_default();
         let oldest = encodings.entry(encoding).or_insert(i64::MAX);
@@ -43,7 +44,11 @@ impl<'a> EncodingsInUse<'a> {
         let (is_accepted, reason) = if encoding.is_encrypted() {
             // KMS v1 stores no key ID. A rotation rewrites all values, so the key still works if
             // the cluster holds a value that is at least as old.
-            let newest = if encoding.lacks_key_id() { object.pair.mod_revision } else { i64::MAX };
+            let newest = if encoding.lacks_key_id() {
+                object.pair.mod_revision
+            } else {
+                i64::MAX
+            };
             let oldest = in_use.and_then(|encodings| encodings.get(&encoding));
             // Two clusters can give different keys the same name.
             let is_proven =
@@ -53,7 +58,10 @@ impl<'a> EncodingsInUse<'a> {
             (!encodings.keys().all(Encoding::is_encrypted), NOT_ENCRYPTED)
         } else {
             // The plan warns about the resources that pass here.
-            (resource != "secrets" && !self.encrypts_more_than_secrets, NOT_ENCRYPTED)
+            (
+                resource != "secrets" && !self.encrypts_more_than_secrets,
+                NOT_ENCRYPTED,
+            )
         };
         if !is_accepted && !input.options.trust_encryption_keys {
             return Err(reason);
@@ -64,9 +72,15 @@ impl<'a> EncodingsInUse<'a> {
         let version = &object.api_version;
         let may_be_removed = !object.name.is_extension()
             && (version.contains("alpha") || version.contains("beta"))
-            && !self.api_versions.iter().any(|used| used.0 == resource && used.1 == *version);
+            && !self
+                .api_versions
+                .iter()
+                .any(|used| used.0 == resource && used.1 == *version);
         let is_new_format = matches!(encoding, Encoding::Compressed | Encoding::Cbor)
-            && !self.by_resource.values().any(|encodings| encodings.contains_key(&encoding));
+            && !self
+                .by_resource
+                .values()
+                .any(|encodings| encodings.contains_key(&encoding));
         if (may_be_removed || is_new_format) && !input.options.with_unchecked {
             return Err(UNKNOWN_FORMAT);
         }

@@ -42,15 +42,21 @@ impl<'a> Live<'a> {
         for pair in input.current.values() {
             let (key, object) = (&pair.key[..], registry.object(pair));
             object.iter().for_each(|object| live.encodings.add(object));
-            let Some(object) = object.or_else(|| registry.unreadable(pair)) else { continue };
+            let Some(object) = object.or_else(|| registry.unreadable(pair)) else {
+                continue;
+            };
 
             for owner in object.owners() {
-                live.dependents.entry(owner.uid.clone()).or_default().push(key);
+                live.dependents
+                    .entry(owner.uid.clone())
+                    .or_default()
+                    .push(key);
             }
             if let Some((claim, _)) = registry.volume(&object).and_then(|volume| volume.claim) {
                 live.volumes.entry(claim).or_default().push(key);
             }
-            live.unreadable.extend((!object.is_readable()).then_some(key));
+            live.unreadable
+                .extend((!object.is_readable()).then_some(key));
             live.has_unreadable_volume |= object.name.is_volume()
                 && registry.volume(&object).is_none_or(|volume| {
                     volume.deletes_data() && object.with_retain_policy().is_none()
@@ -71,8 +77,13 @@ impl<'a> Live<'a> {
     /// Returns the objects of a resource whose `namespace/name` starts with `prefix`.
     pub fn list(&self, resource: &str, prefix: &str) -> Vec<&Object<'a>> {
         let prefix = self.registry.key(resource, prefix);
-        let range = self.objects.range::<[u8], _>((Bound::Included(&prefix[..]), Bound::Unbounded));
-        range.take_while(|(key, _)| key.starts_with(&prefix)).map(|(_, object)| object).collect()
+        let range = self
+            .objects
+            .range::<[u8], _>((Bound::Included(&prefix[..]), Bound::Unbounded));
+        range
+            .take_while(|(key, _)| key.starts_with(&prefix))
+            .map(|(_, object)| object)
+            .collect()
     }
 
     pub fn dependents(&self, uid: &str) -> Vec<&Object<'a>> {
@@ -88,6 +99,9 @@ impl<'a> Live<'a> {
     }
 
     fn look_up(&self, keys: Option<&Vec<&[u8]>>) -> Vec<&Object<'a>> {
-        keys.into_iter().flatten().filter_map(|key| self.get(key)).collect()
+        keys.into_iter()
+            .flatten()
+            .filter_map(|key| self.get(key))
+            .collect()
     }
 }

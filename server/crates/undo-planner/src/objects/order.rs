@@ -23,7 +23,9 @@ enum Stage {
 }
 
 fn stage(after: &After, write: &Write) -> Stage {
-    let Some(name) = after.input.registry.parse_key(write.key()) else { return Stage::Others };
+    let Some(name) = after.input.registry.parse_key(write.key()) else {
+        return Stage::Others;
+    };
     match write.action {
         _ if name.is_volume() || name.resource == RANGE_ALLOCATIONS => Stage::VolumesAndPorts,
         Action::Delete if name.is_namespace_or_crd() => Stage::NamespaceAndCrdDeletions,
@@ -41,7 +43,9 @@ fn stage(after: &After, write: &Write) -> Stage {
 fn prerequisites(after: &After, write: &Write) -> BTreeSet<Bytes> {
     let registry = after.input.registry;
     let object = after.get(write.key()).filter(|_| write.target.is_some());
-    let Some(object) = object else { return BTreeSet::new() };
+    let Some(object) = object else {
+        return BTreeSet::new();
+    };
     let mut keys: Vec<_> = registry.namespace_and_crd(write.key()).collect();
 
     // Data does not wait for its owner. If the undo stops in between, the garbage collector deletes
@@ -58,7 +62,9 @@ fn prerequisites(after: &After, write: &Write) -> BTreeSet<Bytes> {
     while let Some(key) = keys.pop() {
         if let Some(ancestor) = after.get(&key).filter(|_| ancestors.insert(key.clone())) {
             keys.extend(
-                owner_keys(after, ancestor).into_iter().chain(registry.namespace_and_crd(&key)),
+                owner_keys(after, ancestor)
+                    .into_iter()
+                    .chain(registry.namespace_and_crd(&key)),
             );
         }
     }
@@ -69,29 +75,47 @@ fn prerequisites(after: &After, write: &Write) -> BTreeSet<Bytes> {
 /// has changed since the plan, it would otherwise be left to the garbage collector.
 fn removed_dependents(after: &After, write: &Write) -> Vec<Bytes> {
     let is_removal = matches!(write.action, Action::Delete | Action::Replace);
-    let owner = after.live.get(write.key()).filter(|live| is_removal && !live.name.is_volume());
+    let owner = after
+        .live
+        .get(write.key())
+        .filter(|live| is_removal && !live.name.is_volume());
     let (mut owners, mut keys) = (Vec::from_iter(owner.and_then(Object::uid)), BTreeSet::new());
     while let Some(owner) = owners.pop() {
         for dependent in after.live.dependents(owner) {
-            owners.extend(dependent.uid().filter(|_| keys.insert(dependent.pair.key.clone())));
+            owners.extend(
+                dependent
+                    .uid()
+                    .filter(|_| keys.insert(dependent.pair.key.clone())),
+            );
         }
     }
 
     // A replaced dependent may need its replaced owner first.
     let comes_first = |other: &Write| [write.action, other.action].contains(&Action::Delete);
-    keys.into_iter().filter(|key| after.write(key).is_some_and(comes_first)).collect()
+    keys.into_iter()
+        .filter(|key| after.write(key).is_some_and(comes_first))
+        .collect()
 }
 
 fn owner_keys(after: &After, object: &Object) -> Vec<Bytes> {
-    let owners = object.owners().iter().filter_map(|owner| after.owner(object, owner));
+    let owners = object
+        .owners()
+        .iter()
+        .filter_map(|owner| after.owner(object, owner));
     owners.map(|owner| owner.pair.key.clone()).collect()
 }
 
 pub fn sort(after: &After, mut writes: Vec<Write>) -> Vec<Write> {
     writes.sort_by_cached_key(|write| (stage(after, write), write.key().clone()));
-    let mut stack: Vec<_> = writes.iter().rev().map(|write| (write.key().clone(), None)).collect();
-    let mut unvisited: HashMap<_, _> =
-        writes.into_iter().map(|write| (write.key().clone(), write)).collect();
+    let mut stack: Vec<_> = writes
+        .iter()
+        .rev()
+        .map(|write| (write.key().clone(), None))
+        .collect();
+    let mut unvisited: HashMap<_, _> = writes
+        .into_iter()
+        .map(|write| (write.key().clone(), write))
+        .collect();
 
     // A depth-first search. An entry with a write is one whose prerequisites are done.
     let mut sorted = Vec::new();

@@ -13,7 +13,9 @@ use crate::reason::*;
 
 /// Fails if the data of an old volume may be gone.
 pub fn check_data(input: &Input, old: &Object, live: Option<&Object>) -> Result<(), Reason> {
-    let Some(volume) = input.registry.volume(old) else { return Ok(()) };
+    let Some(volume) = input.registry.volume(old) else {
+        return Ok(());
+    };
     let live = live.filter(|live| live.uid() == old.uid());
     let live_volume = live.and_then(|live| input.registry.volume(live));
     if live_volume.as_ref().unwrap_or(&volume).is_being_reclaimed() {
@@ -32,8 +34,13 @@ pub fn check_data(input: &Input, old: &Object, live: Option<&Object>) -> Result<
 
 /// If a write's target is a volume, gives it the policy `Retain`.
 pub fn retain(registry: &Registry, write: &mut Write) -> Result<(), Reason> {
-    let Some(target) = &mut write.target else { return Ok(()) };
-    let Some(object) = registry.object(target).filter(|object| object.name.is_volume()) else {
+    let Some(target) = &mut write.target else {
+        return Ok(());
+    };
+    let Some(object) = registry
+        .object(target)
+        .filter(|object| object.name.is_volume())
+    else {
         return Ok(());
     };
 
@@ -48,22 +55,39 @@ pub fn retain(registry: &Registry, write: &mut Write) -> Result<(), Reason> {
 /// Whether `live` is the volume `old` with the policy `Retain`.
 pub fn differs_only_in_retain(registry: &Registry, old: &Object, live: &Object) -> bool {
     old.with_retain_policy().is_some_and(|value| {
-        let retained = KeyValue { value, ..old.pair.clone() };
+        let retained = KeyValue {
+            value,
+            ..old.pair.clone()
+        };
         registry.fingerprint(&retained) == registry.fingerprint(live.pair)
     })
 }
 
 /// Returns the namespace in which a controller may react to `write` by deleting claims.
 fn affected_namespace<'w>(after: &After, write: &'w Write) -> Option<&'w str> {
-    let name = after.input.registry.parse_key(write.key()).filter(|name| !name.is_data())?;
-    name.namespace.or((name.resource == NAMESPACES).then_some(name.name))
+    let name = after
+        .input
+        .registry
+        .parse_key(write.key())
+        .filter(|name| !name.is_data())?;
+    name.namespace
+        .or((name.resource == NAMESPACES).then_some(name.name))
 }
 
 /// Returns the claims of a namespace, both before and after the plan.
 fn claims_in<'b, 'a>(after: &'b After<'a>, namespace: &str) -> Vec<&'b Object<'a>> {
     let prefix = format!("{namespace}/");
-    let list = |resource| [after.live.list(resource, &prefix), after.list(resource, &prefix)];
-    [CLAIMS, SNAPSHOT_CLAIMS].into_iter().flat_map(list).flatten().collect()
+    let list = |resource| {
+        [
+            after.live.list(resource, &prefix),
+            after.list(resource, &prefix),
+        ]
+    };
+    [CLAIMS, SNAPSHOT_CLAIMS]
+        .into_iter()
+        .flat_map(list)
+        .flatten()
+        .collect()
 }
 
 /// Fails if a volume that `write` affects may be one that cannot be given the policy `Retain`.
@@ -88,16 +112,30 @@ fn retention(registry: &Registry, volume: &Object) -> Option<Write> {
 /// Returns the writes that protect the live volumes of all affected namespaces.
 pub fn implied_writes(after: &After) -> impl Iterator<Item = Write> + use<> {
     let registry = after.input.registry;
-    let namespaces: BTreeSet<_> =
-        after.writes().filter_map(|write| affected_namespace(after, write)).collect();
+    let namespaces: BTreeSet<_> = after
+        .writes()
+        .filter_map(|write| affected_namespace(after, write))
+        .collect();
 
     let mut writes = BTreeMap::new();
-    for claim in namespaces.into_iter().flat_map(|namespace| claims_in(after, namespace)) {
+    for claim in namespaces
+        .into_iter()
+        .flat_map(|namespace| claims_in(after, namespace))
+    {
         // Either side of a binding can be set first.
-        let named = registry.bound_volume_key(claim).and_then(|key| after.live.get(&key));
-        for volume in after.live.volumes_of(&claim.pair.key).into_iter().chain(named) {
+        let named = registry
+            .bound_volume_key(claim)
+            .and_then(|key| after.live.get(&key));
+        for volume in after
+            .live
+            .volumes_of(&claim.pair.key)
+            .into_iter()
+            .chain(named)
+        {
             let bound = registry.volume(volume).and_then(|volume| volume.claim);
-            let is_bound = bound.zip(claim.uid()).is_none_or(|((_, bound), uid)| bound == uid);
+            let is_bound = bound
+                .zip(claim.uid())
+                .is_none_or(|((_, bound), uid)| bound == uid);
             if is_bound && after.write(&volume.pair.key).is_none() {
                 writes
                     .extend(retention(registry, volume).map(|write| (write.key().clone(), write)));
@@ -126,12 +164,20 @@ pub fn deletes_claims(set: &Object, case: &str) -> bool {
 /// Returns the claims of a StatefulSet with their ordinals.
 pub fn claims_of<'b, 'a>(after: &'b After<'a>, set: &Object) -> Vec<(&'b Object<'a>, u64)> {
     let mut claims = Vec::new();
-    for template in set.json()["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten() {
+    for template in set.json()["spec"]["volumeClaimTemplates"]
+        .as_array()
+        .into_iter()
+        .flatten()
+    {
         let template = template["metadata"]["name"].as_str().unwrap_or_default();
         let prefix = format!("{template}-{}-", set.name.name);
         let path = format!("{}/{prefix}", set.name.namespace.unwrap_or_default());
         for claim in after.list(CLAIMS, &path) {
-            let ordinal = claim.name.name.strip_prefix(&prefix).and_then(|rest| rest.parse().ok());
+            let ordinal = claim
+                .name
+                .name
+                .strip_prefix(&prefix)
+                .and_then(|rest| rest.parse().ok());
             claims.extend(ordinal.map(|ordinal: u64| (claim, ordinal)));
         }
     }
@@ -142,20 +188,34 @@ pub fn claims_of<'b, 'a>(after: &'b After<'a>, set: &Object) -> Vec<(&'b Object<
 /// claim, because the command would delete its disk.
 pub fn policy_command(after: &After, write: &Write) -> Option<String> {
     let registry = after.input.registry;
-    let (policy, object) =
-        (write.replaced_policy.as_ref()?, registry.object(write.target.as_ref()?)?);
+    let (policy, object) = (
+        write.replaced_policy.as_ref()?,
+        registry.object(write.target.as_ref()?)?,
+    );
     let (key, uid) = registry.volume(&object)?.claim?;
-    after.get(&key).filter(|claim| claim.uid() == Some(&uid[..]) && !claim.is_terminating())?;
+    after
+        .get(&key)
+        .filter(|claim| claim.uid() == Some(&uid[..]) && !claim.is_terminating())?;
 
     // The command is pasted into a shell, so it contains only words that are safe there.
     let name = object.name.name;
-    let is_word = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+    let is_word = |text: &str| {
+        text.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
+    };
     (is_word(name) && is_word(policy)).then_some(())?;
 
     let path = format!("/spec/{}", object.name.policy_field()?);
     let mut patch = vec![json!({"op": "replace", "path": path, "value": policy})];
     if object.name.resource == VOLUMES {
-        patch.insert(0, json!({"op": "test", "path": "/status/phase", "value": "Bound"}));
+        patch.insert(
+            0,
+            json!({"op": "test", "path": "/status/phase", "value": "Bound"}),
+        );
     }
-    Some(format!("kubectl patch {} {name} --type=json -p '{}'", object.name.plural(), json!(patch)))
+    Some(format!(
+        "kubectl patch {} {name} --type=json -p '{}'",
+        object.name.plural(),
+        json!(patch)
+    ))
 }

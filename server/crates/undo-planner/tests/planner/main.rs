@@ -31,7 +31,9 @@ fn key(path: &str) -> Bytes {
 }
 
 fn path(key: &[u8]) -> &str {
-    std::str::from_utf8(key).unwrap().trim_start_matches("/registry/")
+    std::str::from_utf8(key)
+        .unwrap()
+        .trim_start_matches("/registry/")
 }
 
 /// Encodes an object, whose UID defaults to its path. A string stands for a raw value.
@@ -84,8 +86,10 @@ impl World {
         };
         let created = if old.is_some() { 2 } else { RESTORE_POINT + 1 };
         let modified = if old == live { 2 } else { RESTORE_POINT + 1 };
-        self.past.extend(old.map(|value| (key(path), pair(value, 2, 2))));
-        self.current.extend(live.map(|value| (key(path), pair(value, created, modified))));
+        self.past
+            .extend(old.map(|value| (key(path), pair(value, 2, 2))));
+        self.current
+            .extend(live.map(|value| (key(path), pair(value, created, modified))));
         self
     }
 
@@ -121,7 +125,11 @@ impl World {
         metastore_undo_planner::plan(&Input {
             registry: &Registry::new("/registry"),
             options: &flags.options,
-            past: &Past { revision: RESTORE_POINT, state: self.past.clone(), ..Past::default() },
+            past: &Past {
+                revision: RESTORE_POINT,
+                state: self.past.clone(),
+                ..Past::default()
+            },
             current: &self.current,
             live_leases: &HashSet::new(),
             volume_history,

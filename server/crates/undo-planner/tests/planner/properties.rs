@@ -69,7 +69,9 @@ fn put(random: &mut StdRng, objects: &mut Objects, path: &str) {
         }
         "services" => {
             let is_free = |port: &u32| {
-                objects.values().all(|other| other["spec"]["ports"][0]["nodePort"] != *port)
+                objects
+                    .values()
+                    .all(|other| other["spec"]["ports"][0]["nodePort"] != *port)
             };
             let free: Vec<_> = (30000..30003).filter(is_free).collect();
             object["spec"] = json!({"ports": [{"nodePort": free.choose(random)}]});
@@ -113,26 +115,42 @@ fn random_world(random: &mut StdRng) -> World {
         }
     }
 
-    let world =
-        past.into_iter().fold(World::default(), |world, (path, old)| world.deleted(&path, old));
-    current.into_iter().fold(world, |world, (path, live)| world.added(&path, live))
+    let world = past
+        .into_iter()
+        .fold(World::default(), |world, (path, old)| {
+            world.deleted(&path, old)
+        });
+    current
+        .into_iter()
+        .fold(world, |world, (path, live)| world.added(&path, live))
 }
 
 /// Runs the controllers until nothing changes. Returns the objects that remain.
 fn run_controllers(state: &State, scales_down: bool) -> Objects {
-    let mut objects: Objects =
-        state.values().map(|pair| (path(&pair.key).to_owned(), decode(pair))).collect();
-    let set = objects.get("statefulsets/shop/db").cloned().unwrap_or_default();
+    let mut objects: Objects = state
+        .values()
+        .map(|pair| (path(&pair.key).to_owned(), decode(pair)))
+        .collect();
+    let set = objects
+        .get("statefulsets/shop/db")
+        .cloned()
+        .unwrap_or_default();
     let policy = &set["spec"]["persistentVolumeClaimRetentionPolicy"];
     loop {
-        let exists = |uid: &Value| objects.values().any(|object| object["metadata"]["uid"] == *uid);
+        let exists = |uid: &Value| {
+            objects
+                .values()
+                .any(|object| object["metadata"]["uid"] == *uid)
+        };
         let is_deleted = |(path, object): &(&String, &Value)| {
             let (metadata, spec) = (&object["metadata"], &object["spec"]);
             let ordinal = path.strip_prefix("persistentvolumeclaims/shop/data-db-");
             let is_surplus =
                 |ordinal: &str| ordinal.parse().ok() >= set["spec"]["replicas"].as_u64();
             !metadata["deletionTimestamp"].is_null()
-                || metadata["ownerReferences"][0].get("uid").is_some_and(|uid| !exists(uid))
+                || metadata["ownerReferences"][0]
+                    .get("uid")
+                    .is_some_and(|uid| !exists(uid))
                 || path.contains("/shop/")
                     && state.contains_key(&key(NAMESPACE))
                     && !objects.contains_key(NAMESPACE)
@@ -142,7 +160,11 @@ fn run_controllers(state: &State, scales_down: bool) -> Objects {
                     && policy["whenScaled"] == "Delete"
                     && ordinal.is_some_and(is_surplus)
         };
-        let Some(path) = objects.iter().find(is_deleted).map(|(path, _)| path.clone()) else {
+        let Some(path) = objects
+            .iter()
+            .find(is_deleted)
+            .map(|(path, _)| path.clone())
+        else {
             return objects;
         };
         objects.remove(&path);
@@ -155,13 +177,23 @@ fn lost_disks(state: &State) -> BTreeSet<Bytes> {
     let is_lost = |pair: &&KeyValue| {
         let spec = &decode(pair)["spec"];
         spec["persistentVolumeReclaimPolicy"] == "Delete"
-            && remaining.values().all(|object| object["metadata"]["uid"] != spec["claimRef"]["uid"])
+            && remaining
+                .values()
+                .all(|object| object["metadata"]["uid"] != spec["claimRef"]["uid"])
     };
-    state.values().filter(is_lost).map(|pair| pair.key.clone()).collect()
+    state
+        .values()
+        .filter(is_lost)
+        .map(|pair| pair.key.clone())
+        .collect()
 }
 
 fn apply(state: &mut State, write: &Write) {
-    assert_eq!(state.get(write.key()), write.current.as_ref(), "a key is written twice");
+    assert_eq!(
+        state.get(write.key()),
+        write.current.as_ref(),
+        "a key is written twice"
+    );
     match &write.target {
         Some(pair) => state.insert(pair.key.clone(), pair.clone()),
         None => state.remove(write.key()),
@@ -169,19 +201,36 @@ fn apply(state: &mut State, write: &Write) {
 }
 
 fn check_write(write: &Write) {
-    let Some(target) = write.target.as_ref().map(decode) else { return };
+    let Some(target) = write.target.as_ref().map(decode) else {
+        return;
+    };
     assert_ne!(target["spec"]["persistentVolumeReclaimPolicy"], "Delete");
 
     if write.action == Action::Change {
         let live = decode(write.current.as_ref().unwrap());
-        for field in
-            ["/status", "/metadata/uid", "/metadata/ownerReferences", "/metadata/deletionTimestamp"]
-        {
-            assert_eq!(target.pointer(field), live.pointer(field), "{field} of {}", write.item);
+        for field in [
+            "/status",
+            "/metadata/uid",
+            "/metadata/ownerReferences",
+            "/metadata/deletionTimestamp",
+        ] {
+            assert_eq!(
+                target.pointer(field),
+                live.pointer(field),
+                "{field} of {}",
+                write.item
+            );
         }
     } else {
-        assert!(target["metadata"]["deletionTimestamp"].is_null(), "{} is terminating", write.item);
-        assert!(target["kind"] != "job" || !target["status"].is_null(), "a Job runs again");
+        assert!(
+            target["metadata"]["deletionTimestamp"].is_null(),
+            "{} is terminating",
+            write.item
+        );
+        assert!(
+            target["kind"] != "job" || !target["status"].is_null(),
+            "a Job runs again"
+        );
     }
 }
 
@@ -192,9 +241,12 @@ fn an_undo_is_safe_wherever_it_stops() {
     for seed in metastore_mutations::seeds(500).with_regressions(&[6138871199614561513]) {
         let random = &mut StdRng::seed_from_u64(seed);
         let world = random_world(random);
-        let mode = *["", "--overwrite", "--exact", everything, everything].choose(random).unwrap();
-        let filter =
-            ["", "", "--without=pv", "--without=pvc", "-l value!=0"].choose(random).unwrap();
+        let mode = *["", "--overwrite", "--exact", everything, everything]
+            .choose(random)
+            .unwrap();
+        let filter = ["", "", "--without=pv", "--without=pvc", "-l value!=0"]
+            .choose(random)
+            .unwrap();
         let unconfirmed = PATHS.choose(random).filter(|_| random.random_bool(0.3));
         let is_confirmed = |write: &Write| Some(&path(write.key())) != unconfirmed;
         let flags = format!("{mode} {filter} --with-unchecked");
@@ -207,7 +259,11 @@ fn an_undo_is_safe_wherever_it_stops() {
             actions.push(write.action);
 
             let context = || format!("after {:?} {} with {flags}", write.action, write.item);
-            assert!(lost_disks(&state).is_subset(&lost_anyway), "a disk is lost {}", context());
+            assert!(
+                lost_disks(&state).is_subset(&lost_anyway),
+                "a disk is lost {}",
+                context()
+            );
             let ports = state
                 .values()
                 .filter_map(|pair| decode(pair)["spec"]["ports"][0]["nodePort"].as_u64());
@@ -223,13 +279,23 @@ fn an_undo_is_safe_wherever_it_stops() {
         // After the last write, no controller deletes a restored object, except by scaling down.
         let remaining = run_controllers(&state, false);
         for write in &plan.writes {
-            let (path, is_restored) =
-                (path(write.key()), matches!(write.action, Action::Create | Action::Replace));
-            assert!(!is_restored || remaining.contains_key(path), "{path} is deleted again");
+            let (path, is_restored) = (
+                path(write.key()),
+                matches!(write.action, Action::Create | Action::Replace),
+            );
+            assert!(
+                !is_restored || remaining.contains_key(path),
+                "{path} is deleted again"
+            );
         }
     }
 
-    for action in [Action::Create, Action::Change, Action::Replace, Action::Delete] {
+    for action in [
+        Action::Create,
+        Action::Change,
+        Action::Replace,
+        Action::Delete,
+    ] {
         assert!(actions.contains(&action), "no plan has {action:?}");
     }
 }
