@@ -10,8 +10,8 @@ die() { echo "$*" >&2 && exit 1; }
 
 dockerfile="Build the images with Docker instead (docker build --output target .), and follow"
 case $1 in
-build) alternative="$dockerfile docs/containers.md." ;;
-images) alternative="$dockerfile docs/operator-guide.md." ;;
+build) alternative="$dockerfile docs/guides/containers.md." ;;
+images) alternative="$dockerfile docs/guides/operator-guide.md." ;;
 esac
 
 [ "$(uname -s)" = Linux ] || die "MetaStore's server needs Linux, not $(uname -s). $alternative"

@@ -46,7 +46,7 @@ These changes stay: missing Debian packages such as iptables and jq are installe
 the controllers that a kubelet needs are enabled.
 TEXT
 
-    check_host_for_nodes "Start Docker instead, or install the operator with docs/operator-guide.md."
+    check_host_for_nodes "Start Docker instead, or install the operator with docs/guides/operator-guide.md."
     KUBERNETES_BIN=$(tests/tools/install-kubernetes.sh nodes)
 }
 

@@ -1,4 +1,4 @@
-# One manifest for the first installation and for disaster recovery: see docs/gitops.md.
+# One manifest for the first installation and for disaster recovery: see docs/guides/gitops.md.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupStore
 metadata:

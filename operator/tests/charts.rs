@@ -611,7 +611,7 @@ fn alerts_link_to_existing_runbooks() {
     let rules = helm
         .render("metastore-operator", Some("monitoring.prometheusRule=true"))
         .unwrap();
-    let page = fs::read_to_string(root().join("docs/runbooks.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/operations/runbooks.md")).unwrap();
     let member_rules =
         fs::read_to_string(root().join("charts/metastore-operator/files/rules.yaml")).unwrap();
     let anchors: Vec<_> = page
@@ -626,7 +626,7 @@ fn alerts_link_to_existing_runbooks() {
         .collect();
     let runbooks: Vec<_> = rules
         .lines()
-        .filter_map(|line| line.split_once("runbook: docs/runbooks.md#"))
+        .filter_map(|line| line.split_once("runbook: docs/operations/runbooks.md#"))
         .map(|(_, anchor)| anchor.to_owned())
         .collect();
     assert!(runbooks.len() > 8, "{runbooks:?}");

@@ -361,7 +361,7 @@ async fn the_guide_finds_who_deleted_a_prefix() {
 
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("a.log"), member.log()).unwrap();
-        let guide = include_str!("../../docs/audit-log.md");
+        let guide = include_str!("../../docs/operations/audit-log.md");
         let command = guide
             .split("```sh\n")
             .nth(1)

@@ -21,7 +21,7 @@ const CHARTS: [(&str, &str, &str); 2] = [
 
 const OPERATOR_NOTES: &str = "\
 The images come from `make images`, or from your own registry. The
-[operator guide](../../docs/operator-guide.md) explains how to upgrade and uninstall the operator,
+[operator guide](../../docs/guides/operator-guide.md) explains how to upgrade and uninstall the operator,
 and how to run several of them.
 
 ## Behind an HTTP proxy

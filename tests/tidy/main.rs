@@ -727,7 +727,7 @@ fn limitations_list_every_unsupported_option() {
 
 #[test]
 fn troubleshooting_lists_every_error_with_its_code() {
-    let page = read(Path::new("docs/troubleshooting.md"));
+    let page = read(Path::new("docs/operations/troubleshooting.md"));
     let problems: Vec<_> = EtcdError::ALL
         .iter()
         .map(|error| {
@@ -738,7 +738,7 @@ fn troubleshooting_lists_every_error_with_its_code() {
         .collect();
     assert_no_violations(
         &problems,
-        "docs/troubleshooting.md needs a row with the cause and the remedy, starting with:",
+        "docs/operations/troubleshooting.md needs a row with the cause and the remedy, starting with:",
     );
 }
 

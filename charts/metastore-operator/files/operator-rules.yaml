@@ -9,7 +9,7 @@ groups:
           severity: critical
         annotations:
           summary: 'No MetaStore operator is running as leader, or Prometheus is not scraping it. No MetaStoreCluster alert can fire.'
-          runbook: docs/runbooks.md#the-operator-is-absent
+          runbook: docs/operations/runbooks.md#the-operator-is-absent
       - alert: MetaStoreOperatorReconcileErrors
         expr: 'sum(increase(metastore_operator_reconcile_duration_seconds_count{outcome="failure"}[15m])) > 20'
         for: 15m
@@ -17,7 +17,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The MetaStore operator keeps failing to reconcile.'
-          runbook: docs/runbooks.md#the-operator-is-not-reconciling
+          runbook: docs/operations/runbooks.md#the-operator-is-not-reconciling
       # These two fire before the liveness probe restarts the operator, which resets their metrics.
       - alert: MetaStoreOperatorWatchFailing
         expr: |
@@ -29,7 +29,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The MetaStore operator cannot watch {{ $labels.kind }} objects, so it misses their changes.'
-          runbook: docs/runbooks.md#the-operator-cannot-watch
+          runbook: docs/operations/runbooks.md#the-operator-cannot-watch
       - alert: MetaStoreOperatorStalled
         expr: 'max by (namespace) (metastore_operator_stalled_reconciles) > 0'
         for: 5m
@@ -37,7 +37,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Clusters that the MetaStore operator has stopped reconciling: {{ $value }}.'
-          runbook: docs/runbooks.md#the-operator-is-stalled
+          runbook: docs/operations/runbooks.md#the-operator-is-stalled
       - alert: MetaStoreOperatorUndecodableObject
         expr: 'max by (kind, namespace, name) (metastore_operator_undecodable_objects) > 0'
         for: 5m
@@ -45,7 +45,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The MetaStore operator cannot decode the {{ $labels.kind }} {{ $labels.namespace }}/{{ $labels.name }}, and skips it.'
-          runbook: docs/runbooks.md#an-object-cannot-be-decoded
+          runbook: docs/operations/runbooks.md#an-object-cannot-be-decoded
   - name: metastore-clusters
     rules:
       # There is no `up` series for a Pod without an IP, or for one whose PodMonitor is not selected.
@@ -60,7 +60,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Members of {{ $labels.namespace }}/{{ $labels.metastore_cluster }} that Prometheus has no target for: {{ $value }}.'
-          runbook: docs/runbooks.md#members-are-absent
+          runbook: docs/operations/runbooks.md#members-are-absent
       - alert: MetaStoreClusterUnavailable
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="Available"}) == 0'
         for: 2m
@@ -68,7 +68,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has no quorum.'
-          runbook: docs/runbooks.md#no-leader
+          runbook: docs/operations/runbooks.md#no-leader
       - alert: MetaStoreClusterInconsistent
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="ClusterIDConsistent"}) == 0'
         for: 1m
@@ -76,7 +76,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has members with different cluster IDs.'
-          runbook: docs/runbooks.md#cluster-id-mismatch
+          runbook: docs/operations/runbooks.md#cluster-id-mismatch
       - alert: MetaStoreClusterUnreachable
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="Available"}) == -1'
         for: 10m
@@ -84,7 +84,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} cannot be reached by the operator.'
-          runbook: docs/runbooks.md#the-operator-cannot-reach-any-member
+          runbook: docs/operations/runbooks.md#the-operator-cannot-reach-any-member
       - alert: MetaStoreClusterDegraded
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="AllMembersReady"}) == 0'
         for: 15m
@@ -92,7 +92,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has a member that is not serving.'
-          runbook: docs/runbooks.md#members-down
+          runbook: docs/operations/runbooks.md#members-down
       - alert: MetaStoreClusterStorageUnhealthy
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="StorageHealthy"}) == 0'
         for: 15m
@@ -100,7 +100,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has damaged storage, or little or no free space.'
-          runbook: docs/runbooks.md#low-space
+          runbook: docs/operations/runbooks.md#low-space
       - alert: MetaStoreClusterBackupUnhealthy
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="BackupHealthy"}) == 0'
         for: 30m
@@ -108,7 +108,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has no recent verified backup.'
-          runbook: docs/runbooks.md#a-backup-fails
+          runbook: docs/operations/runbooks.md#a-backup-fails
       - alert: MetaStoreClusterCertificatesUnhealthy
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="CertificatesReady"}) == 0'
         for: 30m
@@ -116,7 +116,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has certificates that are missing or expire soon.'
-          runbook: docs/runbooks.md#a-certificate-is-expiring
+          runbook: docs/operations/runbooks.md#a-certificate-is-expiring
       - alert: MetaStoreClusterNotSpread
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="MembersSpread"}) == 0'
         for: 30m
@@ -124,7 +124,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has a quorum on one node or in one zone.'
-          runbook: docs/runbooks.md#a-quorum-shares-a-node-or-zone
+          runbook: docs/operations/runbooks.md#a-quorum-shares-a-node-or-zone
       - alert: MetaStoreClusterNotAccepted
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="Accepted"}) == 0'
         for: 15m
@@ -132,7 +132,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has a spec that the operator does not accept.'
-          runbook: docs/runbooks.md#the-operator-is-not-reconciling
+          runbook: docs/operations/runbooks.md#the-operator-is-not-reconciling
       - alert: MetaStoreClusterArchiveBehind
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_archive_behind) == 1'
         for: 1m
@@ -140,4 +140,4 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has changes that are not reaching its archive.'
-          runbook: docs/runbooks.md#the-archive-is-behind
+          runbook: docs/operations/runbooks.md#the-archive-is-behind

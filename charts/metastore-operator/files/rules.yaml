@@ -14,7 +14,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is not responding to Prometheus.'
           description: 'The cluster stays available while it has a quorum. Restart this member before another one fails.'
-          runbook: docs/runbooks.md#members-down
+          runbook: docs/operations/runbooks.md#members-down
       # A leader steps down without a quorum. So while there is a leader, down targets are learners, or are unreachable only from
       # Prometheus.
       - alert: MetaStoreQuorumLost
@@ -28,7 +28,7 @@ groups:
         annotations:
           summary: 'Members of {{ $labels.job }} that respond to Prometheus: {{ $value }}.'
           description: 'Without a quorum, the cluster rejects writes and linearizable reads.'
-          runbook: docs/runbooks.md#no-leader
+          runbook: docs/operations/runbooks.md#no-leader
       - alert: MetaStoreNoLeader
         expr: 'etcd_server_has_leader{job=~".*(etcd|metastore).*"} == 0'
         for: 1m
@@ -37,7 +37,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has no leader.'
           description: 'Its writes and linearizable reads fail. If other members have a leader, this one is partitioned.'
-          runbook: docs/runbooks.md#no-leader
+          runbook: docs/operations/runbooks.md#no-leader
       - alert: MetaStoreFrequentLeaderChanges
         expr: 'max by (job, namespace) (increase(etcd_server_leader_changes_seen_total{job=~".*(etcd|metastore).*"}[20m])) > 5 and on (job) up'
         labels:
@@ -45,7 +45,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }} has had {{ $value | humanize }} leader changes in 20 minutes.'
           description: 'Each election pauses writes for about a second. Likely causes are overloaded members, slow disks or packet loss.'
-          runbook: docs/runbooks.md#leader-changes
+          runbook: docs/operations/runbooks.md#leader-changes
       - alert: MetaStoreHeartbeatsLate
         expr: 'rate(etcd_server_heartbeat_send_failures_total{job=~".*(etcd|metastore).*"}[5m]) > 0.2'
         for: 5m
@@ -54,7 +54,7 @@ groups:
         annotations:
           summary: 'The leader {{ $labels.instance }} is sending heartbeats late.'
           description: 'It is overloaded. After an election timeout without a heartbeat, the members elect another leader.'
-          runbook: docs/runbooks.md#leader-changes
+          runbook: docs/operations/runbooks.md#leader-changes
       - alert: MetaStoreFollowerLagging
         expr: 'metastore_peer_match_lag_entries{job=~".*(etcd|metastore).*"} > 10000'
         for: 15m
@@ -63,7 +63,7 @@ groups:
         annotations:
           summary: 'Member {{ $labels.To }} is {{ $value }} log entries behind.'
           description: 'Until it catches up, the cluster tolerates one less failure.'
-          runbook: docs/runbooks.md#follower-lag
+          runbook: docs/operations/runbooks.md#follower-lag
       - alert: MetaStoreMirrorStalled
         expr: 'metastore_mirror_stalled{job=~".*(etcd|metastore).*"} == 1'
         for: 1m
@@ -72,7 +72,7 @@ groups:
         annotations:
           summary: 'The mirror on {{ $labels.instance }} is stalled.'
           description: 'Its writes and linearizable reads fail. The source cluster has all the data. If this persists, move the clients back to it.'
-          runbook: docs/runbooks.md#mirror-is-stalled
+          runbook: docs/operations/runbooks.md#mirror-is-stalled
   - name: metastore-clients
     rules:
       # Ignore methods called less than once in ten seconds: a single error would dominate the ratio.
@@ -90,7 +90,7 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of {{ $labels.grpc_method }} requests on {{ $labels.instance }} are failing.'
           description: 'Client errors are excluded. See the grpc_code label of grpc_server_handled_total for the error codes.'
-          runbook: docs/runbooks.md#failed-requests
+          runbook: docs/operations/runbooks.md#failed-requests
       - alert: MetaStoreRequestsSlow
         expr: 'histogram_quantile(0.99, sum by (job, namespace, instance, type, le) (rate(etcd_server_request_duration_seconds_bucket{job=~".*(etcd|metastore).*"}[10m]))) > 0.5'
         for: 10m
@@ -99,7 +99,7 @@ groups:
         annotations:
           summary: 'The 99th percentile latency of {{ $labels.type }} requests on {{ $labels.instance }} is {{ $value | humanizeDuration }}.'
           description: 'Check disk latency, read index wait time and request sizes.'
-          runbook: docs/runbooks.md#slow-requests
+          runbook: docs/operations/runbooks.md#slow-requests
       - alert: MetaStoreProposalsFailing
         expr: 'rate(etcd_server_proposals_failed_total{job=~".*(etcd|metastore).*"}[5m]) > 1'
         for: 5m
@@ -108,7 +108,7 @@ groups:
         annotations:
           summary: '{{ $value | humanize }} proposals per second are failing on {{ $labels.instance }}.'
           description: 'They were not committed in time, and may still take effect.'
-          runbook: docs/runbooks.md#failed-proposals
+          runbook: docs/operations/runbooks.md#failed-proposals
       - alert: MetaStoreSlowWatchers
         expr: 'etcd_debugging_mvcc_slow_watcher_total{job=~".*(etcd|metastore).*"} > 100'
         for: 15m
@@ -117,7 +117,7 @@ groups:
         annotations:
           summary: '{{ $value }} watchers on {{ $labels.instance }} are behind.'
           description: 'Their events are delayed. Either they started at an old revision, or their clients are not reading.'
-          runbook: docs/runbooks.md#slow-watchers
+          runbook: docs/operations/runbooks.md#slow-watchers
   - name: metastore-resources
     rules:
       - alert: MetaStoreLogSyncSlow
@@ -128,7 +128,7 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of Raft log fsyncs on {{ $labels.instance }} take longer than 128 ms.'
           description: 'Every write waits for this fsync on a quorum of members.'
-          runbook: docs/runbooks.md#slow-disk
+          runbook: docs/operations/runbooks.md#slow-disk
       - alert: MetaStoreLogSyncStalls
         expr: '1 - rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="1.024"}[10m]) / ignoring (le) rate(etcd_disk_wal_fsync_duration_seconds_count{job=~".*(etcd|metastore).*"}[10m]) > 0.02'
         for: 5m
@@ -137,7 +137,7 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of Raft log fsyncs on {{ $labels.instance }} take longer than a second.'
           description: 'That is as long as an election timeout: a leader on this disk repeatedly stalls all writes.'
-          runbook: docs/runbooks.md#slow-disk
+          runbook: docs/operations/runbooks.md#slow-disk
       - alert: MetaStoreCommitsSlow
         expr: '1 - rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="0.256"}[10m]) / ignoring (le) rate(etcd_disk_backend_commit_duration_seconds_count{job=~".*(etcd|metastore).*"}[10m]) > 0.02'
         for: 10m
@@ -146,7 +146,7 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of storage engine commits on {{ $labels.instance }} take longer than 256 ms.'
           description: 'Writes and reads on this member wait for them.'
-          runbook: docs/runbooks.md#slow-disk
+          runbook: docs/operations/runbooks.md#slow-disk
       - alert: MetaStoreNetworkSlow
         expr: 'rate(etcd_network_peer_round_trip_time_seconds_sum{job=~".*(etcd|metastore).*"}[10m]) / rate(etcd_network_peer_round_trip_time_seconds_count{job=~".*(etcd|metastore).*"}[10m]) > 0.1'
         for: 10m
@@ -155,7 +155,7 @@ groups:
         annotations:
           summary: 'A round trip from {{ $labels.instance }} to member {{ $labels.To }} takes {{ $value | humanizeDuration }}.'
           description: 'That is longer than the usual heartbeat interval of 100 ms. Distant members need longer intervals.'
-          runbook: docs/runbooks.md#slow-network
+          runbook: docs/operations/runbooks.md#slow-network
       - alert: MetaStoreApplyBacklog
         expr: 'metastore_apply_backlog_entries{job=~".*(etcd|metastore).*"} > 2500'
         for: 5m
@@ -164,7 +164,7 @@ groups:
         annotations:
           summary: '{{ $value }} committed entries are waiting to be applied on {{ $labels.instance }}.'
           description: 'The member is applying entries more slowly than they arrive. At 5000 it rejects new requests.'
-          runbook: docs/runbooks.md#apply-backlog
+          runbook: docs/operations/runbooks.md#apply-backlog
       - alert: MetaStoreThrottling
         expr: 'sum by (job, namespace, instance, resource) (rate(metastore_throttled_requests_total{job=~".*(etcd|metastore).*"}[5m])) > 1'
         for: 5m
@@ -173,7 +173,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} delays or rejects {{ $value | humanize }} requests per second for lack of {{ $labels.resource }}.'
           description: 'A client is asking for more than the member can serve. The log of the member names it.'
-          runbook: docs/runbooks.md#throttled-requests
+          runbook: docs/operations/runbooks.md#throttled-requests
       - alert: MetaStoreFull
         expr: 'max by (job, namespace, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|metastore).*", alarm_type="NOSPACE"}) > 0'
         labels:
@@ -181,7 +181,7 @@ groups:
         annotations:
           summary: 'Member {{ $labels.server_id }} is full: {{ $labels.job }} rejects writes.'
           description: 'Free space or raise --quota-backend-bytes, and then disarm the alarm. It does not clear automatically.'
-          runbook: docs/runbooks.md#low-space
+          runbook: docs/operations/runbooks.md#low-space
       # etcd has no metastore_quota_used_bytes. Its quota applies to the size of its file.
       - alert: MetaStoreNearlyFull
         expr: |
@@ -193,7 +193,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota.'
           description: 'At 100% the cluster refuses writes (--quota-backend-bytes).'
-          runbook: docs/runbooks.md#low-space
+          runbook: docs/operations/runbooks.md#low-space
       - alert: MetaStoreFillingUp
         expr: |
           (
@@ -206,7 +206,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} will be full within a day.'
           description: 'It has grown steadily for six hours. Check that the history is compacted.'
-          runbook: docs/runbooks.md#low-space
+          runbook: docs/operations/runbooks.md#low-space
       - alert: MetaStoreDiskNearlyFull
         expr: |
           metastore_disk_free_bytes{job=~".*(etcd|metastore).*"} / metastore_disk_size_bytes{job=~".*(etcd|metastore).*"} < 0.1
@@ -217,7 +217,7 @@ groups:
         annotations:
           summary: 'Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free.'
           description: 'That is less than --quota-backend-bytes. When the disk is full, the member exits.'
-          runbook: docs/runbooks.md#nearly-full-disk
+          runbook: docs/operations/runbooks.md#nearly-full-disk
       - alert: MetaStoreDataInconsistent
         expr: 'max by (job, namespace, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|metastore).*", alarm_type="CORRUPT"}) > 0'
         labels:
@@ -225,7 +225,7 @@ groups:
         annotations:
           summary: 'The data of member {{ $labels.server_id }} has diverged from the other members.'
           description: 'Until the member is replaced, {{ $labels.job }} rejects all changes.'
-          runbook: docs/runbooks.md#data-inconsistency
+          runbook: docs/operations/runbooks.md#data-inconsistency
       - alert: MetaStoreFewFileDescriptorsLeft
         expr: 'os_fd_used{job=~".*(etcd|metastore).*"} / os_fd_limit{job=~".*(etcd|metastore).*"} > 0.8'
         for: 10m
@@ -234,7 +234,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors.'
           description: 'When they run out, clients cannot connect, and the member exits if it cannot open its own files.'
-          runbook: docs/runbooks.md#file-descriptors
+          runbook: docs/operations/runbooks.md#file-descriptors
   - name: metastore-corruption
     rules:
       - alert: MetaStoreStorageCorrupt
@@ -245,7 +245,7 @@ groups:
         annotations:
           summary: 'The storage of {{ $labels.instance }} is corrupt, and its repair has not started.'
           description: 'Either there is no leader with intact storage, or the disk of this member keeps failing. Do not remove another member.'
-          runbook: docs/runbooks.md#corrupt-storage
+          runbook: docs/operations/runbooks.md#corrupt-storage
       - alert: MetaStoreRepairStuck
         expr: 'metastore_storage_repairing{job=~".*(etcd|metastore).*"} == 1'
         for: 30m
@@ -254,7 +254,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has been repairing its storage for half an hour.'
           description: 'Until it finishes, the cluster tolerates one less failure. A repair needs a quorum of the other members.'
-          runbook: docs/runbooks.md#corrupt-storage
+          runbook: docs/operations/runbooks.md#corrupt-storage
       - alert: MetaStoreStorageRepaired
         expr: 'increase(metastore_storage_repairs_total{job=~".*(etcd|metastore).*"}[6h]) > 0 and on (job) up'
         labels:
@@ -262,7 +262,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} started repairing its storage within the last six hours.'
           description: 'The repair is automatic, but its cause may remain. Check the disk.'
-          runbook: docs/runbooks.md#storage-was-repaired
+          runbook: docs/operations/runbooks.md#storage-was-repaired
       # A member that has never completed a scrub reports 0, so its start time is used.
       - alert: MetaStoreScrubOverdue
         expr: |
@@ -276,7 +276,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has not completed a scrub for three days.'
           description: 'Corruption in data that no client reads stays undetected.'
-          runbook: docs/runbooks.md#scrub-is-overdue
+          runbook: docs/operations/runbooks.md#scrub-is-overdue
       - alert: MetaStoreHashMismatch
         expr: 'increase(metastore_hash_mismatches_total{job=~".*(etcd|metastore).*"}[1h]) > 0 and on (job) up'
         labels:
@@ -284,7 +284,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has detected a hash mismatch, and no quorum of members has the same hash.'
           description: 'Nothing is repaired, and clients may read different values from different members.'
-          runbook: docs/runbooks.md#hash-mismatch
+          runbook: docs/operations/runbooks.md#hash-mismatch
       - alert: MetaStoreSnapshotsRejected
         expr: 'increase(metastore_snapshots_rejected_total{job=~".*(etcd|metastore).*"}[1h]) > 0 and on (job) up'
         labels:
@@ -292,4 +292,4 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has rejected a corrupt snapshot.'
           description: 'Either this member or the leader has a failing disk.'
-          runbook: docs/runbooks.md#rejected-snapshots
+          runbook: docs/operations/runbooks.md#rejected-snapshots

@@ -1,5 +1,5 @@
 //! The files of an archive: their names, and how they are read and written.
-//! `docs/formats/history.md` describes them.
+//! `docs/reference/formats/history.md` describes them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 # Sourced by run.sh: kubeadm creates a three-node etcd, which is then live-migrated to MetaStore with the commands
-# and the manifest from docs/live-migration.md. They assume IPv4.
+# and the manifest from docs/guides/live-migration.md. They assume IPv4.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 # urls PORT [names]: prints the nodes' URLs, comma-separated. With `names`, each is prefixed with `node-N=`.
@@ -7,7 +7,7 @@ urls() { for node in 1 2 3; do echo "${2:+node-$node=}https://$(host_port "$(nod
 # guide_commands TEXT: prints the first code block in the guide that contains TEXT.
 guide_commands() {
     awk -v text="$1" '/^```/ { if (found) { printf "%s", block; exit } block = ""; next }
-        { block = block $0 "\n"; found = found || index($0, text) }' "$root/docs/live-migration.md"
+        { block = block $0 "\n"; found = found || index($0, text) }' "$root/docs/guides/live-migration.md"
 }
 pod_is_ready() { kubectl -n kube-system wait --for=condition=Ready "pod/$1" --timeout=5s; }
 

@@ -2,7 +2,7 @@
 # `make e2e SUITE=packages`: tests the artifacts of `make dist`.
 #
 # The packages and the tarball are installed on two Debian machines, which systemd-nspawn boots. The commands come from
-# docs/user-guide.md. The image runs in a chroot, with the command lines that third-party tools pass to etcd's image.
+# docs/guides/user-guide.md. The image runs in a chroot, with the command lines that third-party tools pass to etcd's image.
 #
 #   KUBEADM=PATH   a kubeadm binary; its static Pod for etcd is tested, too
 set -euo pipefail
@@ -71,7 +71,7 @@ on() {
 run_guide_section() {
     local commands
     say "$1: $2"
-    commands=$(sed -n "/^### $2\$/,/^\`\`\`\$/p" docs/user-guide.md | sed '1,/^```sh/d;$d')
+    commands=$(sed -n "/^### $2\$/,/^\`\`\`\$/p" docs/guides/user-guide.md | sed '1,/^```sh/d;$d')
     [ -n "$commands" ] || die "the guide has no commands for: $2"
     on "$1" timeout 120 bash -euo pipefail -c "$commands" </dev/null >"$work/output" 2>&1 || die "$(cat "$work/output")"
 }
@@ -79,7 +79,7 @@ http_status() { ip netns exec "$netns-a" curl --silent --noproxy '*' --output /d
 
 (cd "$dist" && sha256sum --check --quiet ./*.sha256)
 lintian --fail-on error "$dist"/*.deb
-dpkg --contents "$dist"/metastore_*.deb | grep 'usr/share/doc/metastore/docs/runbooks.md$'
+dpkg --contents "$dist"/metastore_*.deb | grep 'usr/share/doc/metastore/docs/operations/runbooks.md$'
 dpkg --contents "$dist"/metastore_*.deb | grep 'usr/share/doc/metastore/charts/metastore-operator/files/rules.yaml$'
 
 for machine in a b; do

@@ -94,7 +94,7 @@ fn alerts_have_valid_metrics_and_runbooks() {
     let text = fs::read_to_string(&path).unwrap();
     let rules: Value = serde_saphyr::from_str(&text).expect("valid YAML");
     let groups = rules["groups"].as_array().expect("groups");
-    let runbooks = fs::read_to_string(root().join("docs/runbooks.md")).unwrap();
+    let runbooks = fs::read_to_string(root().join("docs/operations/runbooks.md")).unwrap();
     let runbooks = runbooks.to_lowercase();
     let mut alerts = BTreeSet::new();
     for rule in groups
@@ -113,7 +113,7 @@ fn alerts_have_valid_metrics_and_runbooks() {
         text_at("/annotations/summary");
         text_at("/annotations/description");
         let (_, anchor) = text_at("/annotations/runbook")
-            .split_once("docs/runbooks.md#")
+            .split_once("docs/operations/runbooks.md#")
             .expect("a link to a runbook section");
         let heading = format!("\n## {}\n", anchor.replace('-', " "));
         assert!(

@@ -26,7 +26,7 @@ tests:
             exp_annotations:
               summary: c is not responding to Prometheus.
               description: The cluster stays available while it has a quorum. Restart this member before another one fails.
-              runbook: docs/runbooks.md#members-down
+              runbook: docs/operations/runbooks.md#members-down
       - eval_time: 30m
         alertname: MetaStoreQuorumLost
         exp_alerts: []
@@ -39,7 +39,7 @@ tests:
             exp_annotations:
               summary: "Members of metastore that respond to Prometheus: 1."
               description: "Without a quorum, the cluster rejects writes and linearizable reads."
-              runbook: docs/runbooks.md#no-leader
+              runbook: docs/operations/runbooks.md#no-leader
   - name: only one of two clusters loses its leader
     interval: 1m
     input_series:
@@ -63,7 +63,7 @@ tests:
             exp_annotations:
               summary: a has no leader.
               description: Its writes and linearizable reads fail. If other members have a leader, this one is partitioned.
-              runbook: docs/runbooks.md#no-leader
+              runbook: docs/operations/runbooks.md#no-leader
   - name: a 10% put error rate fires, but a single failure of a rarely used method does not
     interval: 1m
     input_series:
@@ -89,7 +89,7 @@ tests:
             exp_annotations:
               summary: 10% of Put requests on a are failing.
               description: Client errors are excluded. See the grpc_code label of grpc_server_handled_total for the error codes.
-              runbook: docs/runbooks.md#failed-requests
+              runbook: docs/operations/runbooks.md#failed-requests
   - name: one of two disks is slow
     interval: 1m
     input_series:
@@ -112,7 +112,7 @@ tests:
             exp_annotations:
               summary: 25% of Raft log fsyncs on b take longer than 128 ms.
               description: Every write waits for this fsync on a quorum of members.
-              runbook: docs/runbooks.md#slow-disk
+              runbook: docs/operations/runbooks.md#slow-disk
   - name: all members report the same NOSPACE alarm
     interval: 1m
     input_series:
@@ -131,7 +131,7 @@ tests:
             exp_annotations:
               summary: "Member 8e9e05c52164694d is full: metastore rejects writes."
               description: Free space or raise --quota-backend-bytes, and then disarm the alarm. It does not clear automatically.
-              runbook: docs/runbooks.md#low-space
+              runbook: docs/operations/runbooks.md#low-space
       - eval_time: 2m
         alertname: MetaStoreDataInconsistent
         exp_alerts: []
@@ -165,7 +165,7 @@ tests:
             exp_annotations:
               summary: Only 5% of the disk of a is free.
               description: That is less than --quota-backend-bytes. When the disk is full, the member exits.
-              runbook: docs/runbooks.md#nearly-full-disk
+              runbook: docs/operations/runbooks.md#nearly-full-disk
   - name: member a repairs itself, b stays corrupt, and the repair of c does not finish
     interval: 1m
     input_series:
@@ -194,7 +194,7 @@ tests:
             exp_annotations:
               summary: The storage of b is corrupt, and its repair has not started.
               description: Either there is no leader with intact storage, or the disk of this member keeps failing. Do not remove another member.
-              runbook: docs/runbooks.md#corrupt-storage
+              runbook: docs/operations/runbooks.md#corrupt-storage
       - eval_time: 8m
         alertname: MetaStoreRepairStuck
         exp_alerts: []
@@ -205,7 +205,7 @@ tests:
             exp_annotations:
               summary: c has been repairing its storage for half an hour.
               description: Until it finishes, the cluster tolerates one less failure. A repair needs a quorum of the other members.
-              runbook: docs/runbooks.md#corrupt-storage
+              runbook: docs/operations/runbooks.md#corrupt-storage
       - eval_time: 10m
         alertname: MetaStoreStorageRepaired
         exp_alerts:
@@ -213,7 +213,7 @@ tests:
             exp_annotations:
               summary: a started repairing its storage within the last six hours.
               description: The repair is automatic, but its cause may remain. Check the disk.
-              runbook: docs/runbooks.md#storage-was-repaired
+              runbook: docs/operations/runbooks.md#storage-was-repaired
       - eval_time: 390m
         alertname: MetaStoreStorageRepaired
         exp_alerts: []
@@ -250,12 +250,12 @@ tests:
             exp_annotations:
               summary: a has not completed a scrub for three days.
               description: Corruption in data that no client reads stays undetected.
-              runbook: docs/runbooks.md#scrub-is-overdue
+              runbook: docs/operations/runbooks.md#scrub-is-overdue
           - exp_labels: {severity: warning, job: metastore, instance: c}
             exp_annotations:
               summary: c has not completed a scrub for three days.
               description: Corruption in data that no client reads stays undetected.
-              runbook: docs/runbooks.md#scrub-is-overdue
+              runbook: docs/operations/runbooks.md#scrub-is-overdue
   - name: member a detects a hash mismatch, and b rejects a snapshot
     interval: 1m
     input_series:
@@ -277,7 +277,7 @@ tests:
             exp_annotations:
               summary: a has detected a hash mismatch, and no quorum of members has the same hash.
               description: Nothing is repaired, and clients may read different values from different members.
-              runbook: docs/runbooks.md#hash-mismatch
+              runbook: docs/operations/runbooks.md#hash-mismatch
       - eval_time: 10m
         alertname: MetaStoreSnapshotsRejected
         exp_alerts:
@@ -285,7 +285,7 @@ tests:
             exp_annotations:
               summary: b has rejected a corrupt snapshot.
               description: Either this member or the leader has a failing disk.
-              runbook: docs/runbooks.md#rejected-snapshots
+              runbook: docs/operations/runbooks.md#rejected-snapshots
       - eval_time: 80m
         alertname: MetaStoreHashMismatch
         exp_alerts: []

@@ -1,4 +1,4 @@
-//! Members with corrupt files. Covers each row of the storage fault table in `docs/testing.md`.
+//! Members with corrupt files. Covers each row of the storage fault table in `docs/design/testing.md`.
 
 use std::collections::BTreeMap;
 use std::fs;

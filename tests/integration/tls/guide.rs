@@ -1,4 +1,4 @@
-//! Runs the commands of docs/mutual-tls.md.
+//! Runs the commands of docs/guides/mutual-tls.md.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::support::RunningCommand;
 
-const GUIDE: &str = include_str!("../../../docs/mutual-tls.md");
+const GUIDE: &str = include_str!("../../../docs/guides/mutual-tls.md");
 
 /// Gives the guide's `until` loop a deadline, and shows the members' logs after a failure.
 const PRELUDE: &str = r#"

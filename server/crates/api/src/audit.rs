@@ -1,4 +1,4 @@
-//! Collects the audit line of a call. `docs/audit-log.md` describes the fields.
+//! Collects the audit line of a call. `docs/operations/audit-log.md` describes the fields.
 //!
 //! Each call has one line, even if it makes further calls in this process. An RPC such as Lock
 //! hides its inner calls, and an HTTP request is described by the most significant of them.

@@ -476,7 +476,7 @@ impl Health {
         if let Some(Corruption { reason, state, .. }) = &record.corruption {
             let advice = if record.peers.is_empty() {
                 "no other member can repair the storage, and this member might not start again: stop all writers and save a snapshot now; \
-                 then restore a snapshot, or salvage the data as docs/self-healing.md describes"
+                 then restore a snapshot, or salvage the data as docs/operations/self-healing.md describes"
             } else if *state != State::Damaged {
                 "a read has failed, and the member is verifying its files"
             } else if self.is_fetching.load(Ordering::Relaxed) {

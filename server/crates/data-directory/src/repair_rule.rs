@@ -227,7 +227,7 @@ impl Obstacle {
         match self {
             Self::NoPeers => {
                 "no other member can repair the storage, and nothing was deleted: restore a \
-                 snapshot, or salvage the data as docs/self-healing.md describes"
+                 snapshot, or salvage the data as docs/operations/self-healing.md describes"
             }
             Self::FailingDisk => FAILING_DISK_ADVICE,
             Self::NoLeader => "the repair begins when a member with intact storage is the leader",

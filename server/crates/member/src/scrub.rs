@@ -222,7 +222,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
             warned_at = tokio::time::Instant::now();
             tracing::warn!(
                 "the repair is waiting for a leader: start the other members; if they are also damaged, restore a snapshot, \
-                 or salvage the data as docs/self-healing.md describes"
+                 or salvage the data as docs/operations/self-healing.md describes"
             );
         }
         let log = member

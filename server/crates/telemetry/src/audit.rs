@@ -1,4 +1,4 @@
-//! Writes the audit log to the log outputs. `docs/audit-log.md` describes its lines.
+//! Writes the audit log to the log outputs. `docs/operations/audit-log.md` describes its lines.
 
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,7 @@
 //!
 //! `keys` has the rules for plain keys, and `objects` those for Kubernetes objects, which
 //! [`kubernetes`] decodes and edits. `metastore-history` reads the input and executes the plan.
-//! `docs/undo.md` explains the rules.
+//! `docs/guides/undo.md` explains the rules.
 
 mod keys;
 pub mod kubernetes;

@@ -361,7 +361,7 @@ pub fn reference_page() -> String {
 What `/metrics` on the client port shows, in Prometheus' text format. Metrics that begin with `metastore_` are our own.
 All others have the name, type, labels and buckets that they have in etcd 3.7, so dashboards and alerts for etcd keep
 working. The last column is also the `# HELP` line.
-[User guide](../user-guide.md#monitoring) · [dashboard and alerts](../monitoring/README.md)
+[User guide](../guides/user-guide.md#monitoring) · [dashboard and alerts](../operations/monitoring.md)
 
 These etcd metrics are omitted because they do not apply: `go_*` other than
 `go_goroutines` and `go_threads`, `etcd_server_go_version` (there is no Go), `etcd_grpc_proxy_*`, `etcd_debugging_store_*` (the v2 store),
