@@ -35,10 +35,12 @@ type cluster struct {
 	*clientv3.Client
 	server server
 	// ctx is canceled on the run's first failure.
-	ctx    context.Context
-	fail   context.CancelCauseFunc
-	dir    string
-	flags  []string
+	ctx   context.Context
+	fail  context.CancelCauseFunc
+	dir   string
+	flags []string
+	// tls is the clients' configuration, or nil for plaintext.
+	tls    *tls.Config
 	report func(row, float64)
 	// mutex guards the members' processes, because CPU and memory sampling runs concurrently with restarts.
 	mutex   sync.Mutex
@@ -74,13 +76,17 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) (suc
 	c.ctx, c.fail = context.WithCancelCause(ctx)
 	defer c.fail(nil)
 	c.try(func() {
-		scheme := "http://"
+		scheme, peerScheme := "http://", "http://"
 		if slices.Contains(flags, "--auto-tls") {
-			scheme = "https://"
+			scheme, c.tls = "https://", &tls.Config{InsecureSkipVerify: true}
+		}
+		if slices.Contains(flags, "--client-cert-auth") {
+			scheme, peerScheme = "https://", "https://"
+			c.enableMutualTLS()
 		}
 		addresses := freeAddresses(2 * *memberCount)
 		for i := range *memberCount {
-			c.members = append(c.members, &member{name: fmt.Sprint("m", i), clientURL: scheme + addresses[2*i], peerURL: "http://" + addresses[2*i+1]})
+			c.members = append(c.members, &member{name: fmt.Sprint("m", i), clientURL: scheme + addresses[2*i], peerURL: peerScheme + addresses[2*i+1]})
 		}
 		for _, m := range c.members {
 			c.start(m, "new")
@@ -226,12 +232,9 @@ func (c *cluster) connect() *clientv3.Client { return c.connectTo(c.members...) 
 
 func (c *cluster) connectTo(members ...*member) *clientv3.Client {
 	reconnect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, MaxDelay: time.Second}, MinConnectTimeout: 20 * time.Second}
-	config := clientv3.Config{Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithConnectParams(reconnect)}}
+	config := clientv3.Config{TLS: c.tls, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithConnectParams(reconnect)}}
 	for _, m := range members {
 		config.Endpoints = append(config.Endpoints, m.clientURL)
-		if strings.HasPrefix(m.clientURL, "https") {
-			config.TLS = &tls.Config{InsecureSkipVerify: true}
-		}
 	}
 	client := must(clientv3.New(config))
 	context.AfterFunc(c.ctx, func() { client.Close() })

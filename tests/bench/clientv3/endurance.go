@@ -204,7 +204,7 @@ func (e *endurance) sample() {
 			memory := math.NaN()
 			e.mutex.Lock()
 			if m.process != nil {
-				memory = anonymousBytes(m.process.Pid)
+				memory = statusBytes(m.process.Pid, "RssAnon")
 			}
 			e.mutex.Unlock()
 			line += fmt.Sprintf(",%.1f,%.0f", memory/mebibyte, diskUsage(e.dataDir(m))/mebibyte)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log"
 	"math"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -23,11 +24,16 @@ const (
 	leasePrefix, leaseBytes = "/registry/leases/kube-node-lease/", 500
 	nodePrefix, nodeBytes   = "/registry/minions/", 5000
 	podPrefix, podBytes     = "/registry/pods/", 15_000
+	eventPrefix, eventBytes = "/registry/events/", 700
 
 	renewInterval = 10 * time.Second
+	// A kubelet reports an unchanged status this often.
+	nodeInterval = 5 * time.Minute
 	// Each node gets a new Pod this often: 500 Pods per second with 100,000 nodes.
 	podInterval = 200 * time.Second
 	podUpdates  = 4
+	// kube-apiserver attaches this many Events to one lease, and does not watch them.
+	eventsPerLease = 1000
 	// The interval between consistent gets, per node.
 	getInterval = 1000 * time.Second
 	// Each API server watches each resource. The first two API servers ask for prev_kv, as before Kubernetes 1.38.
@@ -49,9 +55,18 @@ type largeCluster struct {
 	*cluster
 	clients []*clientv3.Client
 	begin   time.Time
-	// writes counts the revisions after the initial load, and events counts the events received by all watches.
+	// writes counts the watched changes after the initial load, and events counts the events received by all watches.
 	writes, events atomic.Int64
 	latency, lag   histogram
+	// lastWrite is when a write was last acknowledged, and longestStall the longest time without one.
+	stallMutex   sync.Mutex
+	lastWrite    time.Time
+	longestStall time.Duration
+
+	eventMutex        sync.Mutex
+	eventCount        int
+	eventLease        clientv3.LeaseID
+	eventLeaseGranted time.Time
 }
 
 // histogram counts durations, for the whole run and for the current sample, in buckets that are 2% apart.
@@ -85,18 +100,32 @@ func (b *buckets) drain() (p99, maximum float64) {
 func compareLargeCluster(servers []server) {
 	// The clients share the cores with the servers, so trade memory for fewer garbage collections.
 	debug.SetGCPercent(400)
-	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Cores | Memory MiB | Disk MiB | Steal median, max (%) | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|---|")
+	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Longest stall ms | Cores | Memory MiB | Disk MiB |" +
+		" Per member and 1,000 nodes: cores, memory MiB, disk MiB | Steal median, max (%) | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|---|")
 	for _, s := range servers {
-		withCluster(s, "the large cluster", nil, func(c *cluster) {
+		withCluster(s, "the large cluster", []string{"--client-cert-auth"}, func(c *cluster) {
 			(&largeCluster{cluster: c, clients: c.connectClients(apiServers)}).run()
 		})
 	}
 }
 
-// objectValue returns a value that begins with the time at which its write was due. It compresses about 3:1.
+// objectText is a random sequence of the fields of Pods. Like a real object, a part of it has many
+// short repetitions between unique IDs. LZ4 shrinks 15 KB of it about threefold.
+var objectText = sync.OnceValue(func() string {
+	var text strings.Builder
+	for text.Len() < 16*mebibyte {
+		fields := strings.SplitAfter(randomPod(), ",")
+		for range len(fields) {
+			text.WriteString(fields[rand.IntN(len(fields))])
+		}
+	}
+	return text.String()
+})
+
+// objectValue returns a value that begins with the time at which its write was due.
 func objectValue(bytes int, due time.Time) string {
-	part := randomValue((bytes - 8) / 3)
-	return string(binary.BigEndian.AppendUint64(nil, uint64(due.UnixNano()))) + part + part + part
+	start := rand.IntN(len(objectText()) - bytes)
+	return string(binary.BigEndian.AppendUint64(nil, uint64(due.UnixNano()))) + objectText()[start:start+bytes-8]
 }
 
 // podKey scatters Pods over namespaces, so that their key order differs from their creation order.
@@ -142,6 +171,27 @@ func (l *largeCluster) write(i int, s *objectState, due time.Time, write clientv
 	s.revision = l.compareAndSwap(l.clients[i%apiServers], s.revision, write)
 	l.latency.add(time.Since(due))
 	l.writes.Add(1)
+
+	l.stallMutex.Lock()
+	defer l.stallMutex.Unlock()
+	l.longestStall, l.lastWrite = max(l.longestStall, time.Since(l.lastWrite)), time.Now()
+}
+
+// writeEvent creates an Event that expires after two compaction intervals. The real hour would
+// outlast the run.
+func (l *largeCluster) writeEvent(i int, due time.Time) {
+	l.eventMutex.Lock()
+	ttl := int64(2 * duration.Seconds() / intervals)
+	if l.eventCount%eventsPerLease == 0 || time.Since(l.eventLeaseGranted) > *duration/intervals {
+		l.eventLease = retry(l.cluster, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) { return l.Grant(ctx, ttl) }).ID
+		l.eventLeaseGranted = time.Now()
+	}
+	l.eventCount++
+	name, lease := key(fmt.Sprintf("%sns-%d/event-", eventPrefix, i%1000), l.eventCount), l.eventLease
+	l.eventMutex.Unlock()
+
+	l.compareAndSwap(l.clients[i%apiServers], 0, clientv3.OpPut(name, objectValue(eventBytes, due), clientv3.WithLease(lease)))
+	l.latency.add(time.Since(due))
 }
 
 // schedule starts a request for each node once per interval, evenly spread, with a bounded number in flight.
@@ -169,27 +219,30 @@ func (l *largeCluster) waitUntilInterval(interval float64) {
 }
 
 func (l *largeCluster) run() {
-	l.create(*nodes, nodeBytes, func(i int) string { return key(nodePrefix, i) })
+	nodeObjects := l.create(*nodes, nodeBytes, func(i int) string { return key(nodePrefix, i) })
 	nodeLeases := l.create(*nodes, leaseBytes, func(i int) string { return key(leasePrefix, i) })
 	pods := l.create(max(1, int(float64(*nodes)**podsPerNode)), podBytes, podKey)
 	l.startWatches()
 	l.settle()
 	log.Printf("%s: loaded %d nodes and %d Pods", l.server.name, *nodes, len(pods))
-	l.begin = time.Now()
+	l.begin, l.lastWrite = time.Now(), time.Now()
+
+	update := func(objects []objectState, bytes int) func(int, time.Time) {
+		return func(i int, due time.Time) {
+			object := &objects[i%len(objects)]
+			object.Lock()
+			defer object.Unlock()
+			l.write(i, object, due, clientv3.OpPut(object.key, objectValue(bytes, due)))
+		}
+	}
 	var memory, disk, cores, steal []float64
 	tasks := []func(){
+		func() { l.schedule(renewInterval, 2000, update(nodeLeases, leaseBytes)) },
+		func() { l.schedule(nodeInterval, 200, update(nodeObjects, nodeBytes)) },
 		func() {
-			l.schedule(renewInterval, 2000, func(i int, due time.Time) {
-				lease := &nodeLeases[i%*nodes]
-				lease.Lock()
-				defer lease.Unlock()
-				l.write(i, lease, due, clientv3.OpPut(lease.key, objectValue(leaseBytes, due)))
-			})
-		},
-		func() {
-			// A new Pod replaces the oldest one. The writes to the new Pod are 100 ms apart.
+			// A new Pod replaces a random one. Its writes are 100 ms apart, and each has an Event.
 			l.schedule(podInterval, 1000, func(i int, due time.Time) {
-				pod := &pods[i%len(pods)]
+				pod := &pods[rand.IntN(len(pods))]
 				pod.Lock()
 				defer pod.Unlock()
 				l.write(i, pod, due, clientv3.OpDelete(pod.key))
@@ -198,6 +251,7 @@ func (l *largeCluster) run() {
 					due = due.Add(100 * time.Millisecond)
 					l.sleepUntil(due)
 					l.write(i, pod, due, clientv3.OpPut(pod.key, objectValue(podBytes, due)))
+					l.writeEvent(i, due)
 				}
 			})
 		},
@@ -334,7 +388,14 @@ func (l *largeCluster) printResult(memory, disk, cores, steal []float64) {
 	if slices.Sort(failedChecks); len(failedChecks) > 0 {
 		result, failed = "fail: "+strings.Join(failedChecks, ", "), true
 	}
-	fmt.Printf("| %s | %d | %d | %s, %s | %s, %s | %s | %.0f | %.0f | %.0f, %.0f | %s |\n", l.server.name, len(l.members), *nodes,
-		formatNumber(p99), formatNumber(slowest), formatNumber(lag), formatNumber(lagMax), formatNumber(quantile(cores, 0.5)), slices.Max(memory), slices.Max(disk),
+	meanCores := 0.0
+	for _, sample := range cores {
+		meanCores += sample / float64(len(cores))
+	}
+	thousands := float64(*nodes) / 1000
+	fmt.Printf("| %s | %d | %d | %s, %s | %s, %s | %.0f | %s | %.0f | %.0f | %s, %.0f, %.0f | %.0f, %.0f | %s |\n", l.server.name, len(l.members), *nodes,
+		formatNumber(p99), formatNumber(slowest), formatNumber(lag), formatNumber(lagMax), milliseconds(l.longestStall),
+		formatNumber(meanCores), slices.Max(memory), slices.Max(disk),
+		formatNumber(meanCores/float64(len(l.members))/thousands), slices.Max(memory)/thousands, slices.Max(disk)/thousands,
 		quantile(steal, 0.5), slices.Max(steal), result)
 }

@@ -31,7 +31,7 @@ var (
 	scale  = flag.Float64("scale", 1, "factor for the size of each workload")
 
 	nodes       = flag.Int("nodes", 0, "run the load of a Kubernetes cluster with this many nodes instead of the workloads")
-	podsPerNode = flag.Float64("pods-per-node", 1, "with -nodes: Pods per node; the largest published clusters have 9")
+	podsPerNode = flag.Float64("pods-per-node", 9, "with -nodes: Pods per node")
 	duration    = flag.Duration("duration", 30*time.Minute, "with -nodes: length of the run, divided into six compaction intervals")
 	samplesDir  = flag.String("samples", "", "with -nodes: directory for a CSV file of samples for each server")
 
@@ -115,6 +115,7 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 						values[r][s.name] = append(values[r][s.name], value)
 					}
 					c.measurePeak("peak memory", c.memoryBytes, func() { w.run(c, max(1, int(float64(w.size)**scale))) })
+					c.report(row{"peak resident memory", "MiB"}, c.largest("VmHWM")/mebibyte)
 				})
 				if *overload && s.name == "etcd" {
 					// Floods are expected to take etcd down.

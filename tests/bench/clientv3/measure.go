@@ -18,7 +18,7 @@ import (
 
 const mebibyte = 1 << 20
 
-// row identifies one metric of a workload. Lower is always better.
+// row identifies one metric of a workload. Lower is better, except for rates.
 type row struct{ measure, unit string }
 
 func (c *cluster) pids() (pids []int) {
@@ -56,16 +56,19 @@ func machineTicks() (stolen, total float64) {
 }
 
 // memoryBytes is the anonymous resident memory of the member that uses the most. It excludes etcd's mapped database file.
-func (c *cluster) memoryBytes() (largest float64) {
+func (c *cluster) memoryBytes() float64 { return c.largest("RssAnon") }
+
+// largest is the highest value of a memory field of /proc/PID/status among the members, in bytes.
+func (c *cluster) largest(field string) (largest float64) {
 	for _, pid := range c.pids() {
-		largest = max(largest, anonymousBytes(pid))
+		largest = max(largest, statusBytes(pid, field))
 	}
 	return largest
 }
 
-func anonymousBytes(pid int) float64 {
+func statusBytes(pid int, field string) float64 {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	_, rest, _ := strings.Cut(string(status), "RssAnon:")
+	_, rest, _ := strings.Cut(string(status), field+":")
 	var kibibytes float64
 	fmt.Sscan(rest, &kibibytes)
 	return kibibytes * 1024
@@ -123,6 +126,21 @@ func (c *cluster) measureCPU(measure string, count, clients int, operation func(
 	before := c.cpuTime()
 	c.parallel(count, clients, operation)
 	c.report(row{measure, "CPU ms"}, milliseconds(c.settle()-before)/float64(count))
+}
+
+// measureRequests is measureCPU that also reports the throughput and the latency.
+func (c *cluster) measureRequests(measure string, count, clients int, request func(i int)) {
+	starts, latencies := make([]time.Time, count), make([]float64, count)
+	c.measureCPU(measure, count, clients, func(i int) {
+		starts[i] = time.Now()
+		request(i)
+		latencies[i] = milliseconds(time.Since(starts[i]))
+	})
+
+	elapsed := slices.MaxFunc(starts, time.Time.Compare).Sub(slices.MinFunc(starts, time.Time.Compare))
+	c.report(row{measure, "1/s"}, float64(count)/elapsed.Seconds())
+	c.report(row{measure, "p50 ms"}, quantile(latencies, 0.5))
+	c.report(row{measure, "p99 ms"}, quantile(latencies, 0.99))
 }
 
 // measureWallTime reports how long an action takes.

@@ -148,10 +148,10 @@ func putAndGet(c *cluster, requests int) {
 	clients := c.connectClients(16)
 	for _, bytes := range []int{256, 4096} {
 		prefix := fmt.Sprintf("/%d/", bytes)
-		c.measureCPU(fmt.Sprintf("put of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
+		c.measureRequests(fmt.Sprintf("put of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
 			must(clients[i%16].Put(c.ctx, key(prefix, i), randomValue(bytes)))
 		})
-		c.measureCPU(fmt.Sprintf("get of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
+		c.measureRequests(fmt.Sprintf("get of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
 			expect("keys", len(must(clients[i%16].Get(c.ctx, key(prefix, rand.IntN(requests)))).Kvs), 1)
 		})
 	}
@@ -162,11 +162,11 @@ func requests(c *cluster, requests int) {
 	putAndGet(c, requests)
 	clients := c.connectClients(16)
 	revisions := make([]int64, 64)
-	c.measureCPU("compare-and-swap, 64 clients", requests, 64, func(i int) {
+	c.measureRequests("compare-and-swap, 64 clients", requests, 64, func(i int) {
 		name := key("/swap/", i%64)
 		revisions[i%64] = c.compareAndSwap(clients[i%16], revisions[i%64], clientv3.OpPut(name, randomValue(256)))
 	})
-	c.measureCPU("transaction of 128 puts, 16 clients", 1+requests/20, 16, func(i int) {
+	c.measureRequests("transaction of 128 puts, 16 clients", 1+requests/20, 16, func(i int) {
 		puts := make([]clientv3.Op, 128)
 		for n := range puts {
 			puts[n] = clientv3.OpPut(key("/txn/", i*128+n), randomValue(256))
