@@ -100,6 +100,7 @@ impl Routes {
         if compression::is_compressed(&request) {
             let services = self.services.clone();
             let bytes_max = services.options().receive_bytes_max;
+            let request = request.map(|body| services.meter_messages(body, remote));
             let handler = move |request| services.call(request, remote);
             return compression::call(request, bytes_max, handler).boxed();
         }

@@ -249,3 +249,57 @@ async fn reads_over_the_memory_budget_wait_and_return_all_keys() {
     })
     .await;
 }
+
+/// Each stream sends 1 MiB of a message of 1.25 MiB, and waits.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn incomplete_messages_of_streams_and_compressed_calls_are_bounded() {
+    with_test_timeout(async {
+        let member = start_small_member().await;
+        let start = [&[0, 0, 0x14, 0, 0][..], &vec![0; MEBIBYTE]].concat();
+
+        for (path, encoding) in [
+            ("Watch/Watch", "identity"),
+            ("Lease/LeaseKeepAlive", "identity"),
+            ("KV/Put", "gzip"),
+        ] {
+            let socket = tokio::net::TcpStream::connect(member.address())
+                .await
+                .unwrap();
+            let (sender, connection) = h2::client::handshake(socket).await.unwrap();
+            let connection = tokio::spawn(connection);
+            let rejected_before = member.metric("metastore_throttled_requests_total");
+
+            let mut streams = Vec::new();
+            for _ in 0..20 {
+                let request = ::http::Request::post(format!("http://member/etcdserverpb.{path}"))
+                    .header("content-type", "application/grpc")
+                    .header("grpc-encoding", encoding);
+                let mut sender = sender.clone().ready().await.unwrap();
+                let (response, mut body) = sender
+                    .send_request(request.body(()).unwrap(), false)
+                    .unwrap();
+                body.send_data(bytes::Bytes::from(start.clone()), false)
+                    .unwrap();
+                streams.push((response, body));
+            }
+
+            retry("what exceeds 12 MiB is rejected", TIMEOUT, || async {
+                let rejected =
+                    member.metric("metastore_throttled_requests_total") - rejected_before;
+                if rejected >= 7.0 {
+                    Ok(())
+                } else {
+                    Err(tonic::Status::unknown(format!("{path}: {rejected}")))
+                }
+            })
+            .await;
+            member
+                .client()
+                .put("other", vec![b'v'; MEBIBYTE])
+                .await
+                .unwrap();
+            connection.abort();
+        }
+    })
+    .await;
+}

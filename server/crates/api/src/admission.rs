@@ -154,6 +154,10 @@ impl Services {
             }
         };
 
+        if request.body().size_hint().exact().is_none() {
+            request = request.map(|body| self.meter_bytes(body, remote, bytes_max));
+        }
+
         let slot = ResponseSlot::default();
         request.extensions_mut().insert(slot.clone());
         let response = handler(request).await;
@@ -598,6 +602,7 @@ pub async fn serve_bidi_stream(
     };
 
     let (head, body) = request.into_parts();
+    let body = services.meter_messages(body, remote);
     let requests = Requests::new(body, services.options().receive_bytes_max);
     let mut metrics = CallMetrics::start(policy.rpc, &head.headers);
     match StreamCall::begin(

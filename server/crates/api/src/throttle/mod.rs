@@ -7,6 +7,7 @@
 
 mod pool;
 mod reads;
+mod requests;
 mod responses;
 mod writes;
 

@@ -1,0 +1,122 @@
+//! Reserves memory for request bodies that do not announce their size, while they arrive.
+
+use std::net::SocketAddr;
+
+use bytes::{Buf, Bytes};
+use futures::StreamExt;
+use http_body::Frame;
+use http_body_util::{BodyStream, StreamBody};
+use metastore_grpc::RequestBody;
+use metastore_grpc::body::BoxError;
+use metastore_grpc::frame::PREFIX_BYTES;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::{CALL_BYTES, Resource};
+use crate::Services;
+
+impl Services {
+    /// Reserves memory for each gRPC message of `body` while it is incomplete. The body fails with
+    /// `too many requests` if there is none.
+    pub fn meter_messages(&self, body: RequestBody, remote: Option<SocketAddr>) -> RequestBody {
+        let mut message = PartialMessage::default();
+        self.meter(body, remote, move |data| message.advance(data))
+    }
+
+    /// The same for an HTTP body, of which a handler buffers at most `bytes_max`.
+    pub(crate) fn meter_bytes(
+        &self,
+        body: RequestBody,
+        remote: Option<SocketAddr>,
+        bytes_max: u64,
+    ) -> RequestBody {
+        let mut received = 0;
+        self.meter(body, remote, move |data| {
+            received = bytes_max.min(received + data.len() as u64);
+            received
+        })
+    }
+
+    /// `buffered_after` returns how many bytes the reader holds once it has this data too.
+    fn meter(
+        &self,
+        body: RequestBody,
+        remote: Option<SocketAddr>,
+        mut buffered_after: impl FnMut(&[u8]) -> u64 + Send + 'static,
+    ) -> RequestBody {
+        let services = self.clone();
+        let mut memory = self
+            .throttle()
+            .pool(Resource::RequestMemory)
+            .empty_permit(remote);
+
+        let frames = BodyStream::new(body).map(move |frame| -> Result<Frame<Bytes>, BoxError> {
+            let frame = frame?;
+            // The call has reserved memory for a small request.
+            let bytes = frame
+                .data_ref()
+                .map(|data| buffered_after(data).saturating_sub(CALL_BYTES));
+            if bytes.is_some_and(|bytes| !memory.try_resize(bytes)) {
+                let error = services.throttle().reject(Resource::RequestMemory);
+                return Err(Status::from(error).into());
+            }
+            Ok(frame)
+        });
+        Body::new(StreamBody::new(frames)).into()
+    }
+}
+
+/// Follows the length prefixes of a stream of gRPC messages.
+#[derive(Default)]
+struct PartialMessage {
+    prefix: [u8; PREFIX_BYTES],
+    /// Includes the prefix.
+    received: usize,
+}
+
+impl PartialMessage {
+    /// Returns how much has been received of the message that `data` leaves incomplete.
+    fn advance(&mut self, mut data: &[u8]) -> u64 {
+        while !data.is_empty() {
+            if self.received < PREFIX_BYTES {
+                self.prefix[self.received] = data.get_u8();
+                self.received += 1;
+            }
+
+            if self.received >= PREFIX_BYTES {
+                let missing = PREFIX_BYTES + (&self.prefix[1..]).get_u32() as usize - self.received;
+                let taken = missing.min(data.len());
+                data.advance(taken);
+                self.received = if taken == missing {
+                    0
+                } else {
+                    self.received + taken
+                };
+            }
+        }
+        self.received as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_incomplete_message_counts_however_the_stream_is_split() {
+        let stream = [
+            &[0, 0, 0, 0, 3][..],
+            b"abc",
+            &[0; 5],
+            &[0, 0, 0, 0, 9],
+            b"defg",
+        ]
+        .concat();
+        for size in 1..=stream.len() {
+            let mut message = PartialMessage::default();
+            let buffered = stream.chunks(size).map(|data| message.advance(data)).last();
+            assert_eq!(buffered, Some(9), "chunks of {size}");
+            assert_eq!(message.advance(b"hijkl"), 0);
+        }
+    }
+}
