@@ -27,6 +27,7 @@ pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
     if rest.is_empty() {
         return Err(ParseError::Syntax);
     }
+
     let mut total: i128 = 0;
     while !rest.is_empty() {
         let end = rest
@@ -37,6 +38,7 @@ pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
         if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
             return Err(ParseError::Syntax);
         }
+
         let end = after
             .find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(after.len());
@@ -50,6 +52,7 @@ pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
             "h" => HOUR,
             _ => return Err(ParseError::Syntax),
         };
+
         let whole: u64 = if whole.is_empty() {
             0
         } else {
@@ -64,6 +67,7 @@ pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
         }
         rest = next;
     }
+
     i64::try_from(if negative { -total } else { total }).map_err(|_| ParseError::Syntax)
 }
 

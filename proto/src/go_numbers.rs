@@ -84,6 +84,7 @@ mod tests {
         ] {
             assert_eq!(parse_signed(text), Ok(number), "{text}");
         }
+
         for text in [
             "",
             "-",
@@ -102,6 +103,7 @@ mod tests {
         ] {
             assert!(parse_signed(text).is_err(), "{text}");
         }
+
         assert!(parse_unsigned("+5").is_err());
         assert_eq!(parse_unsigned("18446744073709551615"), Ok(u64::MAX));
     }

@@ -33,6 +33,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
             root.join("metastore"),
         ],
     )?;
+
     let mut config = prost_build::Config::new();
     config
         .bytes(["."])
@@ -46,6 +47,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
         .build_transport(true)
         .out_dir(out)
         .compile_fds_with_config(descriptors.clone(), config)?;
+
     // Comments and source locations are not needed at run time.
     for file in &mut descriptors.file {
         file.source_code_info = None;
@@ -54,6 +56,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
         out.join("descriptors.bin"),
         prost::Message::encode_to_vec(&descriptors),
     )?;
+
     Ok(())
 }
 

@@ -54,6 +54,7 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     let lease = session.lease(request.lease).await?;
     let prefix = concurrency::waiter_prefix(&request.name);
     let key = concurrency::waiter_key(&prefix, lease);
+
     let response = session
         .txn(TxnRequest {
             compare: vec![concurrency::create_revision_is(&key, 0)],
@@ -73,6 +74,7 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
             return Err(status);
         }
     }
+
     let guard = WaiterGuard::new(session, resign_txn(&key, create_revision));
     let wait_result = session
         .wait_for_predecessors(&prefix, create_revision - 1)
@@ -81,6 +83,7 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     // if the client disconnects during the wait.
     guard.disarm();
     wait_result?;
+
     Ok(CampaignResponse {
         header: response.header,
         leader: Some(LeaderKey {

@@ -288,6 +288,7 @@ fn range_attributes(request: &RangeRequest) -> impl FnOnce() -> Vec<KeyValue> + 
 
 fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
     use request_op::Request;
+
     let compare_keys = request.compare.iter().map(|compare| &compare.key);
     let first_compare_key = compare_keys.into_iter().find(|key| !key.is_empty());
     let first_op = request
@@ -306,6 +307,7 @@ fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
             Request::RequestPut(put) => Some(put.lease),
             _ => None,
         });
+
     let to_i64 = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
     let (key, kind) = first_op.map_or((String::new(), ""), |(key, kind)| (traces::text(key), kind));
     vec![

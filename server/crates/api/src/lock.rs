@@ -14,6 +14,7 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
     let lease = session.lease(request.lease).await?;
     let prefix = concurrency::waiter_prefix(&request.name);
     let key = concurrency::waiter_key(&prefix, lease);
+
     let get_owner = concurrency::get(concurrency::first_by_create_rev(
         &prefix,
         range_request::SortOrder::Ascend,
@@ -28,6 +29,7 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
             failure: vec![concurrency::get_key(&key), get_owner],
         })
         .await?;
+
     let create_revision = if response.succeeded {
         response.header.as_ref().map_or(0, |header| header.revision)
     } else {
@@ -37,6 +39,7 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
     };
     let is_owner = concurrency::first_pair_of_range_op(&response, 1)?
         .is_none_or(|owner| owner.create_revision == create_revision);
+
     let header = if is_owner {
         response.header
     } else {
@@ -58,6 +61,7 @@ async fn wait_for_lock(
             ..Default::default()
         },
     );
+
     let wait = async {
         session
             .wait_for_predecessors(prefix, create_revision - 1)
@@ -70,6 +74,7 @@ async fn wait_for_lock(
             })
             .await
     };
+
     match wait.await {
         Ok(response) => {
             guard.disarm();

@@ -282,6 +282,7 @@ impl HttpBody for WatchBody {
         if let Some(events) = this.shared_events.take() {
             return Poll::Ready(Some(Ok(Frame::data(events))));
         }
+
         if matches!(this.state, StreamState::Open) {
             this.poll_requests(context);
             this.poll_interrupted(context);
@@ -289,6 +290,7 @@ impl HttpBody for WatchBody {
         if let (StreamState::Open, Some(batch_delay)) = (&this.state, &mut this.batch_delay) {
             ready!(batch_delay.poll_unpin(context));
         }
+
         let mut buffer = BytesMut::new();
         let mut events = 0;
         let mut is_full = false;
@@ -309,6 +311,7 @@ impl HttpBody for WatchBody {
                 Poll::Pending => break,
             }
         }
+
         if !buffer.is_empty() {
             observe_frame(started.elapsed(), events);
             // A full frame suggests that more responses are queued, so delay the next frame only
@@ -323,6 +326,7 @@ impl HttpBody for WatchBody {
             }
             return Poll::Ready(Some(Ok(Frame::data(buffer.freeze()))));
         }
+
         match std::mem::replace(&mut this.state, StreamState::Closed) {
             StreamState::Open => {
                 this.state = StreamState::Open;

@@ -117,6 +117,7 @@ fn mutated_messages_do_not_panic() {
         range_end: key(),
         prev_kv: true,
     };
+
     let op = |request| RequestOp {
         request: Some(request),
     };
@@ -137,6 +138,7 @@ fn mutated_messages_do_not_panic() {
             ..TxnRequest::default()
         };
     }
+
     let corpus = [
         range.encode_to_vec(),
         put.encode_to_vec(),
@@ -144,6 +146,7 @@ fn mutated_messages_do_not_panic() {
         txn.encode_to_vec(),
     ];
     let corpus: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
+
     let dictionary: [&[u8]; 8] = [
         b"\x0a\x00",
         b"\x12\xff\xff\xff\xff\x0f",
@@ -154,6 +157,7 @@ fn mutated_messages_do_not_panic() {
         b"\x0a\x05key\0x",
         b"\x22\x02\x0a\x00",
     ];
+
     metastore_mutations::for_each_mutation(&corpus, &dictionary, |message| {
         fuzzing::request_message(message);
     });

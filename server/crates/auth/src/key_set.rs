@@ -142,6 +142,7 @@ mod tests {
             (&[("b", "c")], "d", "a", false),
             (&[("b", "c")], "b", "b", true),
         ];
+
         for (ranges, key, end, expected) in cases {
             assert_eq!(
                 set(ranges).covers(key.as_bytes(), end.as_bytes()),

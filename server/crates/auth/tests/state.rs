@@ -429,6 +429,7 @@ fn commands_require_permission_on_all_affected_keys() {
             expired_in_term,
         })
     };
+
     let cases: Vec<(Request, Option<EtcdError>)> = vec![
         (Request::Put(put("w1", 0, false)), None),
         (Request::Put(put("r1", 0, false)), denied),
@@ -500,6 +501,7 @@ fn commands_require_permission_on_all_affected_keys() {
         (enable(), denied),
         (grant_role("alice", "root"), denied),
     ];
+
     let alice = store.identity("alice");
     let root = store.identity("root");
     let unknown_user = store.identity("unknown");
@@ -542,6 +544,7 @@ fn a_stale_identity_fails_key_checks_but_not_admin_checks() {
         username: "alice".into(),
         revision: 0,
     };
+
     store.apply_all([user_add("bob")]);
     let state = &store.state;
     for stale_identity in [&alice, &root] {
@@ -554,9 +557,11 @@ fn a_stale_identity_fails_key_checks_but_not_admin_checks() {
         state.check_range(Some(&revision_zero), b"r1", b""),
         Err(UserEmpty)
     );
+
     // Admin checks use the user's current roles.
     assert_eq!(state.check_admin(Some(&root)), Ok(()));
     assert_eq!(state.check_admin(Some(&alice)), Err(PermissionDenied));
+
     let revoke = LeaseRevokeCommand {
         id: 2,
         expired_in_term: 0,

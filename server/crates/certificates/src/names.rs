@@ -332,6 +332,7 @@ mod tests {
         let uri = |name: &str| Name::Uri(name.to_owned());
         let email = |name: &str| Name::Email(name.to_owned());
         let ip = |bytes: &[u8]| Name::Ip(bytes.to_vec());
+
         for (name, subtree, expected) in [
             (dns("a.example"), dns("example"), Some(true)),
             (dns("a.EXAMPLE"), dns("Example"), Some(true)),
@@ -360,6 +361,7 @@ mod tests {
         ] {
             assert_eq!(name.is_in(&subtree), expected, "{name:?} {subtree:?}");
         }
+
         assert!(uri("urn:x").domain().is_none());
         assert!(uri("https://10.0.0.1/").domain().is_none());
         assert!(dns("*.example").is_wildcard_for(&dns("a.example")));

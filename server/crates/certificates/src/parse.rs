@@ -185,6 +185,7 @@ impl Certificate {
             }
             _ => return Some(false),
         }
+
         Some(true)
     }
 }

@@ -81,6 +81,7 @@ pub(crate) fn verify_signature(
             Some(key.verify_prehash($digest, &signature).is_ok())
         }};
     }
+
     let digest = match scheme {
         SignatureScheme::RSA_PKCS1_SHA256
         | SignatureScheme::RSA_PSS_SHA256
@@ -93,6 +94,7 @@ pub(crate) fn verify_signature(
         | SignatureScheme::ECDSA_NISTP521_SHA512 => Sha512::digest(message).to_vec(),
         _ => return None,
     };
+
     if algorithm == alg_id::ECDSA_P256.as_ref() {
         return ecdsa!(p256, &digest);
     }
@@ -102,6 +104,7 @@ pub(crate) fn verify_signature(
     if algorithm == alg_id::ECDSA_P521.as_ref() {
         return ecdsa!(p521, &digest);
     }
+
     if algorithm != alg_id::RSA_ENCRYPTION.as_ref() {
         return None;
     }
@@ -109,6 +112,7 @@ pub(crate) fn verify_signature(
     if key.n().bit_width() < RSA_BITS_MIN {
         return None;
     }
+
     let result = match scheme {
         SignatureScheme::RSA_PKCS1_SHA256 => {
             key.verify(Pkcs1v15Sign::new::<Sha256>(), &digest, signature)

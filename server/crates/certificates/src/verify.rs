@@ -129,11 +129,13 @@ impl<'a> ChainBuilder<'a> {
             .collect();
         // Rotated CAs may share a name, so try matching key ids first.
         issuers.sort_by_key(|(issuer, _)| child.has_key_id_mismatch_with(issuer));
+
         for (issuer, is_trusted) in issuers {
             self.issuers_tried += 1;
             if self.issuers_tried > ISSUERS_MAX {
                 return false;
             }
+
             chain.push(issuer);
             let has_valid_chain = if is_trusted {
                 self.is_valid_chain(chain) && self.satisfies_constraints(chain)

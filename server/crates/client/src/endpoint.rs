@@ -113,6 +113,7 @@ impl Endpoint {
             .path_and_query("/")
             .build()
             .map_err(|error| DialError::Uri(name.to_owned(), error))?;
+
         let mut transport = tonic::transport::Endpoint::from(uri);
         if !options.keepalive_time.is_zero() {
             transport = transport
@@ -120,6 +121,7 @@ impl Endpoint {
                 .keep_alive_timeout(options.keepalive_timeout)
                 .keep_alive_while_idle(options.keepalive_while_idle);
         }
+
         let dial_target = target.clone().with_alpn(&["h2"]);
         let [received_bytes, sent_bytes] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
         let inspectors = [received_bytes.clone(), sent_bytes.clone()].map(|counter| {
@@ -127,6 +129,7 @@ impl Endpoint {
                 counter.fetch_add(bytes.len(), Ordering::Relaxed);
             }
         });
+
         let connection = Connection::new(transport, options.dial_timeout, move || {
             let (target, [count_received, count_sent]) = (dial_target.clone(), inspectors.clone());
             async move {
@@ -134,6 +137,7 @@ impl Endpoint {
                 Ok(Box::new(InspectWriter::new(stream, count_sent)) as BoxedStream)
             }
         });
+
         Ok(Self {
             name: name.to_owned(),
             target,
@@ -380,6 +384,7 @@ impl Endpoint {
         let Some(timeout) = timeout else {
             return response.await;
         };
+
         tokio::pin!(response);
         let bytes_before = self.received_bytes();
         let outcome = if is_lease_renewal {
@@ -392,6 +397,7 @@ impl Endpoint {
         if let Some(response) = outcome {
             return response;
         }
+
         // Do not mark a merely busy endpoint as failed: that would end its watches.
         if !is_lease_renewal || self.received_bytes() - bytes_before < PROGRESS_BYTES_MIN {
             self.mark_failed();

@@ -512,10 +512,12 @@ impl Cluster {
         let Some(login) = credentials.login_request().await? else {
             return Ok(false);
         };
+
         let mut has_logged_in = self.0.login.lock().await;
         if *self.0.token.lock() != *old {
             return Ok(true);
         }
+
         let path = rpc::AUTHENTICATE.path();
         let request = request(path, &HeaderMap::new(), one_message(&login));
         let (parts, body) = request.into_parts();
@@ -529,6 +531,7 @@ impl Cluster {
         );
         let attempt = tokio::time::timeout(LOGIN_TIMEOUT, attempt).await;
         let attempt = attempt.unwrap_or_else(|_| Err(Status::unavailable("the login timed out")));
+
         let response = match attempt {
             Ok((response, _)) => response,
             Err(status) if EtcdError::AuthNotEnabled.matches(&status) => {
@@ -537,6 +540,7 @@ impl Cluster {
             }
             Err(status) => return Err(status),
         };
+
         let response: AuthenticateResponse = decode(responses(response).single_message().await?)?;
         let token =
             token_header(&response.token).map_err(|error| Status::internal(error.to_string()))?;
@@ -557,6 +561,7 @@ impl Cluster {
     ) -> BoxFuture<'a, RouteResult> {
         let (mut parts, body) = request.into_parts();
         let messages = ReplayBuffer::new(body);
+
         async move {
             // Log in first: without a token, the cluster would run the request as the client
             // certificate's user.
@@ -564,6 +569,7 @@ impl Cluster {
             if may_log_in && !*self.0.login.lock().await {
                 self.renew_token(&None).await?;
             }
+
             let mut has_renewed = false;
             let mut retries = 0;
             loop {
@@ -611,11 +617,13 @@ impl Cluster {
         let mut rounds = 0;
         let mut skip_leaderless =
             (is_unary || path == rpc::RANGE_STREAM.path()) && preferred.is_none();
+
         loop {
             let mut last_error = Status::unavailable("there is no address available");
             let mut any_leaderless = false;
             let mut any_reachable = false;
             let mut wrong_endpoints = 0;
+
             let mut endpoints = self.endpoints_by_preference(preferred);
             if !may_fail_over {
                 endpoints.truncate(1);
@@ -623,6 +631,7 @@ impl Cluster {
             let count = endpoints.len();
             // A watch on a leaderless member gets no events.
             let requires_leader = path == rpc::WATCH.path() || skip_leaderless && count > 1;
+
             for (position, endpoint) in endpoints.into_iter().enumerate() {
                 if let Some(chosen) = parts.extensions.get::<ChosenEndpoint>() {
                     chosen.store(Some(Arc::new((
@@ -630,6 +639,7 @@ impl Cluster {
                         endpoint.transferred_bytes(),
                     ))));
                 }
+
                 let mut request = Request::from_parts(parts.clone(), messages.next_attempt());
                 let headers = request.headers_mut();
                 headers
@@ -638,6 +648,7 @@ impl Cluster {
                 if requires_leader {
                     headers.insert(REQUIRE_LEADER_HEADER, HeaderValue::from_static("true"));
                 }
+
                 // On the last endpoint, a unary call keeps waiting past the failover timeout. A
                 // stream is allowed to time out even on the last endpoint, because
                 // the caller will reopen the stream.
@@ -651,11 +662,13 @@ impl Cluster {
                     }
                     Err(status) => status,
                 };
+
                 if wrong_cluster_reason(&status).is_some() && messages.cancel_if_unsent() {
                     wrong_endpoints += 1;
                     last_error = status;
                     continue;
                 }
+
                 let is_leaderless = is_rejected_without_leader(&status);
                 any_leaderless |= is_leaderless;
                 let is_rejected = count > 1 && (is_leaderless || is_rejected_by_learner(&status));
@@ -672,6 +685,7 @@ impl Cluster {
                     return Err(status);
                 }
             }
+
             if !may_fail_over || wrong_endpoints == count.max(1) {
                 return Err(last_error);
             }
@@ -680,6 +694,7 @@ impl Cluster {
                 skip_leaderless = false;
                 continue;
             }
+
             rounds += 1;
             // Without a quorum, one round can outlast the deadline, so limit the number of rounds
             // instead.
@@ -926,16 +941,19 @@ mod tests {
             });
             Ok(Response::new(Body::new(Full::new(renewed))))
         });
+
         let options = DialOptions {
             round_robin: false,
             ..DialOptions::default()
         };
         let cluster = Cluster::new(&[busy.await, idle.await], options).expect("endpoints");
+
         let watch = cluster
             .stream(rpc::WATCH.path(), &HeaderMap::new(), Body::empty())
             .await;
         let mut events = watch.expect("a watch").into_body();
         tokio::spawn(async move { while events.frame().await.is_some() {} });
+
         let renewal = cluster.renew_lease(LeaseId(7), Duration::from_secs(1));
         let renewed = tokio::time::timeout(Duration::from_secs(30), renewal).await;
         assert_eq!(

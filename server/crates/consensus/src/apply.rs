@@ -304,6 +304,7 @@ impl Applier {
         if let Some(failure) = self.failure.get() {
             return Err(StateMachineError(failure.clone()));
         }
+
         let _reporter = PanicReporter(self.fatal.clone(), "the state machine");
         let result = match job {
             Job::Apply {
@@ -324,6 +325,7 @@ impl Applier {
                     .map(|()| last)
             }
         };
+
         match result {
             Ok(last) => {
                 if let Some(last) = last {
@@ -377,6 +379,7 @@ impl StateMachineAdapter {
         counters: Arc<Counters>,
     ) -> io::Result<(Self, std::thread::JoinHandle<()>)> {
         let mut adapter = Self::inline(state_machine, log, watermark, fatal, counters);
+
         let (jobs, mut receiver) = mpsc::channel::<(Job, ResultSender)>(CHUNKS_IN_FLIGHT_MAX);
         let pending_jobs = Arc::new(AtomicUsize::new(0));
         let applier = adapter.applier.clone();
@@ -393,6 +396,7 @@ impl StateMachineAdapter {
                 }
             }
         })?;
+
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         adapter.executor = ApplyExecutor::Thread {
             jobs,
@@ -549,6 +553,7 @@ impl Chunk {
         watermark
             .payload_bytes
             .fetch_add(bytes as u64, Ordering::Relaxed);
+
         let payload = match (entry.payload.membership(), command) {
             (Some(membership), command) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
@@ -558,6 +563,7 @@ impl Chunk {
             (None, Some(command)) => EntryPayload::Command(command),
             (None, None) => EntryPayload::Blank,
         };
+
         self.entries.push(CommittedEntry {
             position,
             payload,

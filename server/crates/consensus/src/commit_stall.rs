@@ -58,6 +58,7 @@ impl CommitStallDetector {
         if is_idle || role.sole_voter || leadership.leader() != Some(options.member_id.0) {
             return None;
         }
+
         let membership = leadership.membership();
         let failures = |voter| {
             counters
@@ -68,6 +69,7 @@ impl CommitStallDetector {
         let others = membership
             .voter_ids()
             .filter(|voter| *voter != options.member_id.0);
+
         let mut stall = previous
             .filter(|stall| (stall.term, stall.committed) == (role.term, committed))
             .unwrap_or_else(|| Stall {
@@ -79,11 +81,13 @@ impl CommitStallDetector {
             });
         stall.ticks += 1;
         stall.had_lease |= has_lease;
+
         let limit = options.election_timeout * STALL_ELECTION_TIMEOUTS;
         if options.heartbeat_interval * stall.ticks < limit {
             self.0 = Some(stall);
             return None;
         }
+
         let is_broken =
             |(voter, initial): &(&u64, &u64)| failures(**voter) - **initial >= FAILURES_MIN;
         let broken_voters = stall.initial_failures.iter().filter(is_broken).count();

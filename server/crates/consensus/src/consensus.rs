@@ -116,10 +116,12 @@ impl Consensus {
             connector,
             apply_thread: true,
         };
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .thread_name("raft-blocking")
             .build()?;
+
         let (node_tx, node_rx) = std::sync::mpsc::sync_channel(1);
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new()
@@ -142,6 +144,7 @@ impl Consensus {
                 // Do not wait for blocking jobs, such as a snapshot build.
                 runtime.shutdown_background();
             })?;
+
         let mut node = node_rx
             .recv()
             .map_err(|_| StartError::Storage("the raft thread panicked".into()))??;
@@ -279,6 +282,7 @@ impl Consensus {
                     ProposeError::NotLeader { leader }
                 }
             })?;
+
         let permit = inner.limiter.acquire(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
         let term = term.unwrap_or_else(|| self.term());
@@ -292,6 +296,7 @@ impl Consensus {
             .send(proposal)
             .await
             .map_err(|_| ProposeError::Stopped)?;
+
         match response.await {
             Ok(result) => self.propose_result(result.map_err(RaftError::APIError)),
             // The core is shutting down.
@@ -373,6 +378,7 @@ impl Consensus {
         self.wait_leader_ready(Leadership::has_committed_in_term)
             .await
             .map_err(|leader| ChangeError::NotLeader { leader })?;
+
         let before = inner.leadership.membership();
         // A removed leader keeps its role briefly so that its followers learn of the removal. It
         // must not change the membership meanwhile: openraft assumes that this cannot
@@ -386,6 +392,7 @@ impl Consensus {
         {
             return Err(ChangeError::InProgress);
         }
+
         let after = change.apply(&before)?;
         let payload = if command.is_empty() {
             Payload::blank()
@@ -395,6 +402,7 @@ impl Consensus {
         let precondition = Precondition::LastMembershipLogId {
             last_membership_log_id: *before.log_id(),
         };
+
         inner.has_changed_membership.store(true, Ordering::SeqCst);
         let append = inner.raft.append_membership(after, payload, [precondition]);
         match tokio::time::timeout(inner.options.effective_change_timeout(), append).await {
@@ -610,14 +618,17 @@ impl Consensus {
         if to == inner.options.member_id {
             return Ok(());
         }
+
         let voters = self.voters();
         if !voters.contains(&to) {
             return Err(TransferError::TargetNotVoter(to));
         }
+
         match tokio::time::timeout(timeout, self.wait_caught_up(to)).await {
             Ok(result) => result?,
             Err(_) => return Err(TransferError::TimedOut(timeout)),
         }
+
         inner
             .leadership
             .begin_transfer(inner.leadership.role().term);
@@ -627,6 +638,7 @@ impl Consensus {
             .transfer_leader(to.0)
             .await
             .map_err(|_| TransferError::Stopped)?;
+
         let remaining = timeout.saturating_sub(started.elapsed());
         match tokio::time::timeout(remaining, self.wait_for_leader(to)).await {
             Ok(result) => result,
@@ -673,6 +685,7 @@ impl Consensus {
                     leader: self.other_leader(),
                 });
             }
+
             let progress = self.progress().into_iter().find(|peer| peer.id == member);
             let Some(progress) = progress else {
                 return Err(TransferError::TargetNotVoter(member));
@@ -683,6 +696,7 @@ impl Consensus {
             {
                 return Err(TransferError::Unreachable(member));
             }
+
             let last = inner.leadership.last_log().map_or(0, |last| last.index.0);
             if progress
                 .matched
@@ -690,6 +704,7 @@ impl Consensus {
             {
                 return Ok(());
             }
+
             changes
                 .changed()
                 .await

@@ -40,6 +40,7 @@ pub fn bootstrap_cluster(
         let reason = "this member is not among the initial voters";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
+
     // A vote without entries is left over from an interrupted bootstrap.
     if state.vote.is_none() {
         let vote = peer::Vote {
@@ -49,6 +50,7 @@ pub fn bootstrap_cluster(
         };
         write_sync(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     }
+
     let voters = voters.iter().map(|id| id.0).collect();
     let payload = Payload::blank().with_membership(membership(voters, &[].into()));
     let entry = LogEntry {
@@ -121,6 +123,7 @@ pub fn fast_forward_log(
     let Some(stored) = last_stored(state_machine) else {
         return Ok(());
     };
+
     let state = log.state();
     let vote = state
         .vote
@@ -140,6 +143,7 @@ pub fn fast_forward_log(
         };
         log.save_vote(vote.encode_to_vec().into(), Box::new(drop));
     }
+
     // A deposed leader's uncommitted entries may extend past the store's applied index.
     let ends_in_older_term = state.last.is_some_and(|last| last.term < stored.term);
     if ends_in_older_term && state.last.is_some_and(|last| last.index >= stored.index) {

@@ -54,6 +54,7 @@ pub(crate) async fn run(
             let _ = tokio::time::timeout_at(submitted_at + INTERVAL_MAX, applied.wait(last)).await;
             batch.extend(std::iter::from_fn(|| proposals.try_recv().ok()));
         }
+
         submitted_at = Instant::now();
         for Proposal {
             command,

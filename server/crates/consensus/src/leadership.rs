@@ -329,6 +329,7 @@ impl Leadership {
             *leader_state = LeaderState::default();
             return;
         }
+
         if leader_state.since.is_none() || leader_state.term != role.term {
             *leader_state = LeaderState {
                 term: role.term,
@@ -336,6 +337,7 @@ impl Leadership {
                 ..LeaderState::default()
             };
         }
+
         let data = self.data.borrow_watched();
         if leader_state
             .log_end_sampled_at
@@ -348,6 +350,7 @@ impl Leadership {
             leader_state.log_end_samples = [before, end];
             leader_state.log_end_sampled_at = Some(now);
         }
+
         // openraft reports no match index for a leader that is removing itself.
         let local_match = data
             .replication
@@ -360,6 +363,7 @@ impl Leadership {
             Some((before, since)) if before == local_match => (local_match, since),
             _ => (local_match, now),
         });
+
         let Some(heartbeat) = &data.heartbeat else {
             return;
         };

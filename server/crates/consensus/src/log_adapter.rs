@@ -156,12 +156,14 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         let requested = bounds(&range);
         let (mut from, to) = self.clamp(&range);
         let log = self.clone();
+
         async_stream::stream! {
             if requested.0 < requested.1 && (from != requested.0 || from >= to) {
                 let error = format!("cannot apply entry {}: it is not in the log", requested.0);
                 yield Err(io::Error::other(error));
                 return;
             }
+
             while from < to {
                 // openraft would not notice a panic until the next commit.
                 let read = log.read_batch(from, to.min(from + READ_ENTRIES_MAX));

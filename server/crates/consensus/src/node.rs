@@ -109,6 +109,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
     if options.snapshot_entries == 0 {
         return Err(StartError::Options("snapshot_entries must not be 0".into()));
     }
+
     // openraft skips a heartbeat when it sent something else within this time.
     let min_heartbeat_gap = heartbeat / 2;
     let config = Config {
@@ -137,6 +138,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         api_batch_linger_ms: Some(0),
         ..Config::default()
     };
+
     config
         .validate()
         .map_err(|error| StartError::Options(error.to_string()))
@@ -163,6 +165,7 @@ async fn run_election_timer(
     // When this member last led or campaigned.
     let mut active_at = Instant::now();
     let mut term_with_leader = leadership.role().term;
+
     loop {
         let jitter = random.random_range(0..=election / 2);
         loop {
@@ -173,10 +176,12 @@ async fn run_election_timer(
             if role.leader.is_some() {
                 term_with_leader = role.term;
             }
+
             // During the leader's lease, a pre-vote would be rejected and only restart this timer.
             if role.is_leader || contact.since_leader_contact().is_some() {
                 base = millis(lease_duration(election_timeout));
             }
+
             let failures = role
                 .term
                 .saturating_sub(term_with_leader + 1)
@@ -193,6 +198,7 @@ async fn run_election_timer(
             }
             tokio::time::sleep(remaining).await;
         }
+
         // Pre-vote avoids bumping the term while other members can still reach the leader.
         if recovery.can_campaign() && raft.trigger().elect(pre_vote).await.is_err() {
             return;

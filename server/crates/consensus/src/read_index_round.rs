@@ -93,6 +93,7 @@ async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
         .counters
         .read_index_rounds
         .fetch_add(1, Ordering::Relaxed);
+
     let before = context.leadership.role();
     let read_index = if before.is_leader {
         tokio::time::timeout(context.timeout, confirm_with_quorum(context, before.term))
@@ -112,6 +113,7 @@ async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
         context.invariants.check_leader(read.term.0, read.index);
         read
     };
+
     // The response can race with a leader change and come from the old leader (etcd #20418), so
     // check afterwards.
     let after = context.leadership.role();
@@ -144,6 +146,7 @@ async fn confirm_with_quorum(
         .await
         .map_err(|_| ReadIndexError::Stopped)?
         .ok_or(ReadIndexError::LeaderChanged)?;
+
     let confirmed =
         context
             .peers

@@ -178,6 +178,7 @@ impl RecoveryGate {
         if self.can_acknowledge_leader() || confirmation.nonce != self.nonce {
             return Ok(());
         }
+
         let heartbeat = AppendEntriesRequest {
             vote: vote_from_message(confirmation.vote.ok_or(MissingVoteField("confirmation"))?),
             prev_log_id: None,
@@ -193,6 +194,7 @@ impl RecoveryGate {
             // steps down.
             tracing::info!(%vote, "this member has a newer vote than the confirmed leader");
         }
+
         self.wait_durable().await?;
         if !self.can_acknowledge_leader() {
             let target = confirmation.last_log.map(log_id_from_message).map(position);

@@ -342,12 +342,14 @@ impl EngineDirectory {
                 remove_directory(&directory)?;
                 continue;
             }
+
             self.check_engine_kind(&directory)?;
             let applied = self.read_marker(&directory)?;
             let candidate = SnapshotFiles {
                 applied,
                 directory: directory.into(),
             };
+
             let older = match &newest {
                 Some(newest) if newest.applied.position > candidate.applied.position => {
                     Some(candidate)
@@ -358,6 +360,7 @@ impl EngineDirectory {
                 remove_directory(&older.directory)?;
             }
         }
+
         Ok(newest)
     }
 

@@ -160,6 +160,7 @@ impl MemberList {
                 if self.members.contains_key(&member.id()) {
                     return Err(EtcdError::MemberExist);
                 }
+
                 let is_url_in_use = self
                     .members
                     .values()
@@ -168,6 +169,7 @@ impl MemberList {
                 if is_url_in_use {
                     return Err(EtcdError::PeerURLExist);
                 }
+
                 let learners = self.members.values().filter(|m| m.is_learner).count();
                 if member.is_learner && learners >= learners_max {
                     return Err(EtcdError::TooManyLearners);

@@ -73,6 +73,7 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> io::Result<O
             .map_err(serde::de::Error::custom)
             .and_then(decode::<T>)
     };
+
     let value = match (decode_file(&primary), decode_file(&copy)) {
         (Ok(value), Ok(_)) if primary.as_ref().ok() == copy.as_ref().ok() => {
             return Ok(Some(value));
@@ -98,6 +99,7 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> io::Result<O
             });
         }
     };
+
     // Not fatal: the disk may be read-only or full, and we have the value.
     if let Err(error) = write(path, &value) {
         tracing::warn!(%error, "cannot rewrite a metadata file");

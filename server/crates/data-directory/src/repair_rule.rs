@@ -379,6 +379,7 @@ mod tests {
             has_quorum: false,
             ..LEADER
         };
+
         for (log, leader, action) in [
             (LOG, None, Wait(NoLeader)),
             (LOG, Some(LEADER), Replace),
@@ -442,6 +443,7 @@ mod tests {
             has_peers: false,
             ..BASE
         };
+
         for (situation, action) in [
             (
                 Situation {
@@ -591,6 +593,7 @@ mod tests {
             leader: None,
             ..verified
         };
+
         for (situation, action) in [
             (missing, FetchStore),
             (

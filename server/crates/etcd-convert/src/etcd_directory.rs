@@ -126,6 +126,7 @@ impl EtcdDirectory {
         let default_wal = self.member_directory.join(LOG_DIR);
         let logs = [&*default_wal].into_iter().chain(wal_directory);
         let mut files: Vec<_> = logs.flat_map(etcd_log_files).collect();
+
         let database = self.database();
         if database.is_file() {
             // If etcd is started on a MetaStore directory, it can create an empty database before
@@ -138,6 +139,7 @@ impl EtcdDirectory {
             }
             files.insert(0, database);
         }
+
         if files.is_empty() {
             return Ok(());
         }
@@ -230,6 +232,7 @@ fn new_member(
         .count();
     let (changes, entries) = log.entries.split_at(change_count);
     let changes = translate(changes, &mut member_list, lease_ttl_min)?;
+
     let position = match changes.last() {
         Some(last) => last.position(),
         None if index > 0 && term > 0 => LogPosition {
@@ -247,6 +250,7 @@ fn new_member(
             }));
         }
     };
+
     let mut latest_members = member_list.clone();
     let entries = translate(entries, &mut latest_members, lease_ttl_min)?;
     if !latest_members
@@ -258,6 +262,7 @@ fn new_member(
             log.member_id
         )));
     }
+
     let committed = entries
         .iter()
         .rfind(|entry| entry.index.0 < commit_index)
@@ -272,6 +277,7 @@ fn new_member(
     } else {
         (last_term, 0)
     };
+
     Ok(NewMember {
         identity: Identity {
             cluster_id: log.cluster_id,
@@ -339,12 +345,14 @@ pub fn import_at_start(
         wal_directory,
         engine,
     };
+
     if !is_new {
         if is_unfinished(&source.member_directory) {
             return finish(&target);
         }
         return source.check_no_second_store(wal_directory);
     }
+
     let path = source.database();
     if !path.is_file() {
         if contains_etcd_log(&source.log_directory) {
@@ -356,6 +364,7 @@ pub fn import_at_start(
         }
         return Ok(());
     }
+
     let _lock = source.lock()?;
     if source.is_pristine()? {
         tracing::info!(
@@ -364,12 +373,14 @@ pub fn import_at_start(
         );
         return move_etcd_files_aside(&source.member_directory, wal_directory);
     }
+
     let started = Instant::now();
     tracing::info!(
         path = %path.display(),
         size = human_bytes(fs::metadata(&path).map_or(0, |data| data.len())),
         "found an etcd data directory; importing it"
     );
+
     let (database, member) = source.read(lease_ttl_min)?;
     let revisions = import(&database, &member, &target, &mut |_| {})?;
     tracing::info!(

@@ -129,6 +129,7 @@ fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Comm
     let has_no_effect = request.has_no_effect();
     let auth_change = translate_auth_request(&request, index)?;
     let header = request.header.unwrap_or_default();
+
     let translated = if let Some(request) = request.v2 {
         translate_v2_request(&request, index)?
     } else if let Some(put) = request.put {
@@ -178,6 +179,7 @@ fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Comm
     } else {
         return Err(unsupported_entry(index, "a request of an unknown kind"));
     };
+
     Ok(Command {
         keyspace: 0,
         origin_member: 0,
@@ -237,6 +239,7 @@ fn translate_auth_request(
                 .map_err(|error| damaged_entry(index, error))
         }
     };
+
     Ok(if let Some(enable) = request.auth_enable {
         Some(Request::AuthEnable(enable))
     } else if let Some(disable) = request.auth_disable {
@@ -289,6 +292,7 @@ fn translate_conf_change(
         id,
         ..MemberRecord::from(context.member)
     };
+
     let kind = change.kind.unwrap_or_default();
     let change = match kind {
         UPDATE => {
@@ -315,6 +319,7 @@ fn translate_conf_change(
             ));
         }
     };
+
     // etcd validates a change again when applying it, and a rejected one is a no-op.
     if member_list.check_change(&change, usize::MAX).is_err() {
         return Ok(peer::EntryPayload::default());
@@ -331,6 +336,7 @@ fn translate_conf_change(
             member_list.removed.insert(MemberId(id));
         }
     }
+
     let membership_command = MembershipCommand {
         origin_member: 0,
         request_id: 0,

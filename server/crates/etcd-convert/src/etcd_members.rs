@@ -39,15 +39,18 @@ pub fn members_at(
         0 => MemberList::default(),
         _ => read_v2_store(&snapshot)?,
     };
+
     let replay_from = snapshot.index + 1;
     let skipped = log
         .applied_entries
         .partition_point(|entry| entry.index < Some(replay_from));
     translate(&log.applied_entries[skipped..], &mut from_log, 0)?;
+
     let log_range = log.first_index..=log.last_index;
     if replay_from > index || (log_range.contains(&replay_from) && log_range.contains(&index)) {
         return Ok(from_log);
     }
+
     // The database came from another member and is ahead of the log. Take the membership from the
     // database, and the newer names and URLs from the log.
     let mut member_list = read_members(database)?;
@@ -72,12 +75,14 @@ pub fn read_members(database: &BoltFile) -> Result<MemberList, ImportError> {
     let mut member_list = MemberList::default();
     let damaged =
         |what: String| ImportError::Rejected(format!("{}: {what}", database.path().display()));
+
     for (_, value) in database.rows("members")? {
         let member: StoredMember = serde_json::from_slice(&value)
             .map_err(|error| damaged(format!("a member record is damaged ({error})")))?;
         let record = MemberRecord::from(member);
         member_list.members.insert(record.id(), record);
     }
+
     for (key, _) in database.rows("members_removed")? {
         let id = std::str::from_utf8(&key)
             .ok()
@@ -85,9 +90,11 @@ pub fn read_members(database: &BoltFile) -> Result<MemberList, ImportError> {
             .ok_or_else(|| damaged("a removed member has no id".to_owned()))?;
         member_list.removed.insert(MemberId(id));
     }
+
     member_list.cluster_version = database
         .row("cluster", b"clusterVersion")?
         .map(|version| String::from_utf8_lossy(&version).into_owned());
+
     if let Some(stored) = database.row("meta", b"confState")? {
         let stored: StoredConfState = serde_json::from_slice(&stored)
             .map_err(|error| damaged(format!("confState is damaged ({error})")))?;
@@ -106,6 +113,7 @@ pub fn read_members(database: &BoltFile) -> Result<MemberList, ImportError> {
             }
         }
     }
+
     Ok(member_list)
 }
 
@@ -145,10 +153,12 @@ fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<MemberList, ImportError> {
             "etcd's snapshot of entry {index} is damaged ({what})"
         ))
     };
+
     let store: V2Store =
         serde_json::from_slice(&snapshot.v2_store).map_err(|error| damaged(&error))?;
     let root = &store.root;
     let read_id = |text: &str| u64::from_str_radix(text, 16).map_err(|error| damaged(&error));
+
     let mut member_list = MemberList::default();
     for (id, member) in root.list(&["0", "members"]) {
         let read = |name: &str| match member.get(name) {
@@ -167,12 +177,15 @@ fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<MemberList, ImportError> {
             .members
             .insert(MemberId(member.id), member.into());
     }
+
     for (id, _) in root.list(&["0", "removed_members"]) {
         member_list.removed.insert(MemberId(read_id(id)?));
     }
+
     let cluster = root.get("0");
     let version = cluster.and_then(|cluster| cluster.get("version"));
     member_list.cluster_version = version.map(|version| version.value.clone());
+
     if root.list(&["1"]).next().is_some() {
         tracing::warn!(
             "v2 keys are not imported: like etcd 3.6 and later, MetaStore supports only the v3 API"

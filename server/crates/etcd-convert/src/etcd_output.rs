@@ -169,6 +169,7 @@ impl EtcdRestore {
                 "Children": children,
             })
         };
+
         let mut members = serde_json::Map::new();
         for member in &self.members {
             let id = member_key(member.id);
@@ -183,6 +184,7 @@ impl EtcdRestore {
             "0": node("/0", String::new(), json!({ "members": members })),
             "1": node("/1", String::new(), json!({})),
         });
+
         let queue = json!({
             "Events": vec![Value::Null; EVENT_HISTORY_CAPACITY],
             "Size": 0,

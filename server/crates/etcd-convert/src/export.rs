@@ -115,11 +115,13 @@ impl SmallBuckets {
         ] {
             buckets.rows.insert(name, BTreeMap::new());
         }
+
         let members = read_table(view, Table::Members)?;
         let downgrade = members.iter().find(|(key, _)| key == DOWNGRADE_ROW);
         if let Some((_, target)) = downgrade {
             buckets.add_downgrade(&String::from_utf8_lossy(target));
         }
+
         let member_list = MemberList::decode(members)?;
         buckets.add_members(&member_list);
         buckets.add_meta(view, &member_list)?;
@@ -180,6 +182,7 @@ impl SmallBuckets {
                 self.put("meta", name.as_bytes(), key.to_vec());
             }
         }
+
         let applied = read_row(view, Table::Meta, APPLIED_KEY)?;
         let applied = applied_position::decode(applied.unwrap_or_default()).map_err(|error| {
             EngineError::Storage(format!("the stored applied position is damaged ({error})"))
@@ -190,6 +193,7 @@ impl SmallBuckets {
             self.put("meta", b"consistent_index", index.to_be_bytes().to_vec());
             self.put("meta", b"term", position.term.0.to_be_bytes().to_vec());
         }
+
         let ids = |is_learner: bool| {
             let members = member_list.members.values();
             members
@@ -204,6 +208,7 @@ impl SmallBuckets {
         };
         let conf_state = serde_json::to_vec(&conf_state).expect("serialization cannot fail");
         self.put("meta", b"confState", conf_state);
+
         let version = member_list.snapshot_storage_version().into_bytes();
         self.put("meta", b"storageVersion", version);
         Ok(())

@@ -129,6 +129,7 @@ pub fn import(
         }
         remove(&staging)?;
     }
+
     check_no_existing_store(database, target)?;
     fs::create_dir(&staging).map_err(io_error("create", &staging))?;
     let revisions = fill_engine(database, member, target.engine, &staging, progress)?;
@@ -142,10 +143,12 @@ pub fn import(
             )?;
         }
     }
+
     for name in SUBDIRECTORIES {
         rename(&staging.join(name), &target.member_directory.join(name))?;
     }
     sync_directory(target.member_directory)?;
+
     identity_file::write(target.member_directory, &member.identity)
         .map_err(io_error("write", target.member_directory))?;
     finish(target)?;
@@ -275,6 +278,7 @@ fn copy_buckets(
     let last = last_revision(database)?;
     let bumped_revision = (member.revision_bump > 0).then(|| last + member.revision_bump);
     compact_revision = compact_revision.max(bumped_revision.unwrap_or(compact_revision));
+
     let mut importer = Importer::new(engine.clone(), compact_revision);
     copy_leases(database, member, &mut importer)?;
     copy_alarms_auth_and_downgrade(database, member, &mut importer)?;
@@ -286,10 +290,12 @@ fn copy_buckets(
     if let Some((key, record)) = &member.mirror_state {
         importer.row(Table::Meta, key.clone(), record.clone());
     }
+
     copy_history(database, &mut importer, progress)?;
     if let Some(revision) = bumped_revision {
         importer.record(Revision::new(revision, 0), false, Bytes::new())?;
     }
+
     let revisions = StoreRevisions {
         revision: bumped_revision.unwrap_or(last).max(compact_revision).max(1),
         compact_revision,
@@ -433,6 +439,7 @@ pub fn auth_rows(
     let to_bytes = Bytes::copy_from_slice;
     let mut rows = Vec::new();
     let mut add = |key: Vec<u8>, value: Bytes| rows.push((key.into(), value));
+
     let enabled = match auth {
         RestoredAuth::Unchanged => database.row("auth", b"authEnabled")?.map(Bytes::from),
         RestoredAuth::Disabled => None,
@@ -444,10 +451,12 @@ pub fn auth_rows(
             add(key.to_vec(), value);
         }
     }
+
     for_each_row(database, "authRoles", |name, value| {
         add([AUTH_ROLE_PREFIX, name].concat(), to_bytes(value));
         Ok(())
     })?;
+
     let mut root = None;
     for_each_row(database, "authUsers", |name, value| {
         match auth {
@@ -456,6 +465,7 @@ pub fn auth_rows(
         }
         Ok(())
     })?;
+
     if let RestoredAuth::Enabled { root_password_hash } = auth {
         let mut user = authpb::User::decode(root.unwrap_or_default()).map_err(|error| {
             invalid_database(database, &format!("cannot decode the root user ({error})"))
@@ -472,6 +482,7 @@ pub fn auth_rows(
             user.encode_to_vec().into(),
         );
     }
+
     // Reject undecodable rows now, because they would make the member exit at startup.
     let is_damaged = |row: &&(Bytes, Bytes)| AuthState::load([Clone::clone(*row)]).is_err();
     match rows.iter().find(is_damaged) {
@@ -512,6 +523,7 @@ fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
         identity,
         LogOptions::default(),
     )?;
+
     let (Term(term), MemberId(voted_for)) = member.vote;
     let vote = peer::Vote {
         term,
@@ -523,6 +535,7 @@ fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
         },
         committed: false,
     };
+
     let (done, results) = mpsc::sync_channel(3);
     let completion = || -> metastore_raft_log::Completion {
         let done = done.clone();
@@ -531,10 +544,12 @@ fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
             let _ = done.send(result);
         })
     };
+
     log.purge(member.position, completion());
     log.append(member.entries.clone(), completion());
     log.save_vote(vote.encode_to_vec().into(), completion());
     log.save_committed(member.committed);
+
     drop(done);
     for result in results {
         result.map_err(io_error("write the log in", directory))?;

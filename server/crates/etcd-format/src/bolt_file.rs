@@ -253,6 +253,7 @@ impl BoltFile {
                 integrity.problems.push(problem);
             }
         };
+
         let mut walk = WalkState::new(self.meta.pages);
         walk.mark(0);
         walk.mark(1);
@@ -268,6 +269,7 @@ impl BoltFile {
                 Err(error) => return Err(error),
             }
         }
+
         if self.meta.free_list != NO_FREE_LIST {
             match self.read_free_list(&mut walk) {
                 Ok(free) => {
@@ -287,6 +289,7 @@ impl BoltFile {
                 Err(error) => return Err(error),
             }
         }
+
         Ok(integrity)
     }
 
@@ -345,6 +348,7 @@ impl BoltFile {
         if depth == DEPTH_MAX {
             return Err(self.damaged_page(page, "the tree is too deep"));
         }
+
         let (header, bytes) = self.read_page(page, walk)?;
         match header.kind {
             KIND_LEAF => self.scan_leaf(page, &bytes, walk, visit),
@@ -411,6 +415,7 @@ impl BoltFile {
                 &format!("page {page} is outside of the database"),
             ));
         }
+
         let page_bytes = u64::from(self.meta.page_bytes);
         let mut bytes = vec![0; self.meta.page_bytes as usize];
         self.read_at(page, &mut bytes)?;
@@ -421,6 +426,7 @@ impl BoltFile {
                 &format!("the header contains the wrong page ID {}", header.id),
             ));
         }
+
         let count = u64::from(header.overflow) + 1;
         let length = count * page_bytes;
         if count > self.meta.pages - page || length > PAGE_BYTES_MAX {
@@ -431,6 +437,7 @@ impl BoltFile {
                 return Err(self.damaged_page(page_id, "multiple references"));
             }
         }
+
         if count > 1 {
             bytes.resize(length as usize, 0);
             let (_, rest) = bytes.split_at_mut(page_bytes as usize);
@@ -508,6 +515,7 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
             .ok()?;
         Some(Meta::decode(&bytes))
     };
+
     let first = read(0);
     let second = match first {
         Some(Ok(meta)) => read(u64::from(meta.page_bytes)).and_then(Result::ok),
@@ -516,6 +524,7 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
             (u64::from(meta.page_bytes) == page_bytes).then_some(meta)
         }),
     };
+
     let newest = [first.and_then(Result::ok), second]
         .into_iter()
         .flatten()
@@ -523,6 +532,7 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
     if let Some(meta) = newest {
         return Ok(meta);
     }
+
     let damaged = |what: String| FileError::Damaged {
         path: path.to_owned(),
         offset: 0,

@@ -278,6 +278,7 @@ impl EtcdLog {
     ) -> Result<(), FileError> {
         let data = record.data.unwrap_or_default();
         let undecodable = |_| file.damaged("a record has a valid checksum but cannot be decoded");
+
         match record.kind.unwrap_or_default() {
             METADATA => {
                 let metadata = Metadata::decode(data).map_err(undecodable)?;
@@ -351,6 +352,7 @@ fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
         path: directory.to_owned(),
         source,
     };
+
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).map_err(io)? {
         let entry = entry.map_err(io)?;
@@ -360,6 +362,7 @@ fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
         }
     }
     files.sort();
+
     let Some((first, _)) = files.first() else {
         return Err(FileError::WrongFormat {
             path: directory.to_owned(),
@@ -367,6 +370,7 @@ fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
             found: "it has no .wal files".to_owned(),
         });
     };
+
     let first = *first;
     for (number, (sequence, path)) in files.iter().enumerate() {
         if *sequence != first + number as u64 {
@@ -458,6 +462,7 @@ impl LogFile {
         if self.offset == self.file_bytes {
             return Ok(None);
         }
+
         let Some(length) = self.read(8)? else {
             return self.torn_tail_or_error(true, is_last_file, "a record is truncated");
         };
@@ -465,6 +470,7 @@ impl LogFile {
         if length_field == 0 {
             return Ok(None);
         }
+
         let length = length_field & 0x00ff_ffff_ffff_ffff;
         let padding = match length_field >> 63 {
             1 => (length_field >> 56) & 0x7,
@@ -473,6 +479,7 @@ impl LogFile {
         if length > RECORD_BYTES_MAX {
             return Err(self.damaged("the length of a record is above the maximum"));
         }
+
         self.offset += 8;
         let Some(bytes) = self.read(length + padding)? else {
             self.offset -= 8;
@@ -482,6 +489,7 @@ impl LogFile {
         let Ok(record) = Record::decode(&bytes[..length as usize]) else {
             return self.torn_tail_or_error(is_torn, is_last_file, "a record cannot be decoded");
         };
+
         let stored = record.checksum.unwrap_or_default();
         if record.kind == Some(CHECKSUM) {
             if self.checksum != 0 && stored != self.checksum {
@@ -495,6 +503,7 @@ impl LogFile {
                 return self.torn_tail_or_error(is_torn, is_last_file, "a checksum is wrong");
             }
         }
+
         self.offset += length + padding;
         Ok(Some(record))
     }
@@ -578,6 +587,7 @@ impl NewEtcdLog {
             };
             append_record(&mut records, &record);
         };
+
         let metadata = Metadata {
             node_id: Some(self.member_id),
             cluster_id: Some(self.cluster_id),
@@ -590,6 +600,7 @@ impl NewEtcdLog {
             members: None,
         };
         add(SNAPSHOT, initial.encode_to_vec());
+
         for (number, (id, json)) in self.members.iter().enumerate() {
             let change = EtcdConfChange {
                 id: None,
@@ -605,6 +616,7 @@ impl NewEtcdLog {
             };
             add(ENTRY, entry.encode_to_vec());
         }
+
         let state = EtcdHardState {
             term: Some(term),
             vote: self.members.first().map(|(id, _)| *id),
@@ -617,6 +629,7 @@ impl NewEtcdLog {
             members: Some(members.clone()),
         };
         add(SNAPSHOT, snapshot.encode_to_vec());
+
         let path = directory.join(format!("{:016x}-{:016x}.wal", 0, 0));
         write_durably(&path, &records)?;
         File::options()

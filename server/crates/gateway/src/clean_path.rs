@@ -13,6 +13,7 @@ pub fn clean_path<B>(request: &mut Request<B>) {
     let Ok(path) = percent_decode_str(uri.path()).decode_utf8() else {
         return;
     };
+
     let mut segments = Vec::new();
     for segment in path.split('/') {
         match segment {
@@ -21,6 +22,7 @@ pub fn clean_path<B>(request: &mut Request<B>) {
             segment => segments.push(segment),
         }
     }
+
     let slash = if path.ends_with('/') && !segments.is_empty() {
         "/"
     } else {
@@ -30,6 +32,7 @@ pub fn clean_path<B>(request: &mut Request<B>) {
     if clean == uri.path() || clean.contains(['?', '%', '#']) {
         return;
     }
+
     if let Some(query) = uri.query() {
         clean = format!("{clean}?{query}");
     }

@@ -108,6 +108,7 @@ impl Ui {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return Some(method_not_allowed("GET, HEAD"));
         }
+
         let name = if file.is_empty() { "index.html" } else { file };
         let asset = ASSETS.iter().find(|file| file.name == name);
         let mut response = match asset {
@@ -118,6 +119,7 @@ impl Ui {
             }
             None => not_found(),
         };
+
         for (name, value) in [
             (header::CONTENT_SECURITY_POLICY, CSP),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

@@ -149,6 +149,7 @@ impl HttpOptions {
             // Match Go's header casing, because scripts grep for `Content-Type`.
             .title_case_headers(true)
             .header_read_timeout(HEADER_TIMEOUT);
+
         let mut http2 = http2::Builder::new(EagerExecutor);
         http2
             .timer(TokioTimer::new())
@@ -167,6 +168,7 @@ impl HttpOptions {
                 .keep_alive_interval(interval)
                 .keep_alive_timeout(timeout);
         }
+
         Self {
             http1,
             http2,
@@ -364,6 +366,7 @@ async fn serve_tls(
     else {
         return Ok(());
     };
+
     let is_authenticated = common_name.is_some() && endpoint.client_cert_auth;
     let common_name = common_name
         .filter(|name| !name.is_empty())
@@ -374,6 +377,7 @@ async fn serve_tls(
         },
         certificate: is_authenticated.then_some(PeerCertificate { common_name }),
     });
+
     let negotiated = stream.get_ref().1.alpn_protocol();
     let negotiated = negotiated.map(|protocol| match protocol {
         b"h2" => Protocol::Http2,
@@ -384,6 +388,7 @@ async fn serve_tls(
         Some(protocol) => (protocol, stream),
         None => detect_protocol(stream).await?,
     };
+
     let remote = remote.socket_address();
     serve_http(stream, protocol, remote, tls_extensions, endpoint, context).await
 }
@@ -414,6 +419,7 @@ async fn serve_http(
 ) -> ConnectionResult {
     let traffic = endpoint.traffic;
     let options = &context.options;
+
     // etcd does not limit pings on a TLS port that also serves HTTP, because it uses net/http
     // there, not grpc-go.
     let enforces_pings =
@@ -423,6 +429,7 @@ async fn serve_http(
         .as_ref()
         .map(PingEnforcer::open_requests)
         .unwrap_or_default();
+
     let shared = Arc::clone(context);
     let service = service_fn(move |mut request: Request<Incoming>| {
         if let Some(tls_extensions) = &tls_extensions {
@@ -434,6 +441,7 @@ async fn serve_http(
             Ok::<_, Infallible>(response.map(|body| ChunkedBody::new(body, protocol, open_request)))
         })
     });
+
     let draining = context.draining.subscribe();
     match protocol {
         Protocol::Http2 => {

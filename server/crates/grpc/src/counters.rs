@@ -233,6 +233,7 @@ where
 {
     let mut call = CallMetrics::start(rpc, request.headers());
     let counters = call.counters;
+
     let mut request_counter = MessageCounter::default();
     let request = request.map(|body| {
         tonic::body::Body::new(body.inspect_frame(move |frame| {
@@ -242,11 +243,13 @@ where
             }
         }))
     });
+
     let (parts, inner) = call.run(pin!(serve(request))).await.into_parts();
     // A response without a body has its status in the headers.
     if let Some(status) = Status::from_header_map(&parts.headers) {
         call.end(status.code());
     }
+
     let body = ResponseBody::streaming(CountedResponseBody {
         inner,
         call,
@@ -346,10 +349,12 @@ pub fn collect(families: &mut Families) {
         let values = counters.labels().map(str::to_owned);
         LABELS.into_iter().zip(values).collect()
     };
+
     let exported: Vec<_> = COUNTERS
         .iter()
         .filter(|counters| counters.is_always_exported() || load(&counters.started) > 0)
         .collect();
+
     let mut add_family = |name: &str, value: &dyn Fn(&Counters) -> u64| {
         let samples = exported
             .iter()
@@ -371,6 +376,7 @@ pub fn collect(families: &mut Families) {
             load(&rpc.sent_messages)
         }
     });
+
     for counters in &exported {
         for (code, count) in CODE_NAMES.iter().zip(&counters.handled) {
             if counters.is_always_exported() || load(count) > 0 {
@@ -380,6 +386,7 @@ pub fn collect(families: &mut Families) {
             }
         }
     }
+
     let sum = |counter: fn(&Counters) -> &AtomicU64| {
         COUNTERS.iter().map(|rpc| load(counter(rpc))).sum::<u64>() as f64
     };

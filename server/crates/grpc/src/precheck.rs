@@ -91,6 +91,7 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
             "transport: timeout string is too long: {text:?}"
         )));
     }
+
     let (digits, unit) = value.split_at(value.len() - 1);
     let unit: fn(u64) -> Duration = match unit {
         b"H" => |hours| Duration::from_secs(hours * 3600),
@@ -105,6 +106,7 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
             )));
         }
     };
+
     let digits = String::from_utf8_lossy(digits);
     match digits.parse::<u64>() {
         // Rust's parser accepts a plus sign, but Go's does not.

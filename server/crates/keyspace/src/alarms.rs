@@ -248,8 +248,10 @@ mod tests {
                 ..TxnRequest::default()
             })
         };
+
         let alarms = Alarms::default();
         assert_eq!(alarms.rejection(&put()), None);
+
         alarms.replace(BTreeSet::from([(AlarmType::Nospace as i32, 1)]));
         for rejected in [put(), grant(), put_txn()] {
             assert_eq!(alarms.rejection(&rejected), Some(EtcdError::NoSpace));
@@ -257,6 +259,7 @@ mod tests {
         for allowed in [delete(), compact(), empty_txn()] {
             assert_eq!(alarms.rejection(&allowed), None);
         }
+
         alarms.replace(BTreeSet::from([
             (AlarmType::Nospace as i32, 1),
             (AlarmType::Corrupt as i32, 2),

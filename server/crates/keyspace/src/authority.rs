@@ -126,6 +126,7 @@ impl Keyspace {
                     let identity = self.identify(credentials).await?;
                     let state = self.auth().state();
                     state.check_command(identity.as_ref(), &*self.reader(), request)?;
+
                     let result = match self.source()?.execute(request.clone()).await {
                         // The source cluster has a CORRUPT alarm. If our cutover raised it, retry
                         // after the cutover.
@@ -144,6 +145,7 @@ impl Keyspace {
                         }
                         result => result?,
                     };
+
                     check_not_behind(&result, mirrored_revision)?;
                     return self.respond_when_mirrored(request, result).await;
                 }

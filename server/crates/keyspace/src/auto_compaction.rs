@@ -118,12 +118,14 @@ async fn run_periodic(keyspace: &Keyspace, period: Duration) {
         if !keyspace.replication.sleep(sample_interval).await {
             return;
         }
+
         if !keyspace.replication.is_leader() {
             continue;
         }
         let Some(revision) = compactor.due_revision(started.elapsed()) else {
             continue;
         };
+
         tracing::info!(revision, "compact-period" = ?period, "starting auto periodic compaction");
         let compaction_start = started.elapsed();
         match compact(keyspace, revision).await {
@@ -157,6 +159,7 @@ async fn run_by_revision(keyspace: &Keyspace, retention: i64) {
         let Some(revision) = due_by_revision(current, retention, compact_revision) else {
             continue;
         };
+
         tracing::info!(
             revision,
             "revision-compaction-retention" = retention,

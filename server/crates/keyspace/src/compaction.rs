@@ -133,6 +133,7 @@ impl Compaction {
     ) {
         let step_revisions = batch_revisions.div_ceil(STEPS_PER_BATCH);
         let sleep_interval = sleep_interval / STEPS_PER_BATCH as u32;
+
         // Resume a compaction that a crash interrupted.
         self.wake();
         while self.wait(None) {
@@ -141,6 +142,7 @@ impl Compaction {
             for step in 1_usize.. {
                 let step_started = Instant::now();
                 let reader = reader();
+
                 // Read the compact revision once, so that this step deletes no revisions for a
                 // newer compaction that has not been hashed yet.
                 let max_revision = reader.compact_revision();
@@ -153,12 +155,14 @@ impl Compaction {
                         return;
                     }
                 };
+
                 METRICS
                     .compaction_pause_milliseconds
                     .observe(step_started.elapsed().as_millis() as f64);
                 if !has_more || step.is_multiple_of(STEPS_PER_BATCH) {
                     update_size();
                 }
+
                 if !has_more {
                     METRICS
                         .compaction_total_milliseconds
@@ -175,6 +179,7 @@ impl Compaction {
                     self.finished.send_replace(finished);
                     break;
                 }
+
                 if !self.wait(Some(sleep_interval)) {
                     return;
                 }

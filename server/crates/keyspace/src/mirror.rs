@@ -282,6 +282,7 @@ impl MirrorTracker {
         if let Some(endpoint) = &batch.busy_endpoint {
             self.busy_endpoint.store(Arc::new(endpoint.clone()));
         }
+
         let Some(MirrorHealth {
             problem,
             is_permanent,
@@ -342,6 +343,7 @@ impl MirrorTracker {
             },
             None => return false,
         };
+
         let is_valid_transition = match (record.stage(), step.step()) {
             (Stage::Mirroring, Step::Begin) => !step.is_rollback,
             (Stage::Authoritative, Step::Begin) => step.is_rollback,
@@ -354,6 +356,7 @@ impl MirrorTracker {
         if !is_valid_transition {
             return false;
         }
+
         if step.step() == Step::Begin {
             // Save the term that response headers have reported so far, so that clients never see a
             // lower one.
@@ -366,6 +369,7 @@ impl MirrorTracker {
                 record.permanent_error.clear();
             }
         }
+
         record.set_stage(match (step.step(), record.is_rollback) {
             (Step::Begin, _) => Stage::CuttingOver,
             (Step::Abort, false) | (Step::Commit, true) => Stage::Mirroring,
@@ -382,6 +386,7 @@ impl MirrorTracker {
             self.stall_detector
                 .record_report(String::new(), std::time::Instant::now());
         }
+
         tracing::info!(
             stage = record.stage().as_str_name(),
             cutover_id = format!("{:x}", step.cutover_id),

@@ -94,6 +94,7 @@ impl State {
             ..StoreOptions::default()
         };
         let (applier, reader) = metastore_store::open(engine, store_options.clone())?;
+
         let state = Self {
             applier: Mutex::new(applier),
             alarms: Alarms::load(&reader)?,
@@ -108,6 +109,7 @@ impl State {
             pending,
             compaction: Compaction::default(),
         };
+
         let reader = state.reader();
         state.leases.load(&reader)?;
         state.auth.load(&reader)?;
@@ -250,6 +252,7 @@ impl<'a> Batch<'a> {
         let Some(request) = &command.request else {
             return Ok(Ok(CommandOutput::Done));
         };
+
         let mirror = &self.state.mirror;
         if !mirror.is_authoritative() && is_handled_by_source(request) {
             // The command was in flight when a live migration began to roll back to the source
@@ -264,6 +267,7 @@ impl<'a> Batch<'a> {
             Err(ReadError::Etcd(error)) => return Ok(Err(error)),
             Err(ReadError::Engine(error)) => return Err(error),
         }
+
         if let Some(applied) = self.auth.apply(&mut self.applier, request, index) {
             return Ok(applied.map(CommandOutput::Auth));
         }
@@ -286,6 +290,7 @@ impl<'a> Batch<'a> {
             }
             _ => {}
         }
+
         let started = Instant::now();
         let result = if is_awaited {
             self.applier.execute(command, term)?
@@ -321,10 +326,12 @@ impl<'a> Batch<'a> {
                 None => CommandOutput::MirrorBatch(Ok(())),
             }));
         }
+
         let outcome = self.applier.apply_mirrored(batch)?;
         let mirror = &self.state.mirror;
         mirror.record_status(&mut self.applier, batch, index);
         mirror.record_term(&mut self.applier, batch.term);
+
         if let Some(users) = &batch.users {
             self.auth.replace(&mut self.applier, users)?;
             mirror.set_replayed_auth_changes(&mut self.applier, false);
@@ -335,6 +342,7 @@ impl<'a> Batch<'a> {
             let _ = self.auth.apply(&mut self.applier, request, index);
             mirror.set_replayed_auth_changes(&mut self.applier, true);
         }
+
         let outcome = outcome.map(|mirrored| mirror.record_changes(&mirrored, &batch.forwarded));
         Ok(Ok(CommandOutput::MirrorBatch(outcome)))
     }

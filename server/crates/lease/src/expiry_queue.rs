@@ -308,6 +308,7 @@ impl ExpiryQueue {
     pub fn resume(&mut self, now: Duration, extend: Duration) {
         self.demote();
         self.is_primary = true;
+
         let mut deadlines: Vec<(Duration, LeaseId)> = self
             .leases
             .iter()
@@ -323,6 +324,7 @@ impl ExpiryQueue {
             deadlines.sort_unstable();
             spread_deadlines(&mut deadlines);
         }
+
         let mut entries = Vec::with_capacity(deadlines.len());
         for (deadline, id) in deadlines {
             let lease = self.leases.get_mut(&id).expect("ids come from this map");
@@ -334,6 +336,7 @@ impl ExpiryQueue {
             }));
         }
         self.expiries = BinaryHeap::from(entries);
+
         if self.options.checkpoints {
             let ids: Vec<LeaseId> = self.leases.keys().copied().collect();
             for id in ids {
@@ -368,12 +371,14 @@ impl ExpiryQueue {
         if !self.is_primary {
             return Vec::new();
         }
+
         self.add_revoke_credit(now);
         let mut due = Vec::new();
         while let Some(Reverse(entry)) = self.expiries.peek().copied() {
             if entry.at > now || due.len() == limit {
                 break;
             }
+
             let Some(lease) = self
                 .leases
                 .get_mut(&entry.id)
@@ -382,6 +387,7 @@ impl ExpiryQueue {
                 self.expiries.pop();
                 continue;
             };
+
             if lease.deadline > now {
                 reschedule_top(&mut self.expiries, lease.deadline);
                 continue;
@@ -398,11 +404,13 @@ impl ExpiryQueue {
                 }
                 None => {}
             }
+
             if self.pending_revokes >= self.options.pending_revokes_max
                 || self.revoke_credit < NANOS_PER_REVOKE
             {
                 break;
             }
+
             let next_retry = now + self.options.revoke_retry;
             lease.retry_at = Some(next_retry);
             lease.is_expired = true;
@@ -423,6 +431,7 @@ impl ExpiryQueue {
             if entry.at > now || due.len() == limit {
                 break;
             }
+
             self.checkpoints.pop();
             let Some(lease) = self
                 .leases
@@ -431,6 +440,7 @@ impl ExpiryQueue {
             else {
                 continue;
             };
+
             lease.checkpoint_scheduled = false;
             if lease.deadline <= now {
                 continue;
@@ -442,6 +452,7 @@ impl ExpiryQueue {
                     remaining_ttl,
                 });
             }
+
             // Reschedule now, not only on apply, so that a lost proposal does not stop the
             // checkpoints.
             self.schedule_checkpoint(entry.id, now);
@@ -936,6 +947,7 @@ mod tests {
                 let mut expected: BTreeMap<LeaseId, Expected> = BTreeMap::new();
                 let mut now = Duration::ZERO;
                 let mut is_primary = false;
+
                 for step in steps {
                     match step {
                         Step::Advance(ms) => now += Duration::from_millis(ms),
@@ -1001,6 +1013,7 @@ mod tests {
                     }
                     prop_assert_eq!(queue.len(), expected.len());
                 }
+
                 queue.promote(now, ELECTION_TIMEOUT);
                 // 50 s covers the longest TTL, the extension, and all expiry rounds.
                 for _ in 0..100 {
@@ -1010,6 +1023,7 @@ mod tests {
                         expected.remove(&id);
                     }
                 }
+
                 prop_assert!(queue.is_empty(), "left over: {:?}", queue.ids_by_expiry());
                 prop_assert_eq!(queue.pending_revokes(), 0);
                 prop_assert!(expected.is_empty());

@@ -110,6 +110,7 @@ impl Archivers {
             } = &mut *self.0.lock();
             pending.retain(|_, client| !client.is_closed());
             *last_id += 1;
+
             let stream = streams
                 .iter()
                 .rfind(|stream| !stream.is_closed())
@@ -123,6 +124,7 @@ impl Archivers {
                 .map_err(|_| LookupError::Busy)?;
             pending.insert(*last_id, sender);
         }
+
         match tokio::time::timeout(LOOKUP_TIMEOUT, receiver).await {
             Ok(Ok(report)) if report.error.is_empty() => Ok(report),
             Ok(Ok(report)) => Err(LookupError::Failed(report.error)),

@@ -123,6 +123,7 @@ impl Member {
             "local-member-id" = local_id,
             "starting initial corruption check"
         );
+
         let mut differs = false;
         // Use a timeout: clients are not served until this check finishes.
         let timeout = self.replication.request_timeout();
@@ -131,6 +132,7 @@ impl Member {
             if hash.hash == local.hash {
                 continue;
             }
+
             let same_compaction = hash.compact_revision == local.compact_revision;
             differs |= same_compaction;
             tracing::warn!(
@@ -150,6 +152,7 @@ impl Member {
                 }
             );
         }
+
         if differs {
             return Err(RequestError::Unknown(format!(
                 "{local_id} found data inconsistency with peers: its data differs from another member's; \
@@ -214,12 +217,14 @@ impl Member {
         if revision <= last_checked || revision <= 0 {
             return Ok(None);
         }
+
         let local = match self.keyspace.hash_kv(revision).await {
             Ok(local) if local.compact_revision == revision => local,
             // A newer compaction has happened. The next check covers it.
             Ok(_) | Err(RequestError::Etcd(EtcdError::Compacted)) => return Ok(None),
             Err(error) => return Err(error),
         };
+
         let peers = self.peer_hashes(revision, NO_TIMEOUT).await;
         match compare_hashes(self.replication.member_id, &local, &peers) {
             HashComparison::Equal => {
@@ -278,6 +283,7 @@ fn first_corrupt_member(
         );
         return Some(leader);
     }
+
     for PeerHash { member, hash } in peers {
         let Ok(hash) = hash else { continue };
         let problem = if hash.revision > after.revision {
@@ -289,6 +295,7 @@ fn first_corrupt_member(
         } else {
             continue;
         };
+
         tracing::warn!(
             "leader-revision" = after.revision,
             "follower-revision" = hash.revision,
@@ -325,6 +332,7 @@ fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> HashC
         checked_peers += 1;
         members_by_hash.entry(hash.hash).or_default().push(*member);
     }
+
     if members_by_hash.len() == 1 {
         return if checked_peers == peers.len() {
             HashComparison::Equal
@@ -332,6 +340,7 @@ fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> HashC
             HashComparison::Inconclusive { checked_peers }
         };
     }
+
     let members = peers.len() + 1;
     let quorum = members / 2 + 1;
     let quorum_hash = members_by_hash
@@ -382,6 +391,7 @@ fn evaluate_self_check(
     // 0 for a learner.
     let mut matching_voters = voters - peers.len();
     let mut differences = BTreeMap::<String, usize>::new();
+
     for peer in peers {
         let difference = match peer {
             Err(RequestError::Etcd(EtcdError::FutureRev)) => format!("have no revision {at}"),
@@ -403,6 +413,7 @@ fn evaluate_self_check(
         };
         *differences.entry(difference).or_default() += 1;
     }
+
     let is_quorum = |members: usize| members > voters / 2;
     match differences.iter().find(|(_, members)| is_quorum(**members)) {
         Some((difference, _)) => SelfCheck::Differs(format!(
@@ -419,6 +430,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
     if !member.options.self_check_enabled || !member.options.use_os_threads {
         return;
     }
+
     let (mut delay, mut checked_index, mut saw_mismatch) = (SELF_CHECK_DELAY, 0, false);
     while member.replication.sleep(delay).await {
         let index = member.applied_index();
@@ -427,6 +439,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
         if index == checked_index || !has_peers || member.health.recovery().is_some() {
             continue;
         }
+
         let mut hash_time = Duration::ZERO;
         let outcome = member.check_self(&mut hash_time).await;
         let long_delay = SELF_CHECK_INTERVAL.max(SELF_CHECK_DELAY_FACTOR * hash_time);

@@ -53,6 +53,7 @@ impl Member {
             "current-db-size-in-use-bytes" = before.used_bytes,
             "starting defragment"
         );
+
         let engine = reader.engine();
         let engine_has_files = engine.is_persistent();
         // Defragmenting temporarily needs a second copy of the data, and a member exits if its disk
@@ -67,6 +68,7 @@ impl Member {
                 before.used_bytes
             )));
         }
+
         METRICS.defragmentation_in_progress.set(1);
         let task_result = tokio::task::spawn_blocking(move || engine.compact_files()).await;
         METRICS.defragmentation_in_progress.set(0);
@@ -79,10 +81,12 @@ impl Member {
             Ok(result) => result.inspect_err(|_| self.health.request_scrub())?,
             Err(_) => return Err(EtcdError::Stopped.into()),
         }
+
         // The old files stay on disk as long as a snapshot hard-links them.
         if engine_has_files {
             self.replication.consensus.replace_snapshot();
         }
+
         let after = reader.size()?;
         tracing::info!(
             "current-db-size-bytes-diff" =

@@ -96,6 +96,7 @@ fn collect_identity(member: &Member, families: &mut Families) {
             major_minor.to_owned(),
         );
     }
+
     families.add_labelled(
         "metastore_build_info",
         vec![
@@ -104,6 +105,7 @@ fn collect_identity(member: &Member, families: &mut Families) {
         ],
         1.0,
     );
+
     families.add_all(
         "etcd_server_feature_enabled",
         member.options.features.iter().map(|feature| {
@@ -163,6 +165,7 @@ fn collect_peers(member: &Member, families: &mut Families) {
             .keys()
             .map(|id| (peer_labels(member, *id), 1.0)),
     );
+
     let others = || {
         member_list
             .members
@@ -176,6 +179,7 @@ fn collect_peers(member: &Member, families: &mut Families) {
             (peer_labels(member, *id), to_gauge(active))
         }),
     );
+
     let last = member
         .replication
         .status()
@@ -227,6 +231,7 @@ fn collect_consensus(counters: &CounterValues, families: &mut Families) {
         "metastore_peer_connections_rejected_total",
         counters.connections_rejected as f64,
     );
+
     for (member, peer) in &counters.peers {
         let to = || vec![("To", hex(*member))];
         let from = || vec![("From", hex(*member))];
@@ -291,6 +296,7 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
     let reader = member.keyspace.reader();
     let size = reader.size()?;
     let counters = reader.counters();
+
     families.add("etcd_mvcc_range_total", counters.ranges as f64);
     families.add("etcd_mvcc_put_total", counters.puts as f64);
     families.add("etcd_mvcc_delete_total", counters.deletes as f64);
@@ -303,6 +309,7 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
         "etcd_debugging_mvcc_db_compaction_keys_total",
         counters.collected_records as f64,
     );
+
     families.add(
         "etcd_mvcc_db_total_size_in_bytes",
         size.physical_bytes as f64,
@@ -321,6 +328,7 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
         "etcd_debugging_mvcc_compact_revision",
         reader.compact_revision() as f64,
     );
+
     if let Some(disk) = member.disk_space() {
         families.add("metastore_disk_free_bytes", disk.free as f64);
         families.add("metastore_disk_size_bytes", disk.total as f64);
@@ -350,6 +358,7 @@ fn collect_watches(member: &Member, families: &mut Families) {
         "metastore_watch_queued_bytes",
         statistics.queued_bytes as f64,
     );
+
     families.add("metastore_watch_inbox_bytes", statistics.inbox_bytes as f64);
     families.add(
         "metastore_watch_recent_bytes",

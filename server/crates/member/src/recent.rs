@@ -49,17 +49,20 @@ fn cpu_seconds() -> f64 {
 pub(crate) async fn sample_periodically(member: Arc<Member>) {
     let id = member.replication.member_id;
     event(Level::Info, format!("{id:x} started"));
+
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sampled_at = Instant::now();
     let mut cpu = cpu_seconds();
     while !member.replication.is_stopping() {
         ticks.tick().await;
+
         let requests = METRICS.request_duration.recent.take();
         let syncs = WAL_FSYNC_LATENCIES.take();
         let seconds = sampled_at.elapsed().as_secs_f64().max(1.0);
         sampled_at = Instant::now();
         let cpu_before = std::mem::replace(&mut cpu, cpu_seconds());
+
         let reader = member.keyspace.reader();
         let sample = [
             now().round(),
@@ -72,6 +75,7 @@ pub(crate) async fn sample_periodically(member: Arc<Member>) {
             round_to_micros(Some((cpu - cpu_before) / seconds)),
             reader.revision() as f64,
         ];
+
         let mut samples = member.metric_samples.0.lock();
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
@@ -130,10 +134,12 @@ impl Member {
                 ..MemberRecord::default()
             });
         }
+
         let members = members
             .iter()
             .map(|record| self.member_overview(record, seconds, is_anonymous));
         let members = futures::future::join_all(members).await;
+
         let keyspace = &self.keyspace;
         let alarms = keyspace.alarms().list(0).into_iter();
         let stall = keyspace.mirror().stall();
@@ -143,6 +149,7 @@ impl Member {
             Err(error) if error.is_corruption() => None,
             keys => Some(keys?),
         };
+
         Ok(json!({
             "cluster": format!("{:x}", keyspace.cluster_id()),
             "member": format!("{:x}", self.replication.member_id),
@@ -182,6 +189,7 @@ impl Member {
         if is_anonymous {
             (record.name, record.peer_urls, record.client_urls) = Default::default();
         }
+
         let recent = if is_local {
             let mut recent = self.local_overview(seconds);
             if is_anonymous {
@@ -201,6 +209,7 @@ impl Member {
         } else {
             None
         };
+
         json!({
             "id": format!("{:x}", record.id),
             "name": record.name,

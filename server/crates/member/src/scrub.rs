@@ -212,6 +212,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
     else {
         return;
     };
+
     // The incoming snapshot may need the disk space of the quarantined files. Delete them only
     // after the leader has passed a scrub, because they may be the best copy of the data if the
     // leader is corrupt too.
@@ -225,6 +226,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
                  or salvage the data as docs/operations/self-healing.md describes"
             );
         }
+
         let log = member
             .health
             .log_condition(member.replication.consensus.log_state().last);
@@ -239,6 +241,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
             return;
         }
     }
+
     let is_low_on_space =
         kind != CorruptionKind::Hash && member.is_short_of_space(KEEP_QUARANTINE_SPACE_FACTOR);
     member.remove_quarantined_files(is_low_on_space).await;
@@ -252,6 +255,7 @@ pub(crate) async fn run(member: Arc<Member>) {
         if member.health.recovery().is_some() {
             continue;
         }
+
         let now = tokio::time::Instant::now();
         let totals = member.health.totals();
         let age = health::now().abs_diff(totals.scrubbed_at.max(totals.created_at));
@@ -259,12 +263,14 @@ pub(crate) async fn run(member: Arc<Member>) {
             Duration::from_secs(age) >= interval
                 && last_attempt.is_none_or(|at| now - at >= interval.min(RETRY_INTERVAL))
         });
+
         // Even confirmed damage can go away, for example when a volume returns. Recheck it with
         // exponential backoff.
         if member.health.corruption().is_none() {
             (rechecked_at, recheck_delay) = (now, RECHECK_INTERVAL_MIN);
         }
         let is_recheck = now - rechecked_at >= recheck_delay;
+
         if member.health.take_scrub_request() {
             // The result is logged.
             let _ = member.scrub(ScrubRate::Urgent).await;

@@ -203,10 +203,12 @@ impl StateMachine {
         let mut batch = self
             .keyspace
             .begin(entries.iter().filter_map(Entry::command))?;
+
         let mut state = AppliedState::clone(&self.applied.load());
         let mut responders = Vec::with_capacity(entries.len());
         let mut results = Vec::new();
         let mut started = Instant::now();
+
         for entry in entries {
             let position = entry.position;
             assert!(
@@ -219,6 +221,7 @@ impl StateMachine {
             );
             state.position = Some(position);
             responders.extend(entry.responder);
+
             match entry.payload {
                 Payload::Blank => {}
                 Payload::Command(mut command) => {
@@ -252,6 +255,7 @@ impl StateMachine {
                 }
             }
         }
+
         batch.applier().put_row(
             Table::Meta,
             Bytes::from_static(APPLIED_KEY),
@@ -260,6 +264,7 @@ impl StateMachine {
         let written_batch = batch.commit()?;
         self.applied.store(Arc::new(state));
         written_batch.publish();
+
         for (request_id, members) in results {
             self.pending_requests.complete(request_id, members);
         }

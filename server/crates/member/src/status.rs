@@ -28,6 +28,7 @@ impl Member {
         let size = keyspace.reader().size()?;
         let applied = self.applied_index();
         let member_list = self.member_list.current();
+
         let mut errors = Vec::new();
         if status.leader.is_none() {
             errors.push(EtcdError::NoLeader.text().to_owned());
@@ -42,6 +43,7 @@ impl Member {
         if keyspace.space().disk_is_low.load(Ordering::Relaxed) {
             errors.push(DISK_IS_LOW.to_owned());
         }
+
         Ok(StatusResponse {
             header: Some(keyspace.header()),
             version: version::ETCD_VERSION.to_owned(),

@@ -44,6 +44,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
     let clone_member = || Arc::clone(member);
     let keyspace = || Arc::clone(&member.keyspace);
+
     let tasks: [BoxFuture<'static, ()>; _] = [
         // On every member.
         monitor_leadership(clone_member(), bootstrap).boxed(),
@@ -70,6 +71,7 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
         corruption::monitor_kv_hash(clone_member()).boxed(),
         corruption::monitor_compact_hash(clone_member()).boxed(),
     ];
+
     for task in tasks {
         tokio::spawn(task);
     }
@@ -125,6 +127,7 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
     let mut leader_term = None;
     let mut known_leader = None;
     let mut lost_leader_at = None;
+
     loop {
         let (leader, is_leader, term) = {
             let current = status.borrow_and_update();
@@ -152,6 +155,7 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
             lost_leader_at = known_leader.map(|_| tokio::time::Instant::now());
             known_leader = leader;
         }
+
         if is_leader && leader_term != Some(term) {
             leader_term = Some(term);
             let member = Arc::clone(&member);
@@ -161,6 +165,7 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
             leader_term = None;
             member.keyspace.leases().demote();
         }
+
         if status.changed().await.is_err() {
             return;
         }
@@ -252,6 +257,7 @@ pub async fn publish(member: Arc<Member>) {
         name: member.options.name.clone(),
         client_urls: member.options.client_urls.clone(),
     };
+
     while !member.replication.is_stopping() {
         let is_published = {
             let member_list = member.member_list.current();
@@ -330,6 +336,7 @@ pub async fn expire_leases(member: Arc<Member>) {
         if !member.replication.is_leader() {
             continue;
         }
+
         let term = member.replication.term();
         let checkpoints = member.keyspace.leases().due_checkpoints(term);
         if !checkpoints.is_empty() {
@@ -341,6 +348,7 @@ pub async fn expire_leases(member: Arc<Member>) {
                 proposal.await.map(drop)
             });
         }
+
         let timeout = member.replication.request_timeout();
         let leases = member.keyspace.leases();
         let revoked = leadership::revoke_due_leases(

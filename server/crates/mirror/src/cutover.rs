@@ -107,6 +107,7 @@ impl Mirror {
         if self.keyspace.mirror().stage() != Some(Stage::Mirroring) {
             return vec![self.describe_authority()];
         }
+
         let mut blockers = self.lasting_endpoint_problems().await;
         let space = self.keyspace.space();
         let mut quotas = self.peer_quotas().await;
@@ -118,6 +119,7 @@ impl Mirror {
                 space.used_bytes(),
             ));
         }
+
         match self.call_alarm(AlarmAction::Get, 0, AlarmType::None).await {
             Ok(response) if response.alarms.is_empty() => {}
             Ok(_) => blockers.push("the source cluster has an alarm".to_owned()),
@@ -128,6 +130,7 @@ impl Mirror {
         if !self.keyspace.alarms().list(0).is_empty() {
             blockers.push("this cluster has an alarm".to_owned());
         }
+
         match self.source_voter_count().await {
             Ok(remote) => {
                 let local = self.keyspace.replication().status().voters.len();
@@ -142,6 +145,7 @@ impl Mirror {
                 blockers.push(format!("cannot list the source cluster's members: {error}"))
             }
         }
+
         if let Some(direct_write) = self.keyspace.mirror().last_direct_write()
             && !accepts_direct_writers
         {
@@ -153,11 +157,13 @@ impl Mirror {
                 direct_write.key
             ));
         }
+
         match self.resync_auth().await {
             Ok(true) => {}
             Ok(false) => blockers.push("users or roles have just changed, try again".to_owned()),
             Err(error) => blockers.push(format!("cannot read users and roles: {error}")),
         }
+
         if let Err(error) = self.keyspace.linearize().await {
             blockers.push(format!("this cluster is not catching up: {error}"));
         }
@@ -261,6 +267,7 @@ impl Mirror {
         let request = HashKvRequest {
             revision: local.hash_revision,
         };
+
         // Make the source member catch up with a linearizable read, because it cannot hash a
         // revision that it lacks.
         let caught_up = self.source.header_at(endpoint).await;
@@ -270,6 +277,7 @@ impl Mirror {
             .invoke_at(endpoint, NO_TIMEOUT, &rpc::HASH_KV, &request)
             .await
             .map_err(|error| comparison_error(&error))?;
+
         if remote.compact_revision != local.compact_revision {
             return Err(comparison_error(
                 &"one cluster was just compacted, try again",
@@ -295,11 +303,13 @@ impl Mirror {
         if self.keyspace.mirror().is_authoritative() {
             return Err(CutoverError::Rejected(self.describe_authority()));
         }
+
         // An earlier cutover may still be running, even if its client has disconnected.
         let _guard = self
             .cutover_lock
             .try_lock()
             .map_err(|_| CutoverError::InProgress)?;
+
         if options.accepts_data_loss {
             let signs = self.signs_of_a_running_source().await;
             if !signs.is_empty() {
@@ -315,6 +325,7 @@ impl Mirror {
                 return Err(CutoverError::Rejected(blockers.join("; ")));
             }
         }
+
         let cutover_id = new_cutover_id();
         let steps = async {
             if options.accepts_data_loss {
@@ -342,6 +353,7 @@ impl Mirror {
         let cutover_id = begin.cutover_id;
         *self.active_cutover.lock() = Some(cutover_id);
         let started = Instant::now();
+
         let steps = async {
             if self.propose_step(begin).await? {
                 steps.await
@@ -354,6 +366,7 @@ impl Mirror {
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("the write pause took longer than {max_pause:?}")),
         };
+
         let outcome = match result {
             Ok(last_revision) => Ok(last_revision),
             // The last step may have been committed even though its response was lost.
@@ -372,6 +385,7 @@ impl Mirror {
                 Err(error) => Err(CutoverError::OutcomeUnknown(format!("{reason}; {error}"))),
             },
         };
+
         *self.active_cutover.lock() = None;
         outcome.map(|last_revision| CutoverResult {
             last_revision,
@@ -393,9 +407,11 @@ impl Mirror {
             .mirror()
             .wait_for_revision(last_revision)
             .await;
+
         // The source can no longer change, so this sync is final.
         self.sync_compactions().await?;
         self.sync_leases().await?;
+
         // Check that our alarm is still the only one. A script that disarms all alarms would have
         // unfenced the source, and a second alarm could mean that another mirror of the
         // same source is cutting over.
@@ -406,11 +422,13 @@ impl Mirror {
             let reason = "another client has raised or disarmed an alarm".to_owned();
             return Err(IngestError::Rejected(reason));
         }
+
         // Checked last, because the alarm does not block auth changes.
         if self.has_replayed_auth_changes() || !self.is_auth_in_sync().await? {
             let reason = "users or roles have just changed, try again".to_owned();
             return Err(IngestError::Rejected(reason));
         }
+
         if !self.step(Step::Commit, cutover_id, last_revision).await? {
             return Err(IngestError::Rejected(
                 "the mirror is not at the source's last revision".to_owned(),

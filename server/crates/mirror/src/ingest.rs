@@ -214,6 +214,7 @@ impl Mirror {
         self.abort_orphaned_cutover().await?;
         // Apply everything that earlier leaders mirrored.
         self.keyspace.replication().linearize().await?;
+
         let stall = self.keyspace.mirror().stall();
         if let Some(stall) = stall.filter(|stall| stall.is_permanent) {
             return Err(IngestError::Rejected(stall.reason));
@@ -227,11 +228,13 @@ impl Mirror {
             };
             return Err(lost.map_or(error, IngestError::Permanent));
         }
+
         let revision = self.keyspace.reader().revision();
         let (sender, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
         let watch = self.source.watch(revision + 1).await?;
         let _reader = AbortOnDropHandle::new(tokio::spawn(read_watch(watch, sender)));
         tracing::info!(revision, "mirroring the source cluster");
+
         // Syncing users may require a full snapshot, which must not delay key changes.
         tokio::select! {
             result = self.mirror_events(responses) => result,
@@ -255,6 +258,7 @@ impl Mirror {
         while !self.is_auth_in_sync().await? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         let doublings = self.idle_watch_timeouts.load(Ordering::Relaxed);
         let idle_timeout =
             WATCH_IDLE_TIMEOUT * 2_u32.pow(doublings.min(IDLE_TIMEOUT_DOUBLINGS_MAX));
@@ -264,6 +268,7 @@ impl Mirror {
             let source_revision = self.check_source().await?;
             let lost_authority = self.lost_authority().await?;
             METRICS.mirror_source_revision.set(source_revision);
+
             let mirrored = self.keyspace.mirror().wait_for_revision(source_revision);
             let is_caught_up = tokio::time::timeout(LAG_MAX, mirrored).await.is_ok();
             let has_progress =
@@ -276,6 +281,7 @@ impl Mirror {
                     Status::unavailable("no events received although the source has changes");
                 return Err(IngestError::Watch(status));
             }
+
             let lag = if is_caught_up {
                 ""
             } else {
@@ -424,6 +430,7 @@ impl Mirror {
         let mut bytes = 0;
         let mut term = 0;
         let mut next = Some(first);
+
         while let Some(response) = next {
             let response = response.map_err(IngestError::Watch)?;
             self.responses_received.fetch_add(1, Ordering::Relaxed);
@@ -435,11 +442,13 @@ impl Mirror {
             if response.canceled {
                 return Err(IngestError::Watch(Status::aborted(response.cancel_reason)));
             }
+
             let header = response.header.unwrap_or_default();
             METRICS.mirror_source_revision.set(header.revision);
             term = header.raft_term.max(term);
             bytes += response.events.iter().map(event_bytes).sum::<usize>();
             events.extend(response.events);
+
             next = if response.fragment {
                 // A fragment's last revision may continue in the next response. Earlier revisions
                 // are complete.
@@ -457,6 +466,7 @@ impl Mirror {
                 None
             };
         }
+
         self.propose_changes(events, term).await
     }
 
@@ -555,10 +565,12 @@ impl Mirror {
             .invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {})
             .await?;
         let remote: HashSet<i64> = response.leases.iter().map(|lease| lease.id).collect();
+
         let mut granted_leases = Vec::new();
         for id in remote.difference(&local) {
             granted_leases.extend(self.fetch_lease(*id).await?);
         }
+
         // A lagging source member may lack the newest leases, so confirm each missing lease with
         // LeaseTimeToLive, which the source's leader serves.
         let missing: Vec<i64> = local.difference(&remote).copied().collect();
@@ -568,6 +580,7 @@ impl Mirror {
             let lookups = ids.iter().zip(leases);
             revoked_leases.extend(lookups.filter_map(|(id, lease)| lease.is_none().then_some(*id)));
         }
+
         if granted_leases.is_empty() && revoked_leases.is_empty() {
             return Ok(());
         }
@@ -599,6 +612,7 @@ impl Mirror {
         let copy_error = |error: &dyn std::fmt::Display| {
             RequestError::Unknown(format!("cannot copy the source's users and roles: {error}"))
         };
+
         let _guard = self.auth_copy_lock.lock().await;
         let disk = rustix::fs::statvfs(&self.directory).map_err(|error| copy_error(&error))?;
         // Use at most half the free space, so that the Raft log and the store can grow: a full disk
@@ -606,6 +620,7 @@ impl Mirror {
         let bytes_max = disk.f_bavail * disk.f_frsize / 2;
         let snapshot = self.source.save_snapshot(&self.directory, bytes_max);
         let snapshot = snapshot.await?;
+
         let rows = tokio::task::spawn_blocking(move || {
             let path = snapshot.path();
             let digest = digest::check(path).map_err(|error| copy_error(&error))?;
@@ -616,6 +631,7 @@ impl Mirror {
             auth_rows(&database, &RestoredAuth::Unchanged).map_err(|error| copy_error(&error))
         });
         let rows = rows.await.map_err(|error| copy_error(&error))??;
+
         let rows = rows
             .into_iter()
             .map(|(key, value): (Bytes, Bytes)| Row { key, value });

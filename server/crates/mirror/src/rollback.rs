@@ -76,11 +76,13 @@ impl Mirror {
         if !self.keyspace.mirror().is_authoritative() {
             return Err(CutoverError::Rejected(self.describe_authority()));
         }
+
         // An earlier rollback may still be running, even if its client has disconnected.
         let _guard = self
             .cutover_lock
             .try_lock()
             .map_err(|_| CutoverError::InProgress)?;
+
         let not_started = |error: IngestError| CutoverError::Rejected(error.to_string());
         let _pinned = self
             .source
@@ -89,11 +91,13 @@ impl Mirror {
             .map_err(|error| not_started(error.into()))?;
         let mut replay = Replay::begin(self).await.map_err(not_started)?;
         let leases = Arc::clone(&replay.leases);
+
         let rollback = async {
             replay.catch_up().await.map_err(not_started)?;
             if !self.keyspace.replication().is_leader() {
                 return Err(CutoverError::NotLeader);
             }
+
             let cutover_id = new_cutover_id();
             let begin = CutoverStep {
                 step: Step::Begin as i32,
@@ -104,6 +108,7 @@ impl Mirror {
             };
             let steps = replay.finish(cutover_id);
             let outcome = self.switch_authority(begin, max_pause, steps).await;
+
             if matches!(outcome, Err(CutoverError::OutcomeUnknown(_))) {
                 // Retry the abort, or writes would stay paused until the next leader election.
                 let replication = self.keyspace.replication();
@@ -115,6 +120,7 @@ impl Mirror {
             }
             outcome
         };
+
         tokio::select! {
             outcome = rollback => outcome,
             never = self.keep_alive(&leases) => match never {},
@@ -263,6 +269,7 @@ impl<'a> Replay<'a> {
             self.leases.lock().remove(&lease);
             return self.advance(changes.revision, actual);
         }
+
         let mut request = TxnRequest::default();
         let mut guarded_keys = HashSet::new();
         for event in changes.events {
@@ -275,6 +282,7 @@ impl<'a> Replay<'a> {
                     ..Compare::default()
                 });
             }
+
             let operation = if event.tombstone {
                 Operation::RequestDeleteRange(DeleteRangeRequest {
                     key: event.key,
@@ -297,6 +305,7 @@ impl<'a> Replay<'a> {
                 request: Some(operation),
             });
         }
+
         let response: TxnResponse = self.mirror.source.invoke(&rpc::TXN, &request).await?;
         let actual = response.header.map_or(0, |header| header.revision);
         self.advance(

@@ -106,6 +106,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         return Err(SeedError::ChecksumMismatch);
     }
     let database = BoltFile::open(path)?;
+
     let id = seed.member.id;
     let member = MemberRecord {
         id: id.0,
@@ -118,6 +119,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         term: Term(1),
         index: LogIndex(0),
     };
+
     let member = NewMember {
         identity: Identity {
             cluster_id: header.cluster_id,
@@ -139,6 +141,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         auth: RestoredAuth::Unchanged,
         mirror_state: Some(initial_row(header.raft_term)),
     };
+
     let target = ImportTarget {
         member_directory: seed.member_directory,
         wal_directory: seed.wal_directory,

@@ -385,6 +385,7 @@ impl SourceCluster {
             Err(RequestError::Etcd(EtcdError::Compacted)) => {}
             Err(error) => return Err(error),
         }
+
         // A watch that starts at a compacted revision is cancelled, and that response has the
         // compact revision.
         let create = WatchCreateRequest {
@@ -393,6 +394,7 @@ impl SourceCluster {
             ..WatchCreateRequest::default()
         };
         let mut watch = self.open_watch(create).await?;
+
         let cancelled = async {
             loop {
                 let response = watch
@@ -422,15 +424,18 @@ impl SourceCluster {
         let save_error = |error: &dyn std::fmt::Display| {
             RequestError::Unknown(format!("cannot save the source's snapshot: {error}"))
         };
+
         let body = one_message(&SnapshotRequest {});
         let path = rpc::SNAPSHOT.path();
         let response = self.cluster.stream(path, &HeaderMap::new(), body).await;
         let response = response.map_err(|status| to_request_error(&status))?;
         let mut responses = Responses::new(response.map(ResponseBody::streaming));
+
         let snapshot = SnapshotFile::in_directory(directory);
         let file = tokio::fs::File::create(&snapshot.0).await;
         let mut file = file.map_err(|error| save_error(&error))?;
         let mut written = 0;
+
         while let Some(message) = responses.next_message().await {
             let message = message.map_err(|status| to_request_error(&status))?;
             let part = SnapshotResponse::decode(message).map_err(|error| save_error(&error))?;
@@ -444,6 +449,7 @@ impl SourceCluster {
             let result = file.write_all(&part.blob).await;
             result.map_err(|error| save_error(&error))?;
         }
+
         file.sync_all().await.map_err(|error| save_error(&error))?;
         Ok(snapshot)
     }
@@ -485,6 +491,7 @@ impl SourceCluster {
                 )
             }};
         }
+
         Ok(match request {
             Request::Put(request) => invoke!(PUT, request, Put: PutResponse),
             Request::DeleteRange(request) => {

@@ -50,6 +50,7 @@ pub async fn connect_to(address: &str) -> io::Result<TcpStream> {
 pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     let (host, _) = host_and_port(address)?;
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+
     let env_var = |name: &str| {
         let values = [name.to_owned(), name.to_lowercase()].map(std::env::var);
         values
@@ -62,6 +63,7 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
         .https(env_var("HTTPS_PROXY"))
         .no(env_var("NO_PROXY"))
         .build();
+
     let target = format!("https://{address}")
         .parse::<Uri>()
         .ok()
@@ -69,6 +71,7 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     let Some((proxy, target)) = target.and_then(|uri| Some((rules.intercept(&uri)?, uri))) else {
         return connect_to(address).await;
     };
+
     let uri = proxy.uri();
     let proxy_address = format!(
         "{}:{}",
@@ -77,6 +80,7 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     );
     let proxy_error =
         |error: &dyn std::fmt::Display| io::Error::other(format!("proxy {proxy_address}: {error}"));
+
     let mut stream = Some(
         connect_to(&proxy_address)
             .await
@@ -86,6 +90,7 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
         let stream = stream.take().map(TokioIo::new);
         std::future::ready(stream.ok_or(io::Error::from(io::ErrorKind::NotConnected)))
     });
+
     let mut tunnel = Tunnel::new(uri.clone(), connector);
     if let Some(credentials) = proxy.basic_auth() {
         tunnel = tunnel.with_auth(credentials.clone());

@@ -96,6 +96,7 @@ impl ListenUrl {
                 return Err(UrlError::Scheme(text.to_owned()));
             }
         };
+
         let authority = rest.strip_prefix("//").unwrap_or(rest);
         match scheme {
             Scheme::Unix | Scheme::Unixs => Ok(Self {
@@ -123,6 +124,7 @@ impl ListenUrl {
                 if !path.is_empty() {
                     return Err(UrlError::Path(text.to_owned()));
                 }
+
                 Ok(Self {
                     scheme,
                     host: decode_zone(host),

@@ -137,12 +137,14 @@ impl<'a> Location<'a> {
     pub fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         // Only fails if a crypto provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
+
         let is_http = |url: Option<String>| match url {
             Some(url) if !url.starts_with("http://") && !url.starts_with("https://") => {
                 bail!("the object store endpoint {url} must begin with https:// or http://")
             }
             url => Ok(url.is_some_and(|url| url.starts_with("http://"))),
         };
+
         let store: Arc<dyn ObjectStore> = match self.service {
             Service::S3 => {
                 use AmazonS3ConfigKey::{Bucket, Client, Endpoint, Region};
@@ -151,6 +153,7 @@ impl<'a> Location<'a> {
                     (Region, self.region),
                     (Endpoint, self.endpoint),
                 ];
+
                 // A token or an endpoint in the environment belongs to other credentials.
                 let has_key = self
                     .credentials
@@ -161,6 +164,7 @@ impl<'a> Location<'a> {
                 } else {
                     AmazonS3Builder::from_env()
                 };
+
                 if let Some(options) = self.options_with_private_ca()? {
                     builder = builder.with_client_options(options);
                     // That has replaced the client's settings from the environment.
@@ -174,6 +178,7 @@ impl<'a> Location<'a> {
                         }
                     }
                 }
+
                 for (key, value) in self.credentials() {
                     builder = builder.with_config(key, value);
                 }
@@ -185,6 +190,7 @@ impl<'a> Location<'a> {
                 {
                     builder = builder.with_config(key, value);
                 }
+
                 let is_http = is_http(builder.get_config_value(&Endpoint))?;
                 Arc::new(builder.with_allow_http(is_http).build()?)
             }
@@ -205,6 +211,7 @@ impl<'a> Location<'a> {
                 for (key, value) in self.credentials() {
                     builder = builder.with_config(key, value);
                 }
+
                 let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
                 for (key, value) in settings
                     .into_iter()
@@ -213,6 +220,7 @@ impl<'a> Location<'a> {
                 {
                     builder = builder.with_config(key, value);
                 }
+
                 let is_http = is_http(builder.get_config_value(&Endpoint))?;
                 Arc::new(
                     builder
@@ -229,6 +237,7 @@ impl<'a> Location<'a> {
                 Arc::new(directory.with_fsync(true))
             }
         };
+
         Ok(match self.prefix {
             "" => store,
             prefix => Arc::new(PrefixStore::new(store, prefix)),

@@ -119,6 +119,7 @@ impl Config {
         let Err(reason) = check_same_addresses(advertised, local_urls) else {
             return Ok(());
         };
+
         let name = &self.name;
         let with_name = |urls: &[ListenUrl]| {
             urls.iter()
@@ -126,6 +127,7 @@ impl Config {
                 .collect::<Vec<_>>()
                 .join(",")
         };
+
         let missing: Vec<_> = local_urls
             .iter()
             .filter(|url| !advertised.contains(url))
@@ -138,6 +140,7 @@ impl Config {
                 join(advertised)
             )));
         }
+
         let missing: Vec<_> = advertised
             .iter()
             .filter(|url| !local_urls.contains(url))
@@ -150,6 +153,7 @@ impl Config {
                 with_name(advertised)
             )));
         }
+
         Err(ConfigError::invalid(format!(
             "failed to resolve {} to match --initial-cluster={} ({reason})",
             join(advertised),

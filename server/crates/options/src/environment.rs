@@ -28,6 +28,7 @@ pub fn apply(
         if value.is_empty() {
             continue;
         }
+
         match key {
             Some(SettingKey::Option(option)) if from_flags.is_set(option.name) => {
                 return Err(ConfigError::Conflict {

@@ -26,6 +26,7 @@ pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, C
     if text.trim().is_empty() {
         return Ok(settings);
     }
+
     // Accept duplicate keys and numbers like 010, as etcd's YAML library does. Keep file snippets
     // out of the log.
     let options = serde_saphyr::options! {
@@ -35,6 +36,7 @@ pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, C
     };
     let document: Json = serde_saphyr::from_str_with_options(text, options)
         .map_err(|error| ConfigError::invalid(format!("error converting YAML to JSON: {error}")))?;
+
     let root = match document {
         Json::Null => return Ok(settings),
         Json::Object(root) => root,
@@ -45,6 +47,7 @@ pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, C
             )));
         }
     };
+
     for (key, value) in &root {
         if SECTIONS
             .iter()
@@ -106,6 +109,7 @@ fn apply(
     if json.is_null() {
         return Ok(());
     }
+
     match setting_key(path) {
         // Legacy options are ignored, whatever the type of their value.
         Some(SettingKey::Option(option)) if is_legacy(option) => Ok(()),
@@ -255,6 +259,7 @@ fn type_mismatch(path: &str, kind: Kind, json: &Json) -> ConfigError {
         _ if CONFIG_JSON_KEYS.contains(&path) => "configYAML.configJSON",
         _ => "configYAML.Config",
     };
+
     // Go's JSON decoder only includes the value in the error if the field is numeric.
     let actual = match (json, kind) {
         (
@@ -265,6 +270,7 @@ fn type_mismatch(path: &str, kind: Kind, json: &Json) -> ConfigError {
         }
         _ => json_type(json).to_owned(),
     };
+
     ConfigError::invalid(format!(
         "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {actual} into Go struct field {go_struct}.{path} of type {}{hint}",
         if path == "host-whitelist" {

@@ -45,6 +45,7 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
             };
             break;
         };
+
         let flag = Flag::find(name).ok_or_else(|| match name {
             "h" | "help" => FlagError::Help,
             _ => {
@@ -52,6 +53,7 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
                 FlagError::Invalid(format!("flag provided but not defined: -{name}{hint}"))
             }
         })?;
+
         let text = match value {
             Some(value) => value,
             None if flag.is_bool_flag() => "true",
@@ -161,6 +163,7 @@ mod tests {
             let command_line = parse_args(arguments).expect("valid");
             assert_eq!(command_line.settings.options().name, "a", "{arguments:?}");
         }
+
         for (arguments, value) in [
             (&["--pre-vote"][..], true),
             (&["--pre-vote=false"], false),
@@ -180,6 +183,7 @@ mod tests {
                 "{arguments:?}"
             );
         }
+
         // A boolean never takes the next argument.
         assert_eq!(
             parse_args(&["--pre-vote", "false"])
@@ -247,6 +251,7 @@ mod tests {
             };
             assert_eq!(error.lines().next(), Some(text));
         }
+
         assert_eq!(parse_args(&["--help"]).expect_err("help"), FlagError::Help);
         assert_eq!(parse_args(&["-h"]).expect_err("help"), FlagError::Help);
     }

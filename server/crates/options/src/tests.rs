@@ -238,6 +238,7 @@ fn environment_variables_set_options() {
         Duration::from_secs(5)
     );
     assert_eq!(config.data_dir.to_str(), Some("a.metastore"));
+
     let unknown: Vec<_> = notices
         .iter()
         .filter(|notice| notice.message == "unrecognized environment variable")
@@ -353,6 +354,7 @@ cipher-suites: [
 tls-min-version: 'TLS1.2'
 tls-max-version: 'TLS1.3'
 ";
+
     let Ok(Parsed::Start { config, notices }) = from_file(text) else {
         panic!("the sample should start: {:?}", from_file(text))
     };
@@ -516,6 +518,7 @@ fn kubeadm_flags_are_accepted() {
         ],
         &[],
     );
+
     assert_eq!(config.listen_client_urls.len(), 2);
     assert!(config.client_tls.requires_client_certificates());
     assert_eq!(
@@ -579,6 +582,7 @@ fn the_initial_cluster_must_list_the_advertised_peer_urls() {
         let error = config.initial_cluster().expect_err(text);
         assert_eq!(error.to_string(), text, "{arguments:?}");
     }
+
     // A joining member's URLs are already registered, so only its name is checked.
     let (config, _) = parse_ok(
         &[
@@ -612,6 +616,7 @@ fn every_flag_of_etcd_is_known() {
     for flag in flags.split(' ') {
         assert!(OPTIONS.iter().any(|option| option.name == flag), "--{flag}");
     }
+
     // Deprecated flag names from etcd 3.5.
     for flag in [
         "experimental-initial-corrupt-check",
@@ -652,6 +657,7 @@ fn mutated_command_lines_do_not_panic() {
         b"--auto-compaction-mode=revision\n--auto-compaction-retention=1h30m\n--feature-gates=AllAlpha=true,CompactHashCheck=false\n--log-level=debug",
         b"ETCD_NAME=x\nETCD_CERT_FILE=a\nETCD_CIPHER_SUITES=TLS_AES_128_GCM_SHA256\n--auth-token=jwt,sign-method=RS256,ttl=10m",
     ];
+
     let mut dictionary: Vec<Vec<u8>> = OPTIONS
         .iter()
         .map(|option| format!("\n--{}=", option.name).into_bytes())
@@ -673,6 +679,7 @@ fn mutated_command_lines_do_not_panic() {
     ] {
         dictionary.push(word.as_bytes().to_vec());
     }
+
     let dictionary: Vec<&[u8]> = dictionary.iter().map(Vec::as_slice).collect();
     metastore_mutations::for_each_mutation(&corpus, &dictionary, fuzzing::command_line);
 }

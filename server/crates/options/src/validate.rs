@@ -57,11 +57,13 @@ pub(super) fn check(
         // Without an explicit count, the snapshot policy depends on the storage engine.
         options.snapshot_count = None;
     }
+
     if !has_config_file && options.discovery_fallback == "proxy" {
         return Err(ConfigError::invalid(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
         ));
     }
+
     let log = check_log(&options)?;
     let default_host = resolve_advertised_urls(&mut options, &settings, has_config_file);
     check_urls(&options)?;
@@ -78,12 +80,14 @@ pub(super) fn check(
     check_mirror(&options)?;
     mirror::check_anonymous_access(&options, notices)?;
     warn_about_sizes(&options, notices);
+
     let uses_default_host = default_host.is_some() && !settings.is_set("initial-cluster");
     resolve_initial_cluster(&mut options, uses_default_host);
     if let Some(host) = &default_host {
         notices.push(Notice::info("detected default host for advertise").with("host", host));
     }
     resolve_data_dir(program, &mut options, notices)?;
+
     Ok(Config::new(options, settings, auto_compaction, log))
 }
 
@@ -97,6 +101,7 @@ fn check_log(options: &Options) -> Result<LogOptions, ConfigError> {
             )));
         }
     }
+
     let outputs = &options.log_outputs;
     // `--log-outputs=` yields one empty path, which is invalid. An empty list in the configuration
     // file means stderr.
@@ -110,6 +115,7 @@ fn check_log(options: &Options) -> Result<LogOptions, ConfigError> {
             "multi logoutput for \"default\" is not supported yet",
         ));
     }
+
     let mut outputs: Vec<LogOutput> = outputs
         .iter()
         .map(|output| LogOutput::parse(output))
@@ -117,6 +123,7 @@ fn check_log(options: &Options) -> Result<LogOptions, ConfigError> {
     if outputs.is_empty() {
         outputs.push(LogOutput::Stderr);
     }
+
     let rotation = check_rotation(options, &outputs)?;
     let (level, format) = (&options.log_level, &options.log_format);
     Ok(LogOptions {
@@ -169,6 +176,7 @@ fn resolve_advertised_urls(
     {
         options.advertise_client_urls.clear();
     }
+
     let mut default_host = None;
     for (listen, advertised, name) in [
         (
@@ -236,6 +244,7 @@ fn check_urls(options: &Options) -> Result<(), ConfigError> {
             }
         }
     }
+
     for url in &options.initial_advertise_peer_urls {
         if !url.is_unix() && url.host.is_empty() {
             return Err(ConfigError::invalid(format!(
@@ -244,6 +253,7 @@ fn check_urls(options: &Options) -> Result<(), ConfigError> {
             )));
         }
     }
+
     for url in &options.advertise_client_urls {
         if !url.is_unix() && url.host.is_empty() {
             return Err(ConfigError::invalid(format!(
@@ -327,6 +337,7 @@ fn check_auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigErro
             )));
         }
     }
+
     let text = match options.auto_compaction_retention.as_str() {
         "" => "0",
         text => text,
@@ -342,6 +353,7 @@ fn check_auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigErro
             ))
         })?,
     };
+
     Ok(match u64::try_from(retention) {
         Err(_) | Ok(0) => AutoCompaction::Off,
         Ok(_) if mode == "revision" => AutoCompaction::Revision(retention),
@@ -366,6 +378,7 @@ fn check_features(
             )));
         }
     }
+
     let gates = &options.feature_gates;
     if gates.is_enabled("LeaseCheckpoint") && !gates.is_enabled("LeaseCheckpointPersist") {
         notices.push(Notice::warn(
@@ -377,12 +390,14 @@ fn check_features(
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint",
         ));
     }
+
     if options.compact_hash_check_time.is_zero() {
         return Err(ConfigError::invalid(format!(
             "--compact-hash-check-time must be >0 (set to {})",
             settings.value("compact-hash-check-time")
         )));
     }
+
     if options.name == DEFAULT_NAME {
         notices.push(
             Notice::warn(
@@ -428,11 +443,13 @@ fn check_supported(
             )));
         }
     }
+
     let deprecated = DEPRECATED.iter().filter(|(name, _)| settings.is_set(name));
     notices.extend(deprecated.map(|(_, warning)| Notice::warn(*warning)));
     for gate in options.feature_gates.changed_without_effect() {
         notices.push(Notice::info("feature gate is accepted and has no effect").with("gate", gate));
     }
+
     if options
         .log_outputs
         .iter()

@@ -24,6 +24,7 @@ pub fn run<C: Parser, O, E: Display>(
     {
         arguments[1..=position].rotate_right(1);
     }
+
     let command_line = match C::try_parse_from(arguments) {
         Ok(command_line) => command_line,
         Err(error) => {
@@ -40,6 +41,7 @@ pub fn run<C: Parser, O, E: Display>(
         let _ = C::command().print_help();
         return ExitCode::SUCCESS;
     };
+
     let outcome = start(options);
     metastore_telemetry::log::flush();
     match outcome {

@@ -34,6 +34,7 @@ impl SrvDiscovery<'_> {
         if self.domain.is_empty() {
             return Ok(Vec::new());
         }
+
         let endpoints = client_endpoints(self.domain, self.name).await?;
         let endpoint_list = endpoints.join(",");
         tracing::info!(
@@ -44,6 +45,7 @@ impl SrvDiscovery<'_> {
         if self.accepts_insecure {
             return Ok(endpoints);
         }
+
         tracing::info!(
             "srv-server" = self.domain,
             endpoints = endpoint_list,
@@ -57,6 +59,7 @@ impl SrvDiscovery<'_> {
                 Err(error) => errors.push(error.to_string()),
             }
         }
+
         if errors.is_empty() {
             tracing::info!(
                 "srv-server" = self.domain,

@@ -112,6 +112,7 @@ async fn serve(options: Options) -> io::Result<()> {
         .iter()
         .map(|endpoint| without_scheme(endpoint).to_owned())
         .collect();
+
     let listen_addresses = resolve(&options.listen_addr, "listen address").await?;
     for endpoint in &endpoints {
         let addresses = resolve(endpoint, "endpoint").await?;
@@ -125,12 +126,14 @@ async fn serve(options: Options) -> io::Result<()> {
             )));
         }
     }
+
     let listener = metastore_network::sockets::listen(&listen_addresses[..]).await?;
     tracing::info!(
         endpoints = endpoints.join(","),
         "ready to proxy client requests"
     );
     init_daemon::notify_ready();
+
     let gateway = Arc::new(Gateway::new(endpoints, options.retry_delay));
     tokio::spawn(Arc::clone(&gateway).reactivate_endpoints());
     loop {

@@ -69,6 +69,7 @@ impl Replication {
                     None => std::future::pending().await,
                 }
             };
+
             let response = tokio::select! {
                 biased;
                 response = response => response,
@@ -80,6 +81,7 @@ impl Replication {
                 Err(LeaderCallError::Failed(error)) => return Err(error),
                 Err(LeaderCallError::NotLeader) => {}
             }
+
             let changed = self.leadership_changed(leadership);
             // Retry as soon as the leader changes, or after a delay.
             let _ = tokio::time::timeout(LEADER_RETRY_INTERVAL, changed).await;

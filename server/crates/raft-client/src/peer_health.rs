@@ -99,6 +99,7 @@ impl PeerHealth {
             let warn_at = now + WARNING_INTERVAL;
             peers.insert(member, PeerState::Inactive { since, warn_at })
         };
+
         // etcd's wording, which runbooks search for.
         let (local, remote) = (format!("{local:x}"), format!("{member:x}"));
         match previous_state {

@@ -157,6 +157,7 @@ impl Replication {
             if may_be_committed {
                 return pending.wait().await.ok_or(EtcdError::Stopped);
             }
+
             in_flight.store(false, Ordering::Relaxed);
             // Nothing is sent without a leader, so a timeout here means that the request had no
             // effect.

@@ -112,10 +112,12 @@ impl LogDirectory {
         if !spare_ready || !self.spare_has_length(&spare, header.segment_bytes)? {
             self.preallocate_spare(header.segment_bytes, None)?;
         }
+
         let file = self
             .disk
             .open(&spare)
             .map_err(LogError::io("open", &spare))?;
+
         let mut head = Vec::with_capacity(FIRST_WRITE_BYTES);
         head.extend_from_slice(&header.encode());
         head.extend_from_slice(records);
@@ -124,6 +126,7 @@ impl LogDirectory {
             "the segment header and state records exceed FIRST_WRITE_BYTES"
         );
         head.resize(FIRST_WRITE_BYTES, 0);
+
         let path = self.segment_path(header.sequence);
         file.write_at(&head, 0)
             .map_err(LogError::io("write the header of", &spare))?;
@@ -132,6 +135,7 @@ impl LogDirectory {
             .rename(&spare, &path)
             .map_err(LogError::io("rename the spare to", &path))?;
         self.sync()?;
+
         Ok(Arc::new(Segment {
             sequence: header.sequence,
             path,

@@ -472,10 +472,12 @@ impl RaftLog {
                     reason: failure.message,
                 });
             }
+
             match inner.state.purged {
                 Some(purged) if next <= purged.index.0 => return Err(LogError::Purged { purged }),
                 _ => {}
             }
+
             let missing = LogError::Missing {
                 index: LogIndex(next),
                 last: inner.state.last,
@@ -488,10 +490,12 @@ impl RaftLog {
                     Ok(())
                 };
             };
+
             if inner.cache.first().is_some_and(|first| next >= first) {
                 inner.cache.collect(next, to, budget, entries);
                 return Ok(());
             }
+
             let file_end = inner.cache.first().unwrap_or(log_end).min(to);
             let Some((point, next_point)) = inner.index.find(next) else {
                 // Entry 0 was requested from a log that starts at 1.
@@ -566,11 +570,13 @@ impl RaftLog {
         if let Err(failure) = inner.check_usable() {
             return Err((done, failure.to_io()));
         }
+
         let request_seq = inner.last_request_seq + 1;
         let (request, bytes) = match prepare(&mut inner, request_seq) {
             Ok(accepted) => accepted,
             Err(error) => return Err((done, error)),
         };
+
         inner.last_request_seq = request_seq;
         let bytes = bytes + REQUEST_OVERHEAD_BYTES;
         let queued_bytes = shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -580,6 +586,7 @@ impl RaftLog {
             done,
             bytes,
         });
+
         if queued_bytes > shared.options.queue_bytes_max {
             let message = format!(
                 "raft log: the disk is too far behind: {queued_bytes} bytes are waiting to be written"
@@ -590,6 +597,7 @@ impl RaftLog {
                 message,
             }));
         }
+
         if wake_thread && inner.writer_parked {
             inner.writer_parked = false;
             shared.wake.notify_one();
@@ -676,6 +684,7 @@ fn open_shared_and_writer(
         path: path.to_owned(),
         identity,
     };
+
     let lock = directory.lock()?;
     let recovered = recover(&directory, options.segment_bytes)?;
     let end = (
@@ -683,6 +692,7 @@ fn open_shared_and_writer(
         recovered.offset,
     );
     let synced_end = SyncedEnd::open(&directory, end)?;
+
     let shared = Arc::new(Shared {
         inner: Mutex::new(Inner {
             state: recovered.state.clone(),
@@ -703,6 +713,7 @@ fn open_shared_and_writer(
         directory: directory.clone(),
         has_lost_tail: synced_end.is_ahead,
     });
+
     let writer = Writer::new(
         shared.clone(),
         directory,
@@ -762,6 +773,7 @@ fn read_from_segment(
     let mut reader = RecordReader::new(segment, READ_CHUNK_BYTES);
     let mut offset = point.offset;
     let mut expected_index = point.index;
+
     while expected_index < end {
         let record = reader
             .record(offset)
@@ -770,6 +782,7 @@ fn read_from_segment(
             let reason = format!("no valid record where entry {expected_index} was written");
             return Err(LogError::corrupt(&segment.path, offset, reason));
         };
+
         if header.kind == RecordKind::Entry {
             let position = decode_position(payload).filter(|found| found.index.0 == expected_index);
             let Some(position) = position else {
@@ -790,6 +803,7 @@ fn read_from_segment(
             }
             expected_index += 1;
         }
+
         offset += header.record_bytes();
     }
     Ok(())

@@ -69,6 +69,7 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
             .remove(&path)
             .map_err(LogError::io("remove", &path))?;
     }
+
     let spare_ready = names.iter().any(|name| name == SPARE_NAME);
     let mut sequences: Vec<u64> = names
         .iter()
@@ -79,6 +80,7 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
         check_no_foreign_files(directory, &names)?;
         return create_log(directory, segment_bytes, spare_ready);
     }
+
     // A crash may have undone the deletion of some purged segments, so use only the segments after
     // the last gap in the sequence numbers. `Replay::finish` checks that they hold the whole
     // log.
@@ -88,11 +90,13 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
         .rposition(is_gap)
         .map_or(0, |at| at + 1);
     let purged_sequences: Vec<u64> = sequences.drain(..suffix_start).collect();
+
     let mut recovered = read_segments(directory, &sequences)?;
     recovered.spare_ready = spare_ready;
     for sequence in purged_sequences {
         directory.retire_segment(&directory.segment_path(sequence), false)?;
     }
+
     // The records may only be in the page cache, if the previous process was killed before its
     // sync. We are about to treat them as durable, so sync them.
     let last = active_segment(&recovered.segments);
@@ -177,6 +181,7 @@ fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovere
         });
         segment_files.push((segment, header));
     }
+
     let (oldest, oldest_header) = segment_files
         .first()
         .expect("there is at least one segment");
@@ -188,6 +193,7 @@ fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovere
         let successor = segment_files.get(position + 1).map(|(_, header)| header);
         replay.read_segment(segment, header, successor)?;
     }
+
     let state = replay.finish(&oldest.path, oldest.sequence)?;
     let Replay {
         index,
@@ -249,10 +255,12 @@ impl Replay {
             let reason = "the segment is not contiguous with the previous segment";
             return Err(LogError::corrupt(&segment.path, 0, reason));
         }
+
         self.group = header.first_group;
         self.group_start = HEADER_BYTES;
         self.offset = HEADER_BYTES;
         self.spacing.force();
+
         let mut reader = RecordReader::new(segment, RECOVERY_CHUNK_BYTES);
         let end = successor.map_or(segment.bytes, |successor| successor.previous_end);
         while self.offset < end {
@@ -265,6 +273,7 @@ impl Replay {
             if !header.continues_log(self.offset, self.group, self.group_start) {
                 break;
             }
+
             self.group = header.group;
             self.group_start = u64::from(header.group_start);
             self.replay(segment.sequence, header.kind, payload)
@@ -273,6 +282,7 @@ impl Replay {
                 })?;
             self.offset += header.record_bytes();
         }
+
         match successor {
             Some(_) if self.offset != end => Err(LogError::corrupt(
                 &segment.path,
@@ -301,6 +311,7 @@ impl Replay {
         // recycled.
         let groups_max = segment.bytes / RECORD_HEADER_BYTES as u64 + 1;
         let groups = self.group..=self.group.saturating_add(groups_max);
+
         let mut torn_end = valid_end;
         while let Some((offset, header)) = reader
             .find(torn_end.max(valid_end), &groups)
@@ -315,6 +326,7 @@ impl Replay {
             torn_end = offset + header.record_bytes();
             self.group = self.group.max(header.group);
         }
+
         self.rewrite_last_group(segment)?;
         if torn_end > valid_end {
             tracing::warn!(

@@ -146,6 +146,7 @@ impl SegmentHeader {
         let is_intact = |bytes: &[u8; HEADER_BYTES as usize]| {
             crc32c::crc32c(&bytes[..CRC_OFFSET]) == u32_at(bytes, CRC_OFFSET)
         };
+
         // Check the version first, because a newer format may use another checksum. But if
         // substituting our version makes the checksum match, the version field is merely
         // corrupt.
@@ -162,6 +163,7 @@ impl SegmentHeader {
         if &bytes[..8] != MAGIC || !is_intact(bytes) || version != FORMAT_VERSION {
             return Err(LogError::corrupt(path, 0, "the header is damaged"));
         }
+
         Ok(Self {
             identity: LogIdentity {
                 cluster_id: u64_at(bytes, 16),
@@ -192,10 +194,12 @@ impl SegmentHeader {
                 "the file is shorter than a header",
             ));
         }
+
         let mut bytes = [0; HEADER_BYTES as usize];
         file.read_at(&mut bytes, 0)
             .map_err(LogError::io("read", path))?;
         let header = Self::decode(&bytes, path)?;
+
         let ids = [
             ("cluster", header.identity.cluster_id, identity.cluster_id),
             ("member", header.identity.member_id.0, identity.member_id.0),
@@ -210,6 +214,7 @@ impl SegmentHeader {
                 });
             }
         }
+
         if header.sequence != sequence {
             let reason = format!(
                 "its header belongs to segment {:x}: the file was renamed",
@@ -224,6 +229,7 @@ impl SegmentHeader {
             );
             return Err(LogError::corrupt(path, length, reason));
         }
+
         Ok(header)
     }
 }
@@ -299,6 +305,7 @@ impl<'a> RecordReader<'a> {
             let chunk = self
                 .bytes(offset, length)?
                 .expect("the length is clamped to the segment");
+
             let limit = length - RECORD_HEADER_BYTES;
             let candidate = (0..=limit).step_by(8).find(|position| {
                 RecordHeader::parse(&chunk[*position..]).is_some_and(|header| {
@@ -307,6 +314,7 @@ impl<'a> RecordReader<'a> {
                         && u64::from(header.group_start) >= HEADER_BYTES
                 })
             });
+
             match candidate {
                 Some(position) => {
                     offset += position as u64;

@@ -510,6 +510,7 @@ impl Writer {
             .as_ref()
             .is_some_and(|removal| removal.has_recycled);
         self.finish_removal(has_recycled)?;
+
         let min_bytes = (FIRST_WRITE_BYTES as u64 + record_bytes).next_multiple_of(4096);
         let header = SegmentHeader {
             identity: self.directory.identity,
@@ -523,11 +524,13 @@ impl Writer {
         self.segment = self
             .directory
             .start_segment(&header, &records, self.spare_ready)?;
+
         self.spare_ready = false;
         self.offset = HEADER_BYTES + records.len() as u64;
         self.group += 1;
         self.group_start = self.offset;
         self.spacing.force();
+
         let mut inner = self.shared.inner.lock();
         inner
             .segments
@@ -572,6 +575,7 @@ impl Writer {
             self.must_retire = true;
             return Ok(());
         }
+
         let retired: Vec<Arc<Segment>> = {
             let mut inner = self.shared.inner.lock();
             let oldest_live_segment = match inner.index.first() {
@@ -586,6 +590,7 @@ impl Writer {
         if retired.is_empty() {
             return Ok(());
         }
+
         self.join_spare_thread(false);
         let mut unlinked_segments = Vec::new();
         let mut has_recycled = false;
@@ -604,9 +609,11 @@ impl Writer {
                 unlinked_segments.push(segment);
             }
         }
+
         if !self.background_threads {
             return self.directory.sync();
         }
+
         // Syncing the directory and freeing the files would each delay the next write by about 10
         // ms.
         let directory = self.directory.clone();

@@ -105,6 +105,7 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
         .count() as u64;
     assert!(segments >= 3, "the test needs several segments");
     drop(open(&disk).unwrap());
+
     with_seeds(300, |random| {
         let sequence = random.random_range(1..=segments);
         let path = segment_path(sequence);
@@ -117,9 +118,11 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
         } else {
             offsets[offsets.len() - 1]
         };
+
         let offset = random.random_range(0..end) as u64;
         let bit = random.random_range(0..8);
         disk.flip_bit(&path, offset, bit);
+
         let message = error_message(open(&disk));
         assert!(
             message.contains(&path.display().to_string()),
@@ -131,6 +134,7 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
                 "{message}"
             );
         }
+
         disk.flip_bit(&path, offset, bit);
         assert_eq!(Model::from_log(&open(&disk).unwrap()), model);
     });
@@ -165,6 +169,7 @@ fn records_left_by_a_torn_write_are_never_replayed() {
                 .unwrap();
         log.append(vec![entry(0, 1000)], ignore_result());
         log.step();
+
         disk.lose_power_at_operation(2);
         log.append(
             (1..9).map(|index| entry(index, 1000)).collect(),
@@ -172,6 +177,7 @@ fn records_left_by_a_torn_write_are_never_replayed() {
         );
         log.step();
         assert!(!disk.has_power(), "power failed between write and sync");
+
         let mut sector = 0;
         disk.restart_machine(&mut |choices| {
             // The first call selects the surviving directory operations, not a sector.
@@ -182,9 +188,11 @@ fn records_left_by_a_torn_write_are_never_replayed() {
                 choices - 1
             }
         });
+
         let log = open(&disk).unwrap();
         let mut model = Model::from_log(&log);
         assert!(model.entries.len() <= 3, "the torn write is truncated");
+
         let payload = vec![0xff; 1000].into();
         let next = LogEntry {
             index: LogIndex(model.next_index()),
@@ -310,6 +318,7 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
     let (disk, mut model) = disk_with_log(10);
     disk.set_capacity(Some(2 * LogOptions::SEGMENT_BYTES_MIN));
     let log = open(&disk).unwrap();
+
     let mut failure = None;
     for index in 10..1000 {
         let entry = entry(index, 100);
@@ -324,12 +333,14 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
             }
         }
     }
+
     let failure = failure.expect("the disk fills up");
     assert_eq!(failure.kind(), io::ErrorKind::StorageFull);
     assert!(
         failure.to_string().contains("the disk is full"),
         "{failure}"
     );
+
     // The first error is permanent, for reads too.
     disk.set_capacity(None);
     let later_error = submit_and_wait(|done| log.save_vote(Bytes::new(), done)).unwrap_err();
@@ -338,6 +349,7 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
         log.read(LogIndex(0), LogIndex(1), 1),
         Err(LogError::Failed { .. })
     ));
+
     drop(log);
     let log = open(&disk).unwrap();
     assert_eq!(Model::from_log(&log), model);
@@ -580,6 +592,7 @@ fn arbitrary_damage_never_yields_wrong_data() {
             .map(segment_path)
             .take_while(|path| disk.content(path).is_some())
             .collect();
+
         for _ in 0..random.random_range(1..12) {
             let path = &segments[random.random_range(0..segments.len())];
             let length = disk.content(path).unwrap().len() as u64;
@@ -589,6 +602,7 @@ fn arbitrary_damage_never_yields_wrong_data() {
                 disk.flip_bit(path, offset, random.random_range(0..8));
             }
         }
+
         match open(&disk) {
             Err(error) => {
                 assert!(!error.to_string().is_empty());
@@ -605,6 +619,7 @@ fn arbitrary_damage_never_yields_wrong_data() {
             }
         }
     });
+
     assert!(
         failed_opens.load(Ordering::Relaxed) > 0,
         "no corruption was detected"

@@ -54,6 +54,7 @@ fn writes_survive_reopening() {
         )
         .unwrap()
     };
+
     let log = open();
     for index in 0..1000 {
         let (completion, receiver) = completion_channel();
@@ -66,11 +67,13 @@ fn writes_survive_reopening() {
             receiver.recv().unwrap().unwrap();
         }
     }
+
     submit_and_wait(|done| log.save_vote(Bytes::from_static(b"vote"), done)).unwrap();
     submit_and_wait(|done| log.purge(position(499), done)).unwrap();
     submit_and_wait(|done| log.truncate_after(Some(position(949)), done)).unwrap();
     let state = log.state();
     log.close();
+
     let log = open();
     assert_eq!(log.state(), state);
     let entries = log.read(LogIndex(500), LogIndex(2000), usize::MAX).unwrap();
@@ -114,6 +117,7 @@ fn readers_run_concurrently_with_the_writer() {
         ..LogOptions::default()
     };
     let log = RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options).unwrap();
+
     std::thread::scope(|scope| {
         for _ in 0..2 {
             let log = log.clone();
@@ -136,6 +140,7 @@ fn readers_run_concurrently_with_the_writer() {
                 }
             });
         }
+
         for index in 0..4000 {
             let (completion, receiver) = completion_channel();
             log.append(vec![entry(index)], completion);
@@ -205,10 +210,12 @@ fn writes_do_not_wait_for_segment_removal() {
     let open = || RaftLog::open(disk.clone(), directory.path(), IDENTITY, options.clone()).unwrap();
     let log = open();
     submit_and_wait(|done| log.append((0..1000).map(entry).collect(), done)).unwrap();
+
     // Each purge frees whole segments.
     for index in [400, 800] {
         submit_and_wait(|done| log.purge(position(index), done)).unwrap();
     }
+
     let (completion, receiver) = completion_channel();
     log.append(vec![entry(1000)], completion);
     let append_result = receiver.recv_timeout(Duration::from_secs(60));
@@ -216,12 +223,14 @@ fn writes_do_not_wait_for_segment_removal() {
     append_result
         .expect("the append does not wait for the removal")
         .unwrap();
+
     // Write enough to start new segments, so that the writer finishes the first removal and runs
     // the deferred one.
     for index in 1001..2000 {
         submit_and_wait(|done| log.append(vec![entry(index)], done)).unwrap();
     }
     log.close();
+
     let segments = RealDisk.list(directory.path()).unwrap();
     let segments = segments
         .iter()
@@ -231,6 +240,7 @@ fn writes_do_not_wait_for_segment_removal() {
         segments <= 8,
         "{segments} segments remain, but 1200 entries need only about 6"
     );
+
     let log = open();
     let expected: Vec<LogEntry> = (801..2000).map(entry).collect();
     assert_eq!(

@@ -62,6 +62,7 @@ fn acknowledged_changes_survive_power_failures() {
             if disk.has_power() {
                 driver.check_recovered(&log);
             }
+
             // A failure scheduled during recovery may still be pending.
             disk.lose_power_at_operation(random.random_range(1..200));
             for _ in 0..random.random_range(1..150) {
@@ -76,6 +77,7 @@ fn acknowledged_changes_survive_power_failures() {
                     break;
                 }
             }
+
             drop(log);
             if random.random_range(0..4) == 0 && disk.has_power() {
                 disk.kill_processes();
@@ -112,6 +114,7 @@ fn a_power_failure_at_any_operation_loses_no_acknowledged_change() {
             }
             driver
         };
+
         let fault_free = SimulatedDisk::new();
         run(&fault_free);
         for operation in 1..=fault_free.operations() {
@@ -120,10 +123,12 @@ fn a_power_failure_at_any_operation_loses_no_acknowledged_change() {
                 disk.lose_power_at_operation(operation);
                 let mut driver = run(&disk);
                 assert!(!disk.has_power());
+
                 restart(&disk, random);
                 let log = open(&disk, &small_options(random), false)
                     .unwrap_or_else(|error| panic!("operation {operation}: {error}"));
                 driver.check_recovered(&log);
+
                 // The recovered state must be durable, so it survives another failure.
                 disk.lose_power();
                 drop(log);

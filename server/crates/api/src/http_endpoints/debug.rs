@@ -35,6 +35,7 @@ pub(super) fn variables(member: &Member) -> HttpResponse {
         (_, _, None) => "StateCandidate",
         _ => "StateFollower",
     };
+
     let hex = |id: MemberId| format!("{id:x}");
     let progress: serde_json::Map<_, _> = member
         .replication
@@ -46,6 +47,7 @@ pub(super) fn variables(member: &Member) -> HttpResponse {
             (hex(peer.id), json!({ "match": matched }))
         })
         .collect();
+
     let body = json!({
         "cmdline": process::command_line(),
         "file_descriptor_limit": process::open_files_max(),

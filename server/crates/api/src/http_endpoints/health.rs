@@ -185,6 +185,7 @@ async fn run_checks<B>(
     } else {
         "readyz"
     };
+
     let mut report = String::new();
     let mut failed = false;
     for check in checks {
@@ -202,6 +203,7 @@ async fn run_checks<B>(
             }
         };
     }
+
     let path = request.uri().path();
     if failed {
         let code = StatusCode::SERVICE_UNAVAILABLE.as_u16();
@@ -214,6 +216,7 @@ async fn run_checks<B>(
         );
         return error(StatusCode::SERVICE_UNAVAILABLE, &report);
     }
+
     if parameters(request, "verbose").is_empty() {
         report.clear();
     }
@@ -232,6 +235,7 @@ async fn health<B>(member: &Member, request: &Request<B>) -> HttpResponse {
     let serializable = form_urlencoded::parse(query.as_bytes())
         .find(|(key, _)| key == "serializable")
         .is_some_and(|(_, value)| value == "true");
+
     let alarm = alarms(member)
         .into_iter()
         .find(|alarm| !excluded.contains(alarm.as_str_name()));
@@ -254,10 +258,12 @@ async fn health<B>(member: &Member, request: &Request<B>) -> HttpResponse {
             format!("RANGE ERROR:{error}")
         })
     };
+
     match &reason {
         None => METRICS.health_successes.inc(),
         Some(_) => METRICS.health_failures.inc(),
     }
+
     match reason {
         None => text(
             StatusCode::OK,

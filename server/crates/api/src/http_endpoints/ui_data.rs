@@ -120,11 +120,13 @@ pub(super) async fn history<B>(
     let before = String::from_utf8_lossy(&parameter(request, "before"))
         .parse()
         .unwrap_or(0);
+
     let read = async {
         let report = member.archivers.look_up(key.clone().into(), before).await;
         report.map_err(|error| RequestError::Unavailable(error.to_string()))
     };
     let report = read_authorized(member, request, &key, b"", read).await?;
+
     let if_positive = |number: i64| (number > 0).then_some(number);
     let versions = report.versions.iter().filter_map(|version| {
         let pair = version.pair.as_ref()?.decode().ok()?;

@@ -177,6 +177,7 @@ impl AppendClient {
         let link = self.link.clone();
         let timeout = link.progress_timeout();
         let bytes_max = link.dialer.append_bytes_max;
+
         let connection = self
             .connection
             .get_mut()
@@ -185,6 +186,7 @@ impl AppendClient {
         connection.session += 1;
         let session = connection.session;
         let term = first.vote.leader_id.term;
+
         async_stream::stream! {
             let Connection { reader, writer } = &mut connection.connection;
             // A large request takes a while on a slow link or disk. The follower sends keepalives meanwhile, and each
@@ -196,6 +198,7 @@ impl AppendClient {
             let mut in_flight_bytes = 0;
             let mut next = Some(first);
             let mut input_open = true;
+
             let failure = loop {
                 if let Some(request) = next.take() {
                     link.counters
@@ -207,6 +210,7 @@ impl AppendClient {
                     in_flight_bytes += bytes;
                     writer.put(&request_to_message(request, session, link.matched_index(term)));
                 }
+
                 let is_sending = writer.buffered() > 0;
                 // Flow control: followers respond after syncing, so this bounds what a slow follower must buffer.
                 let has_capacity = in_flight.len() < REQUESTS_IN_FLIGHT_MAX && in_flight_bytes < bytes_max;
@@ -216,6 +220,7 @@ impl AppendClient {
                     return;
                 }
                 let silent_since = oldest_sent_at.map_or(last_response_at, |at| at.max(last_response_at));
+
                 let event = tokio::select! {
                     biased;
                     flushed = writer.flush(), if is_sending => match flushed {
@@ -233,6 +238,7 @@ impl AppendClient {
                         Event::Deadline
                     }
                 };
+
                 if let Event::Response(Ok(Some(_))) = event {
                     last_response_at = Instant::now();
                 }
@@ -255,6 +261,7 @@ impl AppendClient {
                     }
                     Event::Aborted => break FOLLOWER_TOO_FAR_BEHIND.to_owned(),
                 };
+
                 if let Some((at, bytes)) = in_flight.pop_front() {
                     in_flight_bytes -= bytes;
                     link.counters.observe_round_trip(at.elapsed());
@@ -269,6 +276,7 @@ impl AppendClient {
                     Err(error) => break error.to_string(),
                 }
             };
+
             connection.reusable = false;
             link.counters.append_failures.fetch_add(1, Ordering::Relaxed);
             yield Err(unreachable(failure));
@@ -403,6 +411,7 @@ pub(crate) async fn serve_appends(
     let (responses, receiver) = mpsc::channel(REQUESTS_IN_FLIGHT_MAX);
     let mut writer_task = tokio::spawn(write_responses(writer, receiver));
     let mut session: Option<(u64, mpsc::Sender<Request>)> = None;
+
     loop {
         let message = tokio::select! {
             message = reader.next_with_keepalive::<peer::AppendRequest>(|| send_keepalive(&responses)) => message,
@@ -416,6 +425,7 @@ pub(crate) async fn serve_appends(
                 return;
             }
         };
+
         let (session_number, acknowledged) = (message.session, message.acknowledged);
         if !recovery.can_acknowledge_leader() {
             let result = Some(recovery.rejection());
@@ -431,6 +441,7 @@ pub(crate) async fn serve_appends(
             }
             continue;
         }
+
         let request = match request_from_message(message) {
             Ok(request) => request,
             Err(reason) => {
@@ -441,6 +452,7 @@ pub(crate) async fn serve_appends(
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let positions = request.prev_log_id.into_iter().chain(entries).map(position);
         invariants.check_leader(request.vote.leader_id.term, positions);
+
         let requests = match &session {
             Some((current, requests)) if *current == session_number => requests.clone(),
             _ => {
@@ -457,6 +469,7 @@ pub(crate) async fn serve_appends(
                 requests
             }
         };
+
         // Fails if the session ended with a rejection, in which case later requests are discarded.
         let _ = requests.send(request).await;
     }
@@ -480,6 +493,7 @@ async fn serve_session(
         return;
     };
     let leader = first.vote.leader_id;
+
     let in_flight = Arc::new(AtomicUsize::new(0));
     let submitted = in_flight.clone();
     let input = futures::stream::once(async { first })
@@ -489,6 +503,7 @@ async fn serve_session(
         });
     let mut results = std::pin::pin!(raft.stream_append(input));
     let has_pending_appends = |_: &_| in_flight.load(Ordering::Relaxed) > 0;
+
     while let Some(result) = next_with_keepalive(&mut results, has_pending_appends, || {
         send_keepalive(&responses)
     })
@@ -503,6 +518,7 @@ async fn serve_session(
                 .detect_lost_entries(missing.index, acknowledged)
                 .await;
         }
+
         let response = match result {
             _ if !recovery.can_acknowledge_leader() => peer::AppendResponse {
                 session,

@@ -33,6 +33,7 @@ pub(crate) async fn confirm_recovery(
     let Ok(Some((last_log, membership))) = state.await else {
         return;
     };
+
     // The recovering member does not count towards this quorum.
     if !peers
         .quorum_confirms(&membership, vote, method::CONFIRM_LEADER, timeout)
@@ -40,6 +41,7 @@ pub(crate) async fn confirm_recovery(
     {
         return;
     }
+
     let confirmation = peer::RecoveryConfirmation {
         nonce,
         vote: Some(vote_to_message(&vote)),

@@ -68,6 +68,7 @@ impl ControlService {
                 {
                     return Err(Recovering);
                 }
+
                 let result = if method == method::VOTE {
                     self.raft.vote(request).await
                 } else {
@@ -103,6 +104,7 @@ impl ControlService {
                 };
                 let response = self.raft.append_entries(heartbeat).await;
                 let response = response.map_err(|error| Core(error.into()))?;
+
                 let is_confirmed = !matches!(response, Err(AppendError::HigherVote(_)));
                 if is_confirmed {
                     let leader = vote.leader_id;

@@ -96,6 +96,7 @@ impl LeaderLossDetector {
         let Some(rank) = voters.iter().position(|id| *id == self.member) else {
             return;
         };
+
         let should_stop = || self.leadership.role().term != term || self.is_connected(leader);
         for _ in 0..CAMPAIGN_ATTEMPTS_MAX {
             tokio::time::sleep(CAMPAIGN_STAGGER).await;
@@ -103,6 +104,7 @@ impl LeaderLossDetector {
             let is_confirmed = self
                 .quorum_confirms_leader_loss(&voters, leader, term)
                 .await;
+
             // A turn allows twice the time that this member took to poll the voters, because a
             // member with an earlier turn may have to reconnect to them first.
             let turn = CAMPAIGN_STAGGER + 2 * started.elapsed();
@@ -110,6 +112,7 @@ impl LeaderLossDetector {
             if should_stop() {
                 return;
             }
+
             if is_confirmed && self.recovery.can_campaign() {
                 // Campaign as in a leadership transfer, so that voters do not wait for the leader
                 // lease to expire.
@@ -118,6 +121,7 @@ impl LeaderLossDetector {
                 // Fails only when openraft has stopped.
                 let _ = self.raft.handle_transfer_leader(transfer).await;
             }
+
             tokio::time::sleep(turn * (voters.len() - rank) as u32).await;
             if should_stop() {
                 return;

@@ -222,6 +222,7 @@ impl Peers {
         };
         let others = membership.voter_ids().filter(|voter| *voter != leader);
         let mut responses: FuturesUnordered<_> = others.map(confirm).collect();
+
         let mut confirmed_by = vec![leader];
         let is_quorum = |confirmed_by: &[u64]| {
             let mut configurations = membership.membership().get_joint_config().iter();
@@ -230,6 +231,7 @@ impl Peers {
                 count > voters.len() / 2
             })
         };
+
         while !is_quorum(&confirmed_by) {
             match responses.next().await {
                 Some(response) => confirmed_by.extend(response),

@@ -139,10 +139,12 @@ impl Client {
         let handler = self.dialer.handler.clone();
         let responses = read_responses(reader, pending.clone(), frames_received.clone(), handler);
         let mut responses = tokio::spawn(responses);
+
         let mut liveness = Liveness::default();
         let period = self.dialer.progress_timeout(self.member);
         let mut interval = tokio::time::interval_at(Instant::now() + period, period);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let opened_at = Instant::now();
         let mut last_id = PING_ID;
         let mut next = Event::Call(first);
@@ -168,6 +170,7 @@ impl Client {
                     }
                 }
             }
+
             while writer.buffered() < WRITE_BATCH_BYTES
                 && let Ok(call) = calls.try_recv()
             {
@@ -180,6 +183,7 @@ impl Client {
             if !is_flushed {
                 break;
             }
+
             next = tokio::select! {
                 call = calls.recv() => match call {
                     Some(call) => Event::Call(call),
@@ -191,6 +195,7 @@ impl Client {
                 () = self.reset.notified(), if opened_at.elapsed() > self.dialer.timeouts.connect => break,
             };
         }
+
         responses.abort();
         for (_, response) in pending.lock().drain() {
             let _ = response.send(Err(PeerError::ConnectionLost));
@@ -265,6 +270,7 @@ async fn read_responses(
     let record_received = || {
         frames_received.fetch_add(1, Ordering::Relaxed);
     };
+
     while let Ok(Some(response)) = reader
         .next_with_keepalive::<peer::CallResponse>(record_received)
         .await
@@ -273,6 +279,7 @@ async fn read_responses(
         let Some(caller) = pending.lock().remove(&response.id) else {
             continue;
         };
+
         use peer::call_response::Result as Outcome;
         let result = match response.result {
             Some(Outcome::Body(body)) => Ok(body),
@@ -304,6 +311,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
         // If the queue is full, the pending responses serve as keepalives.
         let _ = responses.try_send((pong(), None));
     };
+
     loop {
         let request = tokio::select! {
             request = reader.next_with_keepalive::<peer::CallRequest>(send_keepalive) => request,
@@ -317,6 +325,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
                 return;
             }
         };
+
         let bytes = u32::try_from(request.body.len()).unwrap_or(u32::MAX);
         let bytes = bytes.clamp(CALL_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
         let acquire = permits.clone().acquire_many_owned(bytes);
@@ -327,6 +336,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
             }
             _ = &mut writer_task => return,
         };
+
         let responses = responses.clone();
         let work = if request.method == PING {
             futures::future::ready(peer::call_response::Result::Body(Bytes::new())).boxed()

@@ -59,11 +59,13 @@ impl PeerServer {
                     continue;
                 }
             };
+
             if negotiating.len() == NEGOTIATIONS_MAX {
                 negotiating.pop_front();
             }
             let (eviction_handle, evicted) = oneshot::channel();
             negotiating.push_back(eviction_handle);
+
             let server = self.clone();
             tokio::spawn(async move {
                 let identified = tokio::select! {
@@ -117,6 +119,7 @@ impl PeerServer {
                 "rejected a peer connection"
             );
         }
+
         writer.put(&peer::Welcome {
             rejection: rejection.into(),
             reason,
@@ -125,6 +128,7 @@ impl PeerServer {
             member: self.dialer.identity.member_id,
         });
         writer.flush_within(NEGOTIATION_TIMEOUT).await.ok()?;
+
         if rejection != peer::Rejection::Accepted {
             writer.close().await;
             return None;
@@ -161,6 +165,7 @@ impl PeerServer {
             sender,
             mut channel,
         } = identified;
+
         // A standby connection idles here until a second `Hello` assigns its channel.
         if channel == peer::Channel::Unspecified
             && let Ok(Some(hello)) = connection.reader.next::<peer::Hello>().await
@@ -171,6 +176,7 @@ impl PeerServer {
         {
             channel = hello.channel();
         }
+
         match channel {
             peer::Channel::Append => {
                 self.leader_loss.on_connect(sender);

@@ -62,6 +62,7 @@ pub(crate) async fn send(
     if link.dialer.health.is_store_corrupt() {
         return Err(unreachable("the store of this member is corrupt"));
     }
+
     // Exponential backoff: if the receiver's disk is at fault, every retry will fail too.
     if let Some(exponent) = link
         .rejected_snapshots
@@ -70,6 +71,7 @@ pub(crate) async fn send(
     {
         tokio::time::sleep(REJECTION_BACKOFF * (1 << exponent.min(REJECTION_DOUBLINGS_MAX))).await;
     }
+
     let metrics_guard = link.counters.snapshots_sent.start();
     let connection = link
         .dialer
@@ -86,6 +88,7 @@ pub(crate) async fn send(
             );
         })
         .map_err(unreachable)?;
+
     metrics_guard.succeed();
     tracing::info!(
         "remote-peer-id" = format_args!("{:x}", link.member),
@@ -330,6 +333,7 @@ impl SnapshotService {
     pub(crate) async fn serve(&self, sender: u64, mut connection: Connection) {
         let counters = self.counters.peer(sender);
         let metrics_guard = counters.snapshots_received.start();
+
         self.next_transfer.notify_waiters();
         // An installation in progress is not cancelled.
         let guard = tokio::time::timeout(KEEPALIVE_INTERVAL, self.receive_lock.lock()).await;
@@ -338,6 +342,7 @@ impl SnapshotService {
             let _ = respond(&mut connection, busy).await;
             return;
         };
+
         let result = match self.receive(&mut connection).await {
             Ok(Ok(vote)) => {
                 metrics_guard.succeed();
@@ -357,6 +362,7 @@ impl SnapshotService {
                 peer::snapshot_response::Result::Failed(error.to_string())
             }
         };
+
         // The sender may have disconnected.
         let _ = respond(&mut connection, result).await;
     }
@@ -373,12 +379,14 @@ impl SnapshotService {
                 .ok_or_else(|| io::Error::other("the member is recovering"))
         };
         check_recovery()?;
+
         let (vote, snapshot, _incoming) = tokio::select! {
             received = self.receive_snapshot(connection) => received?,
             () = self.next_transfer.notified() => {
                 return Err(io::Error::other("superseded by another transfer"));
             }
         };
+
         let (state_machine, files) = (self.state_machine.clone(), snapshot.snapshot.clone());
         let mut installing = std::pin::pin!(async {
             let verify =
@@ -392,6 +400,7 @@ impl SnapshotService {
                 .map(|response| Ok(response.vote))
                 .map_err(io::Error::other)
         });
+
         loop {
             tokio::select! {
                 installed = &mut installing => return installed,
@@ -419,6 +428,7 @@ impl SnapshotService {
                 .ok_or_else(|| io::Error::other("SnapshotStart lacks the vote field"))?,
         );
         let meta = snapshot_meta(&start);
+
         let state_machine = self.state_machine.clone();
         let directory =
             run_blocking(move || state_machine.incoming_directory().map_err(io::Error::other))
@@ -428,6 +438,7 @@ impl SnapshotService {
         self.counters
             .snapshots_received
             .fetch_add(1, Ordering::Relaxed);
+
         let files = SnapshotFiles {
             applied: applied_state(&meta),
             directory: directory.into(),
@@ -484,6 +495,7 @@ async fn receive_files(
         let mut remaining = expected.size;
         let mut unsynced_bytes = 0;
         let mut checksum = 0;
+
         while remaining > 0 {
             let data = next_chunk(connection).await?;
             if data.len() as u64 > remaining {
@@ -491,6 +503,7 @@ async fn receive_files(
             }
             remaining -= data.len() as u64;
             checksum = crc32c::crc32c_append(checksum, &data);
+
             unsynced_bytes += data.len();
             let needs_sync = unsynced_bytes >= SYNC_BYTES;
             if needs_sync {
@@ -505,12 +518,14 @@ async fn receive_files(
             })
             .await?;
         }
+
         run_blocking(move || file.sync_all()).await?;
         // Keepalive: the sender may already be waiting for the result. If it disconnected, the next
         // read fails.
         let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
         checksums.push(checksum);
     }
+
     let last: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
     let Some(peer::snapshot_frame::Frame::End(end)) = last.frame else {
         return Err(io::Error::other("missing SnapshotEnd frame"));
@@ -518,6 +533,7 @@ async fn receive_files(
     if end.checksums != checksums {
         return Err(io::Error::other("checksum mismatch in a received file"));
     }
+
     let directory = directory.to_owned();
     run_blocking(move || File::open(directory)?.sync_all()).await
 }

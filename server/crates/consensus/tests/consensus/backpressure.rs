@@ -108,6 +108,7 @@ async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
     };
     let mut cluster = Cluster::new(options);
     let mut disks = Vec::new();
+
     for member in 1..=3 {
         let disk = BlockableDisk::default();
         let log_options = LogOptions {
@@ -127,6 +128,7 @@ async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
             log_options,
         )
         .unwrap();
+
         bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
         cluster.start_with_log(member, log).unwrap();
         disks.push(disk);

@@ -402,6 +402,7 @@ pub fn start_member_with(
     };
     let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
     let handler_calls = Arc::new(RecordingHandler::default());
+
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     network.set_address(
         member,
@@ -411,6 +412,7 @@ pub fn start_member_with(
             encrypted: false,
         },
     );
+
     let handler = handler_calls.clone();
     let consensus = Consensus::start(
         options,
@@ -433,6 +435,7 @@ pub fn start_member_with(
         },
         handler_calls.clone(),
     )?;
+
     let _ = handler_calls.consensus.set(consensus.clone());
     Ok(Member {
         consensus,

@@ -101,12 +101,14 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     cluster.propose("before").await;
+
     cluster.network.isolate(leader);
     wait_until("the isolated leader reports no leader", || {
         let status = cluster.consensus(leader).status();
         status.leader.is_none() && !status.is_leader
     })
     .await;
+
     let read = with_timeout(
         "a read on the old leader",
         cluster.consensus(leader).read_index(),
@@ -121,6 +123,7 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
         ),
         "{read:?}"
     );
+
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     let new_leader = cluster.leader_among(others).await;
     cluster
@@ -128,6 +131,7 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
         .propose("during".into())
         .await
         .unwrap();
+
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, new_leader);
@@ -143,6 +147,7 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     let term = cluster.consensus(leader).term();
+
     cluster.network.isolate(follower);
     wait_until("the follower reports no leader", || {
         cluster.consensus(follower).leader().is_none()
@@ -152,6 +157,7 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
         with_timeout("a follower read", cluster.consensus(follower).read_index()).await,
         Err(ReadIndexError::NoLeader)
     );
+
     // Long enough for the follower to attempt an election.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(2) {
@@ -162,6 +168,7 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
             .unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, leader);
@@ -170,6 +177,7 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
         term,
         "pre-vote must prevent a term bump"
     );
+
     // Heartbeats resume on a new connection, because the old one is a black hole.
     eventually("the follower acknowledges heartbeats", || {
         let progress = cluster.consensus(leader).progress();

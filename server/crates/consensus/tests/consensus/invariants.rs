@@ -86,19 +86,23 @@ fn fatal_error_after(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option
     };
     let path = directory.path().join("log");
     let log = RaftLog::open_inline(Arc::new(RealDisk), &path, identity, options).unwrap();
+
     vote(&log, 3, 1, false);
     (0..5).for_each(|index| append(&log, 2, index));
     if let Some(index) = stored_commit {
         log.save_committed(at(2, index));
     }
+
     let state_machine = Arc::new(TestStateMachine::open(
         &directory.path().join("state_machine"),
     ));
     (0..2).for_each(|index| apply(&*state_machine, at(2, index)));
     let calls = Arc::new(RecordingHandler::default());
     let member = invariants(Arc::new(log), state_machine, calls.clone()).unwrap();
+
     let before = (member.state(), member.applied());
     let panicked = catch_unwind(AssertUnwindSafe(|| act(&member))).is_err();
+
     let reason = calls.fatal.lock().clone();
     assert_eq!(panicked, reason.is_some(), "{reason:?}");
     if panicked {

@@ -19,6 +19,7 @@ async fn wait_for_removal_notice(cluster: &Cluster, member: u64) {
 async fn a_single_member_grows_to_three_by_promoting_learners() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.propose_many(100).await;
+
     for member in [2, 3] {
         cluster.start(member);
         cluster
@@ -37,14 +38,17 @@ async fn a_single_member_grows_to_three_by_promoting_learners() {
             status.is_learner && status.leader == Some(MemberId(1))
         })
         .await;
+
         // The consensus layer also allows linearizable reads on learners.
         assert!(!cluster.read(member).await.is_empty());
         cluster.change(1, Promote(MemberId(member))).await.unwrap();
     }
+
     cluster.converge().await;
     let status = cluster.consensus(1).status();
     assert_eq!(status.voters, [1, 2, 3].map(MemberId).into());
     assert!(status.learners.is_empty());
+
     cluster.propose("with three").await;
     cluster.stop(1).await;
     cluster.leader().await;
@@ -197,6 +201,7 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
         cluster.consensus(leader),
         &cluster.member(leader).state_machine,
     );
+
     state_machine.is_blocked.store(true, Ordering::Relaxed);
     let handle = consensus.clone();
     let write_task = tokio::spawn(async move { handle.propose("acknowledged".into()).await });
@@ -206,6 +211,7 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
         (member.state_machine.commands().len() == 2).then_some(applied)
     })
     .await;
+
     let handle = consensus.clone();
     let change = Remove(MemberId(removed));
     let change_task =
@@ -214,10 +220,12 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
         consensus.voters().eq(&[MemberId(leader)].into())
     })
     .await;
+
     let read = with_timeout("a read", consensus.read_index())
         .await
         .unwrap();
     assert!(read.index >= Some(write_position), "{read:?}");
+
     state_machine.is_blocked.store(false, Ordering::Relaxed);
     write_task.await.unwrap().unwrap();
     change_task.await.unwrap().unwrap();

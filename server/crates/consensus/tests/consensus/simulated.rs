@@ -37,6 +37,7 @@ async fn forward(
 ) {
     let latency = pipes.latency;
     let (sender, mut receiver) = mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
+
     let link = pipes.clone();
     let sending = async move {
         let mut buffer = vec![0; 16 * 1024];
@@ -48,6 +49,7 @@ async fn forward(
             }
         }
     };
+
     let receiving = async move {
         let mut is_handshake = true;
         let mut is_append = false;
@@ -57,11 +59,13 @@ async fn forward(
             ..Hello::default()
         }
         .encode_to_vec();
+
         while let Some((at, bytes)) = receiver.recv().await {
             if is_append && *pipes.appends_blocked.lock() == Some(sender_id) {
                 continue;
             }
             is_append |= bytes.ends_with(&append);
+
             tokio::time::sleep_until(at).await;
             let paused = *pipes.paused.lock();
             if let Some((paused, until)) = paused
@@ -69,6 +73,7 @@ async fn forward(
             {
                 tokio::time::sleep_until(until).await;
             }
+
             if *pipes.inbound_blocked.lock() == Some(receiver_id)
                 || *pipes.one_way_partition.lock() == Some((sender_id, receiver_id))
             {
@@ -79,12 +84,14 @@ async fn forward(
             {
                 continue;
             }
+
             if to.write_all(&bytes).await.is_err() {
                 return;
             }
         }
         let _ = to.shutdown().await;
     };
+
     tokio::join!(sending, receiving);
 }
 
@@ -146,6 +153,7 @@ impl Connector for PipeConnector {
             if pipes.established_only.load(Ordering::Relaxed) {
                 return std::future::pending().await;
             }
+
             // The TCP handshake takes one round trip.
             tokio::time::sleep(2 * pipes.latency).await;
             let listener = pipes.listeners.lock().get(&port).cloned();
@@ -153,6 +161,7 @@ impl Connector for PipeConnector {
             let (client, client_relay) = duplex(64 * 1024);
             let (server, server_relay) = duplex(64 * 1024);
             listener.send(server).map_err(|_| refused())?;
+
             let network = pipes.clone();
             let relay_task = tokio::spawn(async move {
                 let (from_client, to_client) = split(client_relay);
@@ -167,6 +176,7 @@ impl Connector for PipeConnector {
                     forward(network, (port.into(), member), from_server, to_client)
                 );
             });
+
             pipes
                 .connections
                 .lock()
@@ -254,6 +264,7 @@ impl SimulatedCluster {
             encrypted: false,
         };
         network.set_address(member, address);
+
         let directory = self.directory.path().join(member.to_string());
         let identity = LogIdentity {
             cluster_id: CLUSTER,
@@ -271,6 +282,7 @@ impl SimulatedCluster {
         )
         .unwrap();
         bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
+
         let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
         let recovery = self.recoveries.entry(member).or_default().clone();
         let consensus = Consensus::start_in_current_runtime(
@@ -290,6 +302,7 @@ impl SimulatedCluster {
         )
         .await
         .unwrap();
+
         self.members.insert(member, consensus);
         self.state_machines.insert(member, state_machine);
     }
@@ -332,27 +345,32 @@ async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: 
     let cluster = SimulatedCluster::start(options, latency, seed).await;
     let leader = cluster.leader().await;
     let consensus = &cluster.members[&leader];
+
     // The first write also opens connections, which takes a few round trips.
     while let Err(error) = consensus.propose("first".into()).await {
         println!("round trip {:?}: {error}", 2 * latency);
         tokio::time::sleep(heartbeat).await;
     }
+
     let term = consensus.status().term;
     let round_trip = 2 * latency;
     let limit = round_trip * 6 / 5 + IMMEDIATE;
     let mut slowest = [Duration::ZERO; 2];
     let end = Instant::now() + Duration::from_secs(20);
+
     while Instant::now() < end {
         let started = Instant::now();
         let written = consensus.propose("write".into()).await;
         written.unwrap_or_else(|error| panic!("{error}; random_seed = {seed}"));
         slowest[0] = slowest[0].max(started.elapsed());
+
         let started = Instant::now();
         let read = consensus.read_index().await;
         read.unwrap_or_else(|error| panic!("{error}; random_seed = {seed}"));
         slowest[1] = slowest[1].max(started.elapsed());
         tokio::time::sleep(Duration::from_millis(70)).await;
     }
+
     assert_eq!(
         consensus.status().term,
         term,
@@ -391,6 +409,7 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
         let consensus = &cluster.members[&leader];
         let follower = &cluster.members[&(leader % 3 + 1)];
         let context = format!("round trip {round_trip:?}, random_seed = {seed}");
+
         let mut term = 0;
         // The first calls also open connections.
         for limit in [20 * round_trip, 2 * round_trip, 2 * round_trip] {
@@ -402,6 +421,7 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
             while let Err(error) = follower.read_index().await {
                 assert!(started.elapsed() < limit, "{error}; {context}");
             }
+
             let elapsed = started.elapsed();
             assert!(
                 elapsed < limit + 2 * round_trip + IMMEDIATE,
@@ -412,6 +432,7 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
                 [0, new_term].contains(&term),
                 "the leader changed; {context}"
             );
+
             term = new_term;
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
@@ -570,6 +591,7 @@ async fn a_leader_with_an_open_connection_is_not_replaced() {
         .await
         .unwrap();
     let term = cluster.members[&leader].status().term;
+
     cluster.pipes.listeners.lock().remove(&(leader as u16));
     for _ in 0..3 {
         let connections = std::mem::take(&mut *cluster.pipes.connections.lock());
@@ -585,6 +607,7 @@ async fn a_leader_with_an_open_connection_is_not_replaced() {
                 .unwrap();
         }
     }
+
     for consensus in cluster.members.values() {
         let status = consensus.status();
         assert_eq!(
@@ -818,6 +841,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let (cluster, leader) = start_with_leader(frequent_snapshots(), seed).await;
     let consensus = &cluster.members[&leader];
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+
     *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
     let writer_task = write_continuously(consensus);
     let applied = cluster.members[&lagging_id].applied_index();
@@ -829,6 +853,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     })
     .await;
     writer_task.abort();
+
     cluster.pipes.limit_bandwidth(lagging_id, 1_000);
     *cluster.pipes.inbound_blocked.lock() = None;
     eventually("the member receives a snapshot", || {
@@ -837,10 +862,12 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
         (from_leader.snapshots_received.in_flight > 0).then_some(())
     })
     .await;
+
     tokio::time::sleep(Duration::from_secs(1)).await;
     *cluster.pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_secs(3600)));
     cluster.pipes.bandwidths.lock().clear();
     let paused_at = Instant::now();
+
     let consensus = &cluster.members[&next];
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -864,6 +891,7 @@ async fn the_log_stays_bounded_if_a_follower_never_catches_up() {
     let (cluster, leader) = start_with_leader(options, seed).await;
     let consensus = &cluster.members[&leader];
     cluster.pipes.limit_bandwidth(leader % 3 + 1, 5_000);
+
     let log = cluster
         .directory
         .path()
@@ -874,12 +902,14 @@ async fn the_log_stays_bounded_if_a_follower_never_catches_up() {
         let sizes = files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len()));
         sizes.sum::<u64>()
     };
+
     let mut peak_bytes = 0;
     for _ in 0..40 {
         consensus.propose(vec![7; 200_000].into()).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
         peak_bytes = peak_bytes.max(log_bytes());
     }
+
     assert!(
         peak_bytes < 6 * LOG_BYTES_MAX,
         "{peak_bytes} bytes; random_seed = {seed}"
@@ -940,6 +970,7 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
     let seed = metastore_mutations::seed();
     let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
     let leader = cluster.leader().await;
+
     let mut slowest = [Duration::ZERO; 3];
     for number in 0..30_u64 {
         let started = Instant::now();
@@ -948,20 +979,24 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
             .await
             .unwrap();
         slowest[0] = slowest[0].max(started.elapsed());
+
         let write_position = cluster.members[&leader].status().applied;
         for consensus in cluster.members.values() {
             consensus.wait_applied(write_position).await;
         }
         slowest[1] = slowest[1].max(started.elapsed());
+
         let started = Instant::now();
         for consensus in cluster.members.values() {
             let read = consensus.read_index().await.unwrap();
             consensus.wait_applied(read.index).await;
         }
         slowest[2] = slowest[2].max(started.elapsed());
+
         // Vary the phase of the next write relative to the heartbeats.
         tokio::time::sleep(Duration::from_millis(7 * number % 100)).await;
     }
+
     assert!(
         slowest.iter().all(|delay| *delay < IMMEDIATE),
         "slowest [write, apply, read]: {slowest:?}; random_seed = {seed}"

@@ -135,6 +135,7 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
     if fs::read(directory.join("padding")).map_err(to_error)? != vec![7_u8; 1_200_000] {
         return Err(to_error("the padding was damaged"));
     }
+
     let mut read = || {
         let length = file.try_get_u64().map_err(to_error)? as usize;
         if length <= file.len() {
@@ -143,6 +144,7 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
             Err(to_error("the snapshot is truncated"))
         }
     };
+
     let mut position = read()?;
     let position = (!position.is_empty()).then(|| LogPosition {
         term: Term(position.get_u64()),
@@ -152,6 +154,7 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
     let removed = read()?;
     let removed = removed.chunks(8).map(|mut id| id.get_u64()).collect();
     let commands = std::iter::from_fn(|| read().ok()).collect();
+
     Ok(State {
         applied: AppliedState {
             position,
@@ -175,6 +178,7 @@ impl StateMachine for TestStateMachine {
         while self.is_blocked.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(1));
         }
+
         self.largest_batch
             .fetch_max(entries.len() as u64, Ordering::Relaxed);
         let mut memberships = memberships.into_iter();
@@ -188,6 +192,7 @@ impl StateMachine for TestStateMachine {
                     entry.position
                 );
             }
+
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Command(command) => {
@@ -205,12 +210,14 @@ impl StateMachine for TestStateMachine {
                     }
                 }
             }
+
             state.applied.position = Some(entry.position);
             drop(state);
             if let Some(responder) = entry.responder {
                 responder();
             }
         }
+
         assert!(
             memberships.next().is_none(),
             "one membership for each entry"

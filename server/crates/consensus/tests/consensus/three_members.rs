@@ -15,6 +15,7 @@ async fn direct_and_forwarded_writes_are_readable_on_all_members() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
+
     cluster.propose("direct").await;
     let rejected = cluster.consensus(follower).propose(Bytes::new()).await;
     assert_eq!(
@@ -23,6 +24,7 @@ async fn direct_and_forwarded_writes_are_readable_on_all_members() {
             leader: cluster.consensus(follower).leader()
         })
     );
+
     let forwarded = cluster
         .consensus(follower)
         .call_peer(
@@ -34,11 +36,13 @@ async fn direct_and_forwarded_writes_are_readable_on_all_members() {
         .await
         .unwrap();
     let index = u64::from_le_bytes(forwarded[..].try_into().unwrap());
+
     for member in 1..=3 {
         let read = with_timeout("a read", cluster.read(member)).await;
         assert_eq!(read, ["direct", "forwarded"]);
         assert!(cluster.consensus(member).applied_index().0 >= index);
     }
+
     let progress = cluster.consensus(leader).progress();
     assert_eq!(progress.len(), 2);
     assert!(cluster.consensus(follower).progress().is_empty());
@@ -97,6 +101,7 @@ async fn peer_calls_are_pipelined_and_time_out() {
                 .await
         })
     };
+
     let calls = (0..2000_u32).map(|number| {
         let body = Bytes::copy_from_slice(&number.to_le_bytes());
         caller.call_peer(MemberId(2), ECHO, body, TIMEOUT)
@@ -105,6 +110,7 @@ async fn peer_calls_are_pipelined_and_time_out() {
     for (number, response) in responses.into_iter().enumerate() {
         assert_eq!(response.unwrap()[..], (number as u32).to_le_bytes());
     }
+
     assert_eq!(hanging_call.await.unwrap(), Err(PeerError::TimedOut));
     assert_eq!(
         caller
@@ -141,16 +147,19 @@ async fn leadership_is_transferred() {
     let leader = cluster.leader().await;
     let target = leader % 3 + 1;
     cluster.propose_many(100).await;
+
     let old_leader = cluster.consensus(leader);
     assert_eq!(
         old_leader.transfer_leader(MemberId(9), TIMEOUT).await,
         Err(TransferError::TargetNotVoter(MemberId(9)))
     );
+
     old_leader
         .transfer_leader(MemberId(leader), TIMEOUT)
         .await
         .unwrap();
     assert_eq!(cluster.leader().await, leader);
+
     old_leader
         .transfer_leader(MemberId(target), TIMEOUT)
         .await
@@ -162,6 +171,7 @@ async fn leadership_is_transferred() {
             leader: Some(MemberId(target))
         })
     );
+
     cluster.propose("after").await;
     cluster.converge().await;
     wait_until("the leader change is counted", || {

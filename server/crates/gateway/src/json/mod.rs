@@ -136,12 +136,14 @@ impl<S: LocalService> Gateway<S> {
             extract_metadata(&parts.headers),
             parts.extensions.clone(),
         );
+
         if route.rpc.call_type() == CallType::BidiStream {
             let permit = self.acquire_permit().await;
             let (requests, decode_error) = self.request_stream(route, body);
             let responses = client.call(route.rpc.path(), streamed(requests)).await;
             return Ok(stream_lines(route, responses, Some(decode_error), permit).await);
         }
+
         let message = self.read_message(route, parts, body).await?;
         let permit = self.acquire_permit().await;
         let body = tonic::body::Body::new(Full::new(framed(&message)));
@@ -149,6 +151,7 @@ impl<S: LocalService> Gateway<S> {
         if route.rpc.call_type() == CallType::ServerStream {
             return Ok(stream_lines(route, responses, None, permit).await);
         }
+
         let mut json = String::new();
         let output = responses.single_message().await?;
         transcode::protobuf_to_json(output, &route.output, &mut json).map_err(internal_error)?;
@@ -184,6 +187,7 @@ impl<S: LocalService> Gateway<S> {
             body.drain().await;
             return Err(self.too_large(length));
         }
+
         let next_message = |buffer: &mut JsonReader| {
             let message = buffer.next_message(&route.input);
             message.map_err(|error| Status::invalid_argument(error.to_string()))
@@ -192,6 +196,7 @@ impl<S: LocalService> Gateway<S> {
             .extensions
             .get::<websocket::StreamingBodyMarker>()
             .is_some();
+
         let mut buffer = JsonReader::default();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
@@ -204,6 +209,7 @@ impl<S: LocalService> Gateway<S> {
                 return Ok(message);
             }
         }
+
         // Anything after the first value is ignored, as in etcd.
         if let Some(message) = next_message(&mut buffer)? {
             return Ok(message);
@@ -225,6 +231,7 @@ impl<S: LocalService> Gateway<S> {
     ) {
         let (error_sender, decode_error) = oneshot::channel();
         let gateway = self.clone();
+
         let messages = async_stream::stream! {
             let mut buffer = JsonReader::default();
             let failure = loop {
@@ -236,6 +243,7 @@ impl<S: LocalService> Gateway<S> {
                     Ok(None) => {}
                     Err(error) => break decode_error_status(&error),
                 }
+
                 match body.frame().await {
                     Some(Ok(frame)) => {
                         buffer.push(frame.data_ref().map_or(&[][..], |data| &data[..]));
@@ -252,6 +260,7 @@ impl<S: LocalService> Gateway<S> {
                     break gateway.too_large(buffer.len());
                 }
             };
+
             // The receiver is gone when the responses have ended.
             let _ = error_sender.send(failure);
         };
@@ -454,16 +463,19 @@ async fn stream_lines(
             }
         }
     });
+
     let first = lines.next().await;
     let status = match &first {
         Some(Err(status)) => http_status(status.code()),
         _ => StatusCode::OK,
     };
+
     let frames = futures::stream::iter(first.clone())
         .chain(lines)
         .map(|line| line.unwrap_or_else(|status| error_line(&status)))
         .flat_map(|line| futures::stream::iter(chunks(line)))
         .map(|chunk| Ok::<_, Status>(http_body::Frame::data(chunk)));
+
     let mut response = Response::new(ResponseBody::streaming(StreamBody::new(frames)));
     *response.status_mut() = status;
     let headers = response.headers_mut();

@@ -63,6 +63,7 @@ impl JsonReader {
         if !self.scan_for_value_end() && self.bytes.len() < 2 * self.last_attempt_len {
             return Ok(None);
         }
+
         let malformed = |error: serde_json::Error| JsonError::Malformed(error.to_string());
         let mut values =
             serde_json::Deserializer::from_slice(&self.bytes).into_iter::<IgnoredAny>();
@@ -74,12 +75,14 @@ impl JsonReader {
                 return Ok(None);
             }
         }
+
         let end = values.byte_offset();
         let value = self.bytes.split_to(end);
         *self = Self {
             bytes: std::mem::take(&mut self.bytes),
             ..Self::default()
         };
+
         let mut reader = serde_json::Deserializer::from_slice(&value);
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         DynamicMessage::deserialize_with_options(descriptor.clone(), &mut reader, &options)
@@ -181,11 +184,13 @@ fn write_message(message: &DynamicMessage, style: Style, out: &mut String) {
         if position > 0 {
             out.push(',');
         }
+
         match style {
             Style::Gateway => write_string(field.name(), out),
             Style::Log => write_string(field.json_name(), out),
         }
         out.push(':');
+
         if style == Style::Log && is_secret(&field) {
             write_redacted(message.get_field(&field).as_ref(), out);
             continue;
@@ -204,6 +209,7 @@ fn write_message(message: &DynamicMessage, style: Style, out: &mut String) {
             value => write_value(value, &field.kind(), style, out),
         }
     }
+
     out.push('}');
 }
 
@@ -337,6 +343,7 @@ mod tests {
                 br#"{"TTL":"1e3","ID":1.0E2,"unknown":[{"a":[1,2,{}]},null,true,-0.5e-7]}"#,
             ),
         ];
+
         let dictionary: [&[u8]; 20] = [
             b"null",
             b"true",
@@ -359,6 +366,7 @@ mod tests {
             b",",
             b":",
         ];
+
         for (name, json) in corpus {
             let descriptor = message(name);
             let bodies = corpus.iter().map(|(_, json)| *json);

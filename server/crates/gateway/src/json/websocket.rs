@@ -71,6 +71,7 @@ pub fn upgrade<S: LocalService>(
     let Some(key) = key else {
         return handshake_error(StatusCode::BAD_REQUEST);
     };
+
     let accept = Sha1::new()
         .chain_update(key.as_bytes())
         .chain_update(WEBSOCKET_GUID)
@@ -80,6 +81,7 @@ pub fn upgrade<S: LocalService>(
         .headers()
         .get(header::SEC_WEBSOCKET_PROTOCOL)
         .is_some_and(|protocol| protocol.as_bytes().starts_with(b"Bearer"));
+
     let upgraded = hyper::upgrade::on(&mut request);
     let gateway_request = inner_request(&request);
     tokio::spawn(async move {
@@ -88,6 +90,7 @@ pub fn upgrade<S: LocalService>(
             Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
         }
     });
+
     let mut response = Response::new(ResponseBody::default());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
@@ -142,6 +145,7 @@ async fn serve<S: LocalService>(gateway: Gateway<S>, request: Request<()>, upgra
     let socket =
         WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
     let (mut outgoing, mut incoming) = socket.split();
+
     let (lines, requests) = mpsc::channel::<Bytes>(MESSAGE_QUEUE_CAPACITY);
     let receive = async move {
         while let Some(Ok(message)) = incoming.next().await {
@@ -159,6 +163,7 @@ async fn serve<S: LocalService>(gateway: Gateway<S>, request: Request<()>, upgra
             }
         }
     };
+
     let respond = async {
         let body = streamed(ReceiverStream::new(requests));
         let response = gateway
@@ -166,6 +171,7 @@ async fn serve<S: LocalService>(gateway: Gateway<S>, request: Request<()>, upgra
             .await;
         send_lines(response.into_body(), &mut outgoing).await;
     };
+
     tokio::select! {
         () = receive => {}
         () = respond => {}

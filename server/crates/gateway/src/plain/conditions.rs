@@ -32,6 +32,7 @@ impl EntityTags {
             if text.trim() == "*" {
                 return Ok(Some(Self::Any));
             }
+
             for tag in text.split(',') {
                 let tag = tag.trim();
                 let weak_tag = tag.strip_prefix("W/");
@@ -44,6 +45,7 @@ impl EntityTags {
                             "{name}: {tag} is not an entity tag; write \"REVISION\" with its quotes, or *"
                         ))
                     })?;
+
                 // A weak tag never matches in a strong comparison.
                 if weak_tag.is_some() && !allows_weak {
                     continue;
@@ -51,6 +53,7 @@ impl EntityTags {
                 revisions.extend(unquoted.parse::<i64>().ok().filter(|number| *number >= 0));
             }
         }
+
         Ok(is_present.then_some(Self::Revisions(revisions)))
     }
 

@@ -96,6 +96,7 @@ impl<S: LocalService> RequestContext<S> {
         if start > 0 {
             self.check_not_compacted(&key, &range_end, start).await?;
         }
+
         let mut watch = self.watch(key, range_end, start).await;
         let created = watch.next_response().await?.ok_or_else(|| {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping")
@@ -107,6 +108,7 @@ impl<S: LocalService> RequestContext<S> {
             Some(last_revision.unwrap_or(current_revision)),
             &json!({ "revision": current_revision }),
         );
+
         let chunks = async_stream::stream! {
             yield ready;
             loop {
@@ -125,6 +127,7 @@ impl<S: LocalService> RequestContext<S> {
         let chunks = futures::StreamExt::map(chunks, |chunk| {
             Ok::<_, Status>(http_body::Frame::data(chunk))
         });
+
         let body = ResponseBody::streaming(StreamBody::new(chunks));
         let mut response = Response::new(body);
         let headers = response.headers_mut();

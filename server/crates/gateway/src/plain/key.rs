@@ -69,6 +69,7 @@ impl<S: LocalService> RequestContext<S> {
             ..Default::default()
         };
         let wait = self.wait_seconds(&query)?;
+
         let mut state = self.read(&request).await?;
         if let Some(seconds) = wait
             && conditions.is_not_modified(state.mod_revision())
@@ -77,6 +78,7 @@ impl<S: LocalService> RequestContext<S> {
                 .await?;
             state = self.read(&request).await?;
         }
+
         if conditions.if_match_fails(state.mod_revision()) {
             return Err(precondition_failed(state.mod_revision()));
         }
@@ -88,6 +90,7 @@ impl<S: LocalService> RequestContext<S> {
             let name = HeaderName::from_static(super::REVISION_HEADER);
             return Err(key_not_found().with_header(name, state.store_revision.into()));
         };
+
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(state.mod_revision()));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -149,12 +152,14 @@ impl<S: LocalService> RequestContext<S> {
         let conditions = Conditions::parse(&self.parts.headers)?;
         let value = self.read_body(body).await?;
         let put_lease = self.resolve_lease(&query).await?;
+
         let put = PutRequest {
             key: key.clone(),
             value,
             lease: put_lease.lease,
             ..Default::default()
         };
+
         let result = if conditions.is_empty() {
             self.put_unconditionally(&put).await
         } else {
@@ -172,6 +177,7 @@ impl<S: LocalService> RequestContext<S> {
                 return Err(problem);
             }
         };
+
         let mut response = if created {
             let mut response = empty_response(StatusCode::CREATED);
             if let Ok(location) =
@@ -183,6 +189,7 @@ impl<S: LocalService> RequestContext<S> {
         } else {
             empty_response(StatusCode::NO_CONTENT)
         };
+
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(revision));
         set_revision(headers, revision);
@@ -258,6 +265,7 @@ impl<S: LocalService> RequestContext<S> {
             keys_only: true,
             ..Default::default()
         };
+
         let mut prev_revision = None;
         if conditions.needs_read() {
             let current_revision = self.read(&read_request).await?.mod_revision();
@@ -266,6 +274,7 @@ impl<S: LocalService> RequestContext<S> {
             }
             prev_revision = Some(current_revision);
         }
+
         let compare = conditions.compares(key, prev_revision);
         let is_new = compare.contains(&compare_mod_revision(key, 0, true));
         let request = TxnRequest {
@@ -273,10 +282,12 @@ impl<S: LocalService> RequestContext<S> {
             success: vec![change],
             failure: vec![operation(request_op::Request::RequestRange(read_request))],
         };
+
         let response: TxnResponse = self.client.unary(rpc::TXN.path(), &request).await?;
         if response.succeeded {
             return Ok((response, is_new));
         }
+
         let current = match response.responses.first().map(|op| &op.response) {
             Some(Some(response_op::Response::ResponseRange(range))) => {
                 range.kvs.first().map(|pair| pair.decode()).transpose()?

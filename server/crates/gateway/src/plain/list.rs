@@ -57,6 +57,7 @@ impl<S: LocalService> RequestContext<S> {
             .integer("limit", 1)?
             .unwrap_or(PAGE_ITEMS_DEFAULT)
             .min(limit_max);
+
         let (mut key, range_end) = prefix_range(prefix);
         if let Some(after) = query.bytes("after") {
             if !after.starts_with(prefix) {
@@ -64,6 +65,7 @@ impl<S: LocalService> RequestContext<S> {
             }
             key = Bytes::from([after, b"\0"].concat());
         }
+
         let serializable = query.flag("serializable")?;
         let request = RangeRequest {
             key,
@@ -74,6 +76,7 @@ impl<S: LocalService> RequestContext<S> {
             keys_only: !with_values,
             ..Default::default()
         };
+
         let response = self.range(&request).await?;
         let store_revision = response.header.map_or(0, |header| header.revision);
         // All pages are read at the revision of the first one.
@@ -82,12 +85,14 @@ impl<S: LocalService> RequestContext<S> {
         } else {
             store_revision
         };
+
         let pairs: Vec<KeyValue> = response
             .kvs
             .iter()
             .map(|pair| pair.decode())
             .collect::<Result<_, _>>()?;
         let item_count = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
+
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());
         page.insert("remaining".into(), (response.count - item_count).into());
@@ -95,6 +100,7 @@ impl<S: LocalService> RequestContext<S> {
             "items".into(),
             pairs.iter().map(|kv| kv_to_json(kv, with_values)).collect(),
         );
+
         let next = pairs
             .last()
             .filter(|_| response.more)
@@ -109,6 +115,7 @@ impl<S: LocalService> RequestContext<S> {
         if let Some(next) = &next {
             page.insert("next".into(), next.clone().into());
         }
+
         let mut response = super::json(StatusCode::OK, Value::Object(page).to_string().into());
         let headers = response.headers_mut();
         set_revision(headers, store_revision);

@@ -53,6 +53,7 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
     let Some(block) = payload.get_mut(start..end) else {
         return;
     };
+
     let Some(value) = (BlockParser { block, position: 0 }).authority() else {
         return;
     };
@@ -61,12 +62,14 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
     if encoded.len() > VALUE_BYTES_MAX {
         return;
     }
+
     if !is_huffman {
         if Authority::try_from(&*encoded).is_err() {
             encoded.fill(b'a');
         }
         return;
     }
+
     if let Some((value, bits)) = huffman_decode(encoded)
         && Authority::try_from(&*value).is_err()
     {

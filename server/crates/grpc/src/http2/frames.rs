@@ -176,6 +176,7 @@ mod tests {
             encode(DATA, 0, 3, b""),
         ]
         .concat();
+
         for chunk_bytes in 1..=bytes.len() {
             let mut queue = FrameQueue::with_preface(b"preface".len());
             let mut headers = Vec::new();
@@ -200,6 +201,7 @@ mod tests {
                 }
                 queue.release_buffer();
             }
+
             let expected = [
                 (DATA, 1, 3, 40),
                 (HEADERS, 4, 5, 7),

@@ -308,6 +308,7 @@ impl AuthBatch {
             Ok(change) => change,
             Err(error) => return Some(Err(error)),
         };
+
         log_change(request);
         for (key, value) in rows {
             self.changed = true;
@@ -320,6 +321,7 @@ impl AuthBatch {
             self.token_changes
                 .push(AppliedTokenChange { index, change });
         }
+
         Some(Ok(AuthApplied {
             index,
             auth_revision: self.state.revision,

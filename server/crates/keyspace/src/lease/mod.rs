@@ -44,6 +44,7 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
         if !self.replication.is_leader() {
             return Err(LeaderCallError::NotLeader);
         }
+
         // Changes that another member has acknowledged may not be applied here yet.
         self.wait_for_apply().await?;
         let id = LeaseId(request.id);
@@ -55,6 +56,7 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
             self.replication.catch_up_with_leader().await?;
             lease = remaining();
         }
+
         match lease {
             Ok(lease) => Ok(LeaseTimeToLiveResponse {
                 header: None,
@@ -128,6 +130,7 @@ impl Keyspace {
         if !self.auth().is_enabled() {
             return Ok(());
         }
+
         // As in etcd, a missing leader is reported before a missing permission.
         self.replication
             .wait_for_leader(self.replication.request_timeout())
@@ -137,6 +140,7 @@ impl Keyspace {
         if self.replication.is_leader() && self.reader().lease(id)?.is_none() {
             self.wait_for_apply().await?;
         }
+
         let revision = self.auth().revision();
         let identity = self.identify(credentials).await?;
         let state = self.auth().state();
@@ -144,6 +148,7 @@ impl Keyspace {
         if state.check_admin(identity.as_ref()).is_ok() {
             return Ok(());
         }
+
         let reader = self.reader();
         if let Some(keys) = reader.try_lease_keys(id)? {
             state.check_lease_write(identity.as_ref(), &keys, id)?;

@@ -158,6 +158,7 @@ impl Member {
         if target == self.replication.member_id {
             return Ok(());
         }
+
         let timeout = self.replication.request_timeout();
         // A new member is listed as a voter shortly before Raft promotes it.
         let wait_until_voter = async {
@@ -167,6 +168,7 @@ impl Member {
         };
         // If `target` is not promoted in time, the leadership transfer below fails.
         let _ = tokio::time::timeout(timeout, wait_until_voter).await;
+
         match self
             .replication
             .consensus
@@ -198,6 +200,7 @@ impl Member {
                 Change::Promote(_) | Change::ForceSingle(_) => {}
             }
         }
+
         let timeout = match change {
             Change::Promote(_) => self.replication.request_timeout(),
             _ => Duration::MAX,
@@ -210,6 +213,7 @@ impl Member {
             change: Some(change.clone()),
         };
         let response = self.replication.call_leader(&command, self, timeout).await;
+
         // Membership changes are not idempotent: if the response is lost, the retry fails with
         // "member exists". So the local apply result is authoritative.
         let mut apply_result = pending.wait().now_or_never().flatten();
@@ -221,6 +225,7 @@ impl Member {
                 caught_up?;
             }
         }
+
         match (apply_result, response) {
             (Some(Ok(members)), _) => Ok(members),
             (Some(Err(error)), _) => Err(error.into()),
@@ -249,6 +254,7 @@ impl Member {
         if !self.replication.is_leader() {
             return Err(LeaderCallError::NotLeader);
         }
+
         let consensus_change = match self.check_change(change).await {
             // Too few peers are connected. Applying more entries would not change that, so do not
             // check again.
@@ -262,6 +268,7 @@ impl Member {
             }
             checked => checked?,
         };
+
         match self
             .replication
             .consensus

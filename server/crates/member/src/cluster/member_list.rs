@@ -107,6 +107,7 @@ impl SharedMemberList {
         let Some(change) = command.change else {
             return self.list();
         };
+
         log_change(&change);
         self.update(|member_list| match change {
             membership_command::Change::Add(member) => {
@@ -129,6 +130,7 @@ impl SharedMemberList {
                 force_single_member(applier, member_list, MemberId(id))
             }
         });
+
         self.list()
     }
 
@@ -240,6 +242,7 @@ fn log_cluster_version(before: &MemberList, after: &MemberList) {
     let Some(version) = after.version() else {
         return;
     };
+
     match before.version() {
         None => {
             tracing::info!(
@@ -255,6 +258,7 @@ fn log_cluster_version(before: &MemberList, after: &MemberList) {
             )
         }
     }
+
     if after.storage_version() == before.storage_version() {
         return;
     }

@@ -251,12 +251,14 @@ pub async fn monitor_cluster_version(member: Arc<Member>) {
                 () = member.replication.stopped() => return,
             }
         }
+
         // There are no members to poll until the bootstrap has been applied.
         let is_bootstrapped = !member.member_list.current().members.is_empty();
         if is_bootstrapped {
             polls += 1;
             member.update_cluster_version(polls > INITIAL_POLLS).await;
         }
+
         let is_decided = member.member_list.current().version().is_some();
         let delay = match (is_bootstrapped, is_decided) {
             (false, _) => BOOTSTRAP_POLL_INTERVAL,

@@ -155,6 +155,7 @@ impl PeerHandler for PeerService {
             let call = PeerCall::from_number(method)
                 .ok_or_else(|| format!("this version does not support the call {method}"))?;
             let member = member.ok_or("this member is still starting")?;
+
             let response = async move {
                 // Concurrent calls per connection are limited, so free the slot once the caller has
                 // timed out.
@@ -166,6 +167,7 @@ impl PeerHandler for PeerService {
                     .await
                     .map_err(|_| format!("no response to {call:?} within {timeout:?}"))?
             };
+
             match call {
                 PeerCall::Ping | PeerCall::ServerVersion | PeerCall::Propose => response.await,
                 // These read the store or take locks, which would delay heartbeats on the Raft

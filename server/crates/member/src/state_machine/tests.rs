@@ -273,6 +273,7 @@ fn commands() -> Vec<Vec<u8>> {
         peer_urls: vec!["http://a:1".to_owned()],
         ..MemberRecord::default()
     };
+
     let requests = [
         Request::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 7 }),
         Request::Put(put("a")),
@@ -354,6 +355,7 @@ fn commands() -> Vec<Vec<u8>> {
             ..CutoverStep::default()
         }),
     ];
+
     let encode = |request| {
         let command = Command {
             origin_member: 1,

@@ -16,6 +16,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> io::Res
     if addresses.is_empty() && dns_names.is_empty() {
         return Ok(());
     }
+
     if !addresses.is_empty() {
         if certificate.matches_host(&address.to_string()) {
             return Ok(());
@@ -28,6 +29,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> io::Res
             )));
         }
     }
+
     let (wildcards, names): (Vec<&str>, Vec<&str>) =
         dns_names.iter().partition(|name| name.starts_with("*."));
     let lookup_error = match reverse_lookup(address).await {
@@ -45,6 +47,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> io::Res
         }
         Err(error) => format!(" ({error})"),
     };
+
     for name in names {
         if let Ok(mut addresses) = tokio::net::lookup_host((name, 0)).await
             && addresses.any(|resolved| resolved.ip().to_canonical() == address)
@@ -52,6 +55,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> io::Res
             return Ok(());
         }
     }
+
     let quoted: Vec<_> = dns_names.iter().map(|name| format!("{name:?}")).collect();
     Err(io::Error::other(format!(
         "tls: \"{address}\" does not match any of DNSNames [{}]{lookup_error}",

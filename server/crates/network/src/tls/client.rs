@@ -35,10 +35,12 @@ impl ClientTls {
         let verifier = server_verifier(move |leaf, intermediates, host, now| {
             verifier.verify_server(leaf, intermediates, host, now)
         });
+
         let builder = ClientConfig::builder_with_provider(provider(settings)?)
             .with_protocol_versions(&versions(settings))?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
+
         let mut config = if settings.is_empty() {
             builder.with_no_client_auth()
         } else {
@@ -57,6 +59,7 @@ impl ClientTls {
             };
             builder.with_client_cert_resolver(Arc::new(Identity::open(cert, key)?))
         };
+
         // A resumed session would not check the certificate again.
         config.resumption = Resumption::disabled();
         Ok(Self {

@@ -62,6 +62,7 @@ pub fn generate(
     if generated.key_file.exists() && is_valid_now(&generated.cert_file) {
         return Ok(generated);
     }
+
     let to_error = |error: &dyn std::fmt::Display| {
         TlsError::Settings(format!(
             "cannot generate a certificate in {}: {error}",
@@ -72,17 +73,20 @@ pub fn generate(
     let not_after = SystemTime::now()
         .checked_add(YEAR.saturating_mul(years))
         .ok_or_else(|| to_error(&"--self-signed-cert-validity is too large"))?;
+
     tracing::warn!(
         hosts = hosts.join(","),
         years,
         "automatically generate certificates"
     );
     let (certificate, key) = create_pem(hosts, not_after).map_err(|error| to_error(&error))?;
+
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)
         .map_err(|error| to_error(&error))?;
+
     // A valid certificate marks the pair as complete, so truncate it first and write it last.
     write(&generated.cert_file, "", 0o644).map_err(|error| to_error(&error))?;
     write(&generated.key_file, &key, 0o600).map_err(|error| to_error(&error))?;

@@ -112,6 +112,7 @@ impl ServerTls {
     ) -> Result<Self, TlsError> {
         let (cert_file, key_file) = key_pair_paths(settings)?;
         let identity = Arc::new(Identity::open(cert_file, key_file)?);
+
         let requires_certificates = settings.requires_client_certificates();
         let builder = ServerConfig::builder_with_provider(provider(settings)?)
             .with_protocol_versions(&versions(settings))?;
@@ -120,6 +121,7 @@ impl ServerTls {
         } else {
             builder.with_client_cert_verifier(Arc::new(NoClientAuth))
         };
+
         let mut config = builder.with_cert_resolver(identity);
         config.alpn_protocols = protocols
             .iter()
@@ -130,6 +132,7 @@ impl ServerTls {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
+
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(config)),
             handshake_runtime: start_handshake_runtime()
@@ -177,6 +180,7 @@ impl ServerTls {
                 return None;
             }
         };
+
         let (_, connection) = stream.get_ref();
         let Some(chain) = connection
             .peer_certificates()
@@ -194,6 +198,7 @@ impl ServerTls {
                 return None;
             }
         };
+
         let mut reason = None;
         if let (true, Some(address)) = (self.verifies_sans, remote.address) {
             let san_check = addresses::check(&certificate, address.ip()).await;
@@ -205,6 +210,7 @@ impl ServerTls {
                 .err()
                 .map(|error| error.to_string());
         }
+
         if let Some(reason) = reason {
             let server_name = connection.server_name().unwrap_or_default().to_owned();
             self.log_rejection(remote, &reason, Some(&certificate), &server_name, false);
@@ -225,6 +231,7 @@ impl ServerTls {
         is_eof: bool,
     ) {
         use metastore_telemetry::log;
+
         // Log EOF at debug level, as etcd does: load balancer probes disconnect all the time.
         let level = if is_eof {
             log::Level::Debug
@@ -235,6 +242,7 @@ impl ServerTls {
             Endpoint::Client => "rejected connection on client endpoint",
             Endpoint::Peer => "rejected connection on peer endpoint",
         };
+
         let mut fields = vec![
             ("remote-addr", remote.text.as_str().into()),
             ("server-name", server_name.into()),
@@ -248,6 +256,7 @@ impl ServerTls {
             fields.push(("ip-addresses", addresses.collect::<Vec<_>>().into()));
             fields.push(("dns-names", names.collect::<Vec<_>>().into()));
         }
+
         fields.push(("error", error.into()));
         log::record(level, log::here!(), message, &fields);
     }

@@ -90,12 +90,14 @@ impl KeyValueProxy {
         if !self.kv.namespace.is_empty() {
             self.kv.namespace.prefix_range(&mut request)?;
         }
+
         let path = rpc::RANGE_STREAM.path();
         let body = one_message(&request);
         let response = self.kv.upstream.stream(path, headers, body).await?;
         if self.kv.namespace.is_empty() {
             return Ok(response);
         }
+
         let namespace = self.kv.namespace.clone();
         Ok(response.map(|body| {
             let responses = Responses::new(Response::new(ResponseBody::streaming(body)));

@@ -170,6 +170,7 @@ impl Members {
             .upstream
             .invoke(rpc::LEASE_GRANT.path(), &grant)
             .await?;
+
         let internal = |error: serde_json::Error| Status::internal(error.to_string());
         let metadata = Metadata { name: host_name() };
         let registration = Registration {
@@ -185,6 +186,7 @@ impl Members {
             ..Default::default()
         };
         let _: PutResponse = self.upstream.invoke(rpc::PUT.path(), &put).await?;
+
         tracing::info!(
             addr = self.options.advertise_url,
             "lease-ttl" = self.options.ttl_seconds,
@@ -229,6 +231,7 @@ impl Members {
         let prefix = self.key_prefix();
         let key = self.namespace.key(prefix.as_bytes());
         let range_end = prefix_end(&key);
+
         let range = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
@@ -242,6 +245,7 @@ impl Members {
             .filter_map(|pair| Some((pair.key, parse(&pair.value)?)))
             .collect();
         *self.registrations.lock() = registrations;
+
         let create = WatchCreateRequest {
             key,
             range_end,
@@ -249,11 +253,13 @@ impl Members {
             ..Default::default()
         };
         let mut watch = self.upstream.watch(&HeaderMap::new(), create).await?;
+
         loop {
             let response = watch.next().await?;
             if response.canceled {
                 return Err(Status::unavailable(response.cancel_reason));
             }
+
             let mut registrations = self.registrations.lock();
             for event in &response.events {
                 let Some(pair) = event.kv.as_ref().and_then(|pair| pair.decode().ok()) else {

@@ -27,6 +27,7 @@ impl ProxyMetrics {
             registered.expect("the name is unique");
             gauge
         };
+
         let events_coalescing = IntCounter::new(
             "etcd_grpc_proxy_events_coalescing_total",
             "Events that the cluster did not have to send again, because several clients watch the same keys.",
@@ -35,6 +36,7 @@ impl ProxyMetrics {
         registry
             .register(Box::new(events_coalescing.clone()))
             .expect("the name is unique");
+
         Self {
             watchers_coalescing: gauge(
                 "watchers_coalescing_total",

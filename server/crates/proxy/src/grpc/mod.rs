@@ -125,6 +125,7 @@ async fn run_proxy(options: Options) -> anyhow::Result<()> {
              certificates, set --cert-file, --key-file and --trusted-ca-file"
         );
     }
+
     let socket = bind(&options.listen_addr).await?;
     tracing::info!(
         address = options.listen_addr,
@@ -134,10 +135,12 @@ async fn run_proxy(options: Options) -> anyhow::Result<()> {
         "" => None,
         url => Some(bind_metrics(url, listen_tls.as_ref())?),
     };
+
     let upstream = connect(&options).await?;
     let proxy = Proxy::new(&options, &upstream, listen_tls.as_ref())?;
     proxy.members.start();
     sync_endpoints(&upstream, options.endpoints_auto_sync_interval);
+
     let context = Arc::new(ConnectionContext::new(
         proxy,
         &ConnectionOptions {
@@ -147,10 +150,12 @@ async fn run_proxy(options: Options) -> anyhow::Result<()> {
             ping_timeout: Some(options.grpc_keepalive_timeout).filter(|time| !time.is_zero()),
         },
     ));
+
     if let Some((socket, endpoint)) = metrics_socket {
         let socket = socket.register(ListenerKind::Metrics)?;
         tokio::spawn(accept(socket, Arc::new(endpoint), Arc::clone(&context)));
     }
+
     let endpoint = endpoint(listen_tls.as_ref(), Traffic::Both)?;
     let socket = socket.register(ListenerKind::Clients)?;
     tracing::info!(address = options.listen_addr, "started gRPC proxy");
@@ -293,11 +298,13 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
     if interval.is_zero() {
         return;
     }
+
     let upstream = upstream.clone();
     tokio::spawn(async move {
         let mut current_urls = Vec::new();
         loop {
             tokio::time::sleep(interval).await;
+
             let path = rpc::MEMBER_LIST.path();
             let request = MemberListRequest { linearizable: true };
             let member_list: Result<MemberListResponse, _> = upstream.invoke(path, &request).await;
@@ -371,6 +378,7 @@ impl Proxy {
             namespace.clone(),
             metrics.events_coalescing.clone(),
         );
+
         let advertise_url = options.advertise_client_url.as_str();
         let self_client = match advertise_url {
             "" => None,
@@ -384,11 +392,13 @@ impl Proxy {
                 Some(Cluster::new(&[url.to_owned()], dial)?)
             }
         };
+
         let kv = UpstreamKv::new(
             upstream.clone(),
             namespace.clone(),
             options.experimental_serializable_ordering,
         );
+
         Ok(Self {
             key_value: KeyValueProxy::new(kv, metrics.clone()),
             members: Members::new(
@@ -475,6 +485,7 @@ impl Proxy {
         let message = call::Requests::new(body, RECEIVE_BYTES_MAX)
             .single()
             .await?;
+
         let key_value = &self.key_value;
         if path == rpc::RANGE.path() {
             return key_value.range(headers, message).await;
@@ -494,6 +505,7 @@ impl Proxy {
         if path == rpc::MEMBER_LIST.path() {
             return self.members.list(headers, message).await;
         }
+
         let response = self.upstream.unary(path, headers, message).await?;
         if path == rpc::LEASE_TIME_TO_LIVE.path() && !self.namespace.is_empty() {
             return self.strip_lease_keys(response);

@@ -197,13 +197,16 @@ mod tests {
             }],
             failure: Vec::new(),
         };
+
         namespace.prefix_txn(&mut request).expect("no key is empty");
+
         assert_eq!(request.compare[0].key, "ns/a");
         assert_eq!(request.compare[0].range_end, "ns0");
         let Some(request_op::Request::RequestTxn(nested)) = &request.success[0].request else {
             panic!("expected a nested transaction");
         };
         assert_eq!(nested.failure[0], put("ns/b"));
+
         assert_eq!(
             namespace.prefix_put(&mut PutRequest::default()),
             Err(EtcdError::EmptyKey)

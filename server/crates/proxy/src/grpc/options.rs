@@ -158,9 +158,11 @@ impl Options {
                 self.advertise_client_url
             );
         }
+
         if self.auto_tls && self.self_signed_cert_validity == 0 {
             bail!("selfSignedCertValidity is invalid,it should be greater than 0");
         }
+
         let version = |name: &str, text: &str| {
             TlsVersion::parse(text).map_err(|error| anyhow!("{name} is invalid: {error}"))
         };
@@ -173,6 +175,7 @@ impl Options {
                 self.tls_max_version
             );
         }
+
         if min_version == Some(TlsVersion::Tls13) && !self.cipher_suites().is_empty() {
             bail!("cipher suites cannot be configured when only TLS1.3 is enabled");
         }

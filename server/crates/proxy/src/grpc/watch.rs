@@ -265,11 +265,13 @@ impl WatchProxy {
                 .is_some_and(|value| value == "true"),
             watches: Mutex::default(),
         });
+
         let guard = StreamGuard {
             proxy: self.clone(),
             stream: Arc::clone(&stream),
         };
         tokio::spawn(self.clone().handle_requests(headers, body, stream));
+
         let frames = async_stream::stream! {
             let _guard = guard;
             loop {
@@ -287,6 +289,7 @@ impl WatchProxy {
             let status = status.unwrap_or_else(|| Status::ok(""));
             yield trailers(&status).map(Frame::trailers);
         };
+
         call::with_body(Body::new(StreamBody::new(frames)))
     }
 
@@ -351,6 +354,7 @@ impl WatchProxy {
             });
             return;
         };
+
         let watch_key = WatchKey::new(headers, &self.0.namespace, &create);
         let (sender, created) = oneshot::channel();
         let receiver = Receiver {
@@ -363,6 +367,7 @@ impl WatchProxy {
             create_waiter: Some(sender),
             last_header: None,
         };
+
         self.add(watch_key, receiver);
         // The wait also ends if the receiver is removed before the cluster responds.
         let _ = created.await;
@@ -471,6 +476,7 @@ impl WatchProxy {
             prev_kv: watch_key.prev_kv,
             ..Default::default()
         };
+
         let mut watch = self.0.upstream.watch(&watch_key.headers(), create).await?;
         loop {
             let mut response = watch.next().await?;
@@ -479,6 +485,7 @@ impl WatchProxy {
                     self.0.namespace.strip_event(event);
                 }
             }
+
             let is_needed = group
                 .lock()
                 .dispatch(broadcast_id, response, &self.0.events_coalesced);
@@ -529,6 +536,7 @@ impl BroadcastGroup {
         let position = self.position(id)?;
         let broadcast = &mut self.broadcasts[position];
         broadcast.is_synced = false;
+
         if EtcdError::NoLeader.matches(status) {
             // Fail the streams that require a leader. `StreamGuard` then removes their watches.
             for receiver in broadcast.receivers.values_mut() {
@@ -539,9 +547,11 @@ impl BroadcastGroup {
             }
             return Some(broadcast.next_revision);
         }
+
         if is_member_unavailable(status) {
             return Some(broadcast.next_revision);
         }
+
         let response = WatchResponse {
             header: Some(ResponseHeader::default()),
             cancel_reason: status.message().to_owned(),
@@ -569,6 +579,7 @@ impl BroadcastGroup {
         let Some(position) = self.position(id) else {
             return false;
         };
+
         if response.canceled {
             // A reopened watch uses its original auth token, which may have expired. Fail the
             // clients' streams, so that they reconnect with a fresh token.
@@ -579,6 +590,7 @@ impl BroadcastGroup {
                 }
                 return false;
             }
+
             for receiver in self
                 .broadcasts
                 .swap_remove(position)
@@ -589,6 +601,7 @@ impl BroadcastGroup {
             }
             return false;
         }
+
         self.broadcasts[position].dispatch(response, events_coalesced);
         self.try_merge(position)
     }
@@ -619,6 +632,7 @@ impl Broadcast {
     fn dispatch(&mut self, response: WatchResponse, events_coalesced: &IntCounter) {
         let after_header_revision =
             response.header.as_ref().map_or(0, |header| header.revision) + 1;
+
         if response.created {
             self.is_created = true;
             if self.next_revision == 0 {
@@ -630,6 +644,7 @@ impl Broadcast {
             }
             return;
         }
+
         if response.events.is_empty() {
             self.next_revision = self.next_revision.max(after_header_revision);
             self.is_synced = true;
@@ -638,6 +653,7 @@ impl Broadcast {
             }
             return;
         }
+
         let events: Vec<(i64, Event)> = response
             .events
             .into_iter()
@@ -647,6 +663,7 @@ impl Broadcast {
             self.next_revision = self.next_revision.max(last_revision + 1);
         }
         self.is_synced |= self.next_revision >= after_header_revision;
+
         for receiver in self.receivers.values_mut() {
             receiver.send_events(response.header, &events);
         }

@@ -292,10 +292,12 @@ impl Driver {
     pub fn check_recovered(&mut self, log: &RaftLog) {
         let actual = Model::from_log(log);
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
+
         let mut model = self.base.clone();
         for change in &self.changes[..acknowledged] {
             model.apply(change);
         }
+
         let mut unacknowledged_changes = self.changes[acknowledged..].iter();
         while model != actual {
             let Some(change) = unacknowledged_changes.next() else {
@@ -309,6 +311,7 @@ impl Driver {
             };
             model.apply(change);
         }
+
         if let Some(committed) = log.state().committed {
             assert!(
                 actual
@@ -317,6 +320,7 @@ impl Driver {
                 "the commit hint is past the last entry"
             );
         }
+
         let term = self.term;
         *self = Self::new(actual);
         self.term = self.term.max(term);
