@@ -244,9 +244,11 @@ impl Node {
         check_for_gap(&*state_machine, &*log, &*health)?;
         fast_forward_log(&*log, &*state_machine, options.member_id)
             .map_err(|error| StartError::Storage(error.to_string()))?;
+
         if let Some(seed) = options.random_seed {
             seed_this_thread(seed);
         }
+
         let counters = Arc::new(Counters::default());
         let applied = Arc::new(AppliedWatermark::default());
         let fatal = Arc::new(FatalReporter::new(handler.clone()));
@@ -261,6 +263,7 @@ impl Node {
             fatal.clone(),
             options.election_timeout,
         ));
+
         let dialer = Arc::new(Dialer {
             health,
             identity: Identity {
@@ -279,25 +282,15 @@ impl Node {
             dialer.clone(),
             tokio::runtime::Handle::current(),
         ));
-        let (adapter, apply_thread) = if apply_thread {
-            let (adapter, thread) = StateMachineAdapter::with_thread(
-                state_machine.clone(),
-                log.clone(),
-                applied.clone(),
-                fatal.clone(),
-                counters.clone(),
-            )?;
-            (adapter, Some(thread))
-        } else {
-            let adapter = StateMachineAdapter::inline(
-                state_machine.clone(),
-                log.clone(),
-                applied.clone(),
-                fatal.clone(),
-                counters.clone(),
-            );
-            (adapter, None)
-        };
+
+        let (adapter, apply_thread) = start_state_machine_adapter(
+            state_machine.clone(),
+            log.clone(),
+            applied.clone(),
+            fatal.clone(),
+            counters.clone(),
+            apply_thread,
+        )?;
         let building_snapshot = adapter.building_snapshot();
         let single_member = adapter.single_member();
         let raft = RaftNode::new(
@@ -311,6 +304,7 @@ impl Node {
         )
         .await
         .map_err(|error| StartError::Storage(error.to_string()))?;
+
         let contact = Arc::new(ContactTracker::default());
         let leadership = Arc::new(Leadership::new(
             options.member_id.0,
@@ -321,105 +315,9 @@ impl Node {
             applied.clone(),
         ));
         let (rounds, waiters) = ReadIndexRounds::new();
-        let context = RoundContext {
-            member: options.member_id.0,
-            raft: raft.clone(),
-            leadership: leadership.clone(),
-            peers: peers.clone(),
-            invariants: invariants.clone(),
-            counters: counters.clone(),
-            timeout: options.election_timeout,
-        };
-        fatal.spawn(
-            "the read index task",
-            read_index_round::run(Arc::new(context), waiters),
-        );
         let (proposals, queue) = mpsc::channel(group_commit::QUEUED_PROPOSALS_MAX);
-        let group_commit = group_commit::run(
-            queue,
-            raft.clone(),
-            log.clone(),
-            applied.clone(),
-            counters.clone(),
-        );
-        fatal.spawn("the group commit task", group_commit);
-        let standby = maintain_standby_connections(dialer.clone(), leadership.clone());
-        fatal.spawn("the standby connections", standby);
-        let server = Arc::new(PeerServer {
-            leader_loss: LeaderLossDetector {
-                member: options.member_id.0,
-                raft: raft.clone(),
-                leadership: leadership.clone(),
-                dialer: dialer.clone(),
-                probe_timeout: options.election_timeout,
-                connections: parking_lot::Mutex::default(),
-                last_loss: parking_lot::Mutex::default(),
-                peers: peers.clone(),
-                recovery: recovery.clone(),
-            },
-            recovery: recovery.clone(),
-            dialer,
-            invariants,
-            raft: raft.clone(),
-            contact: contact.clone(),
-            control: Arc::new(ControlService {
-                raft: raft.clone(),
-                leadership: leadership.clone(),
-                contact: contact.clone(),
-                rounds: rounds.clone(),
-                recovery: recovery.clone(),
-            }),
-            snapshots: SnapshotService {
-                raft: raft.clone(),
-                state_machine: state_machine.clone(),
-                recovery: recovery.clone(),
-                counters: counters.clone(),
-                receive_lock: Mutex::new(()),
-                next_transfer: Notify::new(),
-            },
-        });
-        for listener in listeners {
-            fatal.spawn("the peer listener", server.clone().accept(listener));
-        }
-        fatal.spawn(
-            "the election timer",
-            run_election_timer(
-                options.election_timeout,
-                options.pre_vote,
-                raft.clone(),
-                leadership.clone(),
-                contact.clone(),
-                recovery.clone(),
-            ),
-        );
         let (status_sender, status) = watch::channel(leadership.status());
-        fatal.spawn(
-            "the heartbeat timer",
-            PeriodicWork {
-                options,
-                raft: raft.clone(),
-                leadership: leadership.clone(),
-                contact,
-                applied: applied.clone(),
-                peers: peers.clone(),
-                counters: counters.clone(),
-                fatal: fatal.clone(),
-                recovery: recovery.clone(),
-                building_snapshot,
-                single_member,
-                log: log.clone(),
-                applied_bytes_at_last_snapshot: AtomicU64::new(0),
-                state_machine,
-                status_sender,
-                last_leader: None,
-                last_ping: Instant::now(),
-                quorum_acked_at: (None, None),
-                unacked_heartbeats: 0,
-                stall_detector: CommitStallDetector::default(),
-            }
-            .run(),
-        );
-        Ok(Self {
+        let node = Self {
             raft,
             leadership,
             applied,
@@ -432,7 +330,150 @@ impl Node {
             log,
             recovery,
             apply_thread,
-        })
+        };
+
+        let context = Arc::new(node.round_context(&options, invariants.clone()));
+        node.fatal.spawn(
+            "the read index task",
+            read_index_round::run(context, waiters),
+        );
+        node.spawn_group_commit(queue);
+        let standby = maintain_standby_connections(dialer.clone(), node.leadership.clone());
+        node.fatal.spawn("the standby connections", standby);
+
+        let server = Arc::new(node.peer_server(&options, dialer, invariants, contact.clone()));
+        for listener in listeners {
+            node.fatal
+                .spawn("the peer listener", server.clone().accept(listener));
+        }
+
+        node.spawn_election_timer(&options, contact.clone());
+        let periodic_work = PeriodicWork {
+            options,
+            raft: node.raft.clone(),
+            leadership: node.leadership.clone(),
+            contact,
+            applied: node.applied.clone(),
+            peers: node.peers.clone(),
+            counters: node.counters.clone(),
+            fatal: node.fatal.clone(),
+            recovery: node.recovery.clone(),
+            building_snapshot,
+            single_member,
+            log: node.log.clone(),
+            applied_bytes_at_last_snapshot: AtomicU64::new(0),
+            state_machine,
+            status_sender,
+            last_leader: None,
+            last_ping: Instant::now(),
+            quorum_acked_at: (None, None),
+            unacked_heartbeats: 0,
+            stall_detector: CommitStallDetector::default(),
+        };
+        node.fatal.spawn("the heartbeat timer", periodic_work.run());
+
+        Ok(node)
+    }
+
+    fn round_context(
+        &self,
+        options: &ConsensusOptions,
+        invariants: Arc<Invariants>,
+    ) -> RoundContext {
+        RoundContext {
+            member: options.member_id.0,
+            raft: self.raft.clone(),
+            leadership: self.leadership.clone(),
+            peers: self.peers.clone(),
+            invariants,
+            counters: self.counters.clone(),
+            timeout: options.election_timeout,
+        }
+    }
+
+    fn spawn_group_commit(&self, queue: mpsc::Receiver<Proposal>) {
+        let task = group_commit::run(
+            queue,
+            self.raft.clone(),
+            self.log.clone(),
+            self.applied.clone(),
+            self.counters.clone(),
+        );
+        self.fatal.spawn("the group commit task", task);
+    }
+
+    fn peer_server(
+        &self,
+        options: &ConsensusOptions,
+        dialer: Arc<Dialer>,
+        invariants: Arc<Invariants>,
+        contact: Arc<ContactTracker>,
+    ) -> PeerServer {
+        let state_machine: Arc<dyn StateMachine> = invariants.clone();
+        PeerServer {
+            leader_loss: LeaderLossDetector {
+                member: options.member_id.0,
+                raft: self.raft.clone(),
+                leadership: self.leadership.clone(),
+                dialer: dialer.clone(),
+                probe_timeout: options.election_timeout,
+                connections: parking_lot::Mutex::default(),
+                last_loss: parking_lot::Mutex::default(),
+                peers: self.peers.clone(),
+                recovery: self.recovery.clone(),
+            },
+            recovery: self.recovery.clone(),
+            dialer,
+            invariants,
+            raft: self.raft.clone(),
+            contact: contact.clone(),
+            control: Arc::new(ControlService {
+                raft: self.raft.clone(),
+                leadership: self.leadership.clone(),
+                contact,
+                rounds: self.rounds.clone(),
+                recovery: self.recovery.clone(),
+            }),
+            snapshots: SnapshotService {
+                raft: self.raft.clone(),
+                state_machine,
+                recovery: self.recovery.clone(),
+                counters: self.counters.clone(),
+                receive_lock: Mutex::new(()),
+                next_transfer: Notify::new(),
+            },
+        }
+    }
+
+    fn spawn_election_timer(&self, options: &ConsensusOptions, contact: Arc<ContactTracker>) {
+        let timer = run_election_timer(
+            options.election_timeout,
+            options.pre_vote,
+            self.raft.clone(),
+            self.leadership.clone(),
+            contact,
+            self.recovery.clone(),
+        );
+        self.fatal.spawn("the election timer", timer);
+    }
+}
+
+/// Returns the adapter, and its apply thread if `apply_thread` asks for one.
+fn start_state_machine_adapter(
+    state_machine: Arc<dyn StateMachine>,
+    log: Arc<dyn EntryLog>,
+    applied: Arc<AppliedWatermark>,
+    fatal: Arc<FatalReporter>,
+    counters: Arc<Counters>,
+    apply_thread: bool,
+) -> std::io::Result<(StateMachineAdapter, Option<JoinHandle<()>>)> {
+    if apply_thread {
+        let (adapter, thread) =
+            StateMachineAdapter::with_thread(state_machine, log, applied, fatal, counters)?;
+        Ok((adapter, Some(thread)))
+    } else {
+        let adapter = StateMachineAdapter::inline(state_machine, log, applied, fatal, counters);
+        Ok((adapter, None))
     }
 }
 
