@@ -143,8 +143,9 @@ impl Replication {
                             match Box::pin(self.wait_applied_or_dropped(sent_term, &mut pending))
                                 .await
                             {
-                                Some(result) => return result.ok_or(EtcdError::Stopped),
-                                None => false,
+                                WaitOutcome::Applied(result) => return Ok(result),
+                                WaitOutcome::Dropped => false,
+                                WaitOutcome::Stopped => return Err(EtcdError::Stopped),
                             }
                         }
                     }
@@ -161,15 +162,16 @@ impl Replication {
             in_flight.store(false, Ordering::Relaxed);
             // Nothing is sent without a leader, so a timeout here means that the request had no
             // effect.
-            while {
+            loop {
                 Box::pin(self.wait_before_retry()).await?;
-                self.leader().is_none()
-            } {}
+                if self.leader().is_some() {
+                    break;
+                }
+            }
         }
     }
 
-    /// Waits until a command is applied locally or was definitely dropped. Returns `None` if it was
-    /// dropped and can be resent.
+    /// Waits until a command is applied locally or was definitely dropped.
     ///
     /// Terms never decrease along the log, so once an entry of a later term is applied, no more
     /// entries of `sent_term.term` can follow. A later term that is reached by installing a
@@ -179,18 +181,22 @@ impl Replication {
         &self,
         sent_term: AppliedTerm,
         pending: &mut PendingRequest<'_, T>,
-    ) -> Option<Option<T>> {
+    ) -> WaitOutcome<T> {
         let dropped = async {
             while !self.consensus.applied_term().is_after(sent_term) {
                 tokio::time::sleep(TERM_POLL_INTERVAL).await;
             }
         };
-        tokio::select! {
+        let result = tokio::select! {
             biased;
-            result = pending.wait() => Some(result),
+            result = pending.wait() => result,
             // The command may have been applied since `pending` was last polled.
-            () = dropped => pending.wait().now_or_never(),
-        }
+            () = dropped => match pending.wait().now_or_never() {
+                Some(result) => result,
+                None => return WaitOutcome::Dropped,
+            },
+        };
+        result.map_or(WaitOutcome::Stopped, WaitOutcome::Applied)
     }
 
     /// Sends a command to the leader.
@@ -229,4 +235,13 @@ enum Forwarded<T> {
     /// The connection was lost or the call timed out. The leader of this term may have accepted the
     /// command.
     OutcomeUnknown(AppliedTerm),
+}
+
+/// What became of a forwarded command whose outcome was unknown.
+enum WaitOutcome<T> {
+    Applied(T),
+    /// The command will never be applied, so it can be resent.
+    Dropped,
+    /// No result will arrive, because this member is stopping.
+    Stopped,
 }
