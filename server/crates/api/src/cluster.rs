@@ -1,4 +1,4 @@
-//! The Cluster service. Headers have revision 0, as in etcd.
+//! The Cluster service. Headers have revision 0, as in etcd's `ClusterServer.header`.
 
 use metastore_member::cluster::changes::parse_peer_urls;
 use metastore_proto::MemberId;
@@ -30,7 +30,7 @@ fn to_members(records: Vec<MemberRecord>) -> Vec<Member> {
     records.into_iter().map(to_member).collect()
 }
 
-/// As in etcd, invalid URLs are reported before a missing permission.
+/// As in etcd's `ClusterServer.MemberAdd`, invalid URLs are reported before a missing permission.
 pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
     parse_peer_urls(&request.peer_ur_ls)?;
     call.keyspace().check_admin(&call.credentials).await?;

@@ -79,8 +79,8 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     let wait_result = session
         .wait_for_predecessors(&prefix, create_revision - 1)
         .await;
-    // As in etcd, keep the candidate's key even if the wait failed. The guard deletes the key only
-    // if the client disconnects during the wait.
+    // As in etcd's `Election.Campaign`, keep the candidate's key even if the wait failed. The guard
+    // deletes the key only if the client disconnects during the wait.
     guard.disarm();
     wait_result?;
 
@@ -95,8 +95,8 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     })
 }
 
-/// Yields the election's leader on each change. As in etcd, a failed read or watch ends the stream
-/// without an error.
+/// Yields the election's leader on each change. As in etcd's `Election.observe`, a failed read or
+/// watch ends the stream without an error.
 fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse> + Send {
     let get_leader = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
     async_stream::stream! {
@@ -136,7 +136,7 @@ async fn first_candidate(
         .await;
     loop {
         let response = watch.next().await.ok()??;
-        // Deletions are skipped, as in etcd.
+        // Deletions are skipped, as in etcd's `Election.observe`.
         let put = response
             .events
             .into_iter()

@@ -1,7 +1,7 @@
 //! The gRPC health service. As in etcd, it only knows the service name `""`.
 //!
-//! Voters always report SERVING. As in etcd, learners reject health checks, so that clients connect
-//! to voters.
+//! Voters always report SERVING. As in etcd's `newUnaryInterceptor`, learners reject health checks,
+//! so that clients connect to voters.
 
 use std::collections::HashMap;
 

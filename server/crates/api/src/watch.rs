@@ -165,7 +165,8 @@ impl WatchBody {
             audit.end::<()>(Err(&error.into()));
             return self.hub_stream.reject(&create, TOO_MANY_WATCHES);
         }
-        // As in etcd, a negative start revision is rejected before the client is authenticated.
+        // As in etcd's `serverWatchStream.recvLoop`, a negative start revision is rejected before
+        // the client is authenticated.
         if !self.call.keyspace().auth().is_enabled() || create.start_revision < 0 {
             return self.start(&create, &audit);
         }

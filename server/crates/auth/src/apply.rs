@@ -91,7 +91,7 @@ impl AuthState {
         change.rows.push((ENABLED_ROW, Some(row)));
     }
 
-    /// As in etcd, this does not advance the auth revision.
+    /// As in etcd's `authStore.AuthEnable`, this does not advance the auth revision.
     fn enable(&mut self) -> ApplyResult {
         let mut change = Change::default();
         if self.enabled {
@@ -284,9 +284,9 @@ impl AuthState {
         let role = self.role(&request.name).ok_or(EtcdError::RoleNotFound)?;
         let mut role = role.clone();
         let permissions = &mut role.key_permission;
-        // Permissions are sorted by key. As in etcd, a grant is compared only with the first
-        // permission with that key. If two ranges share a start key, granting the second
-        // range again therefore adds a duplicate.
+        // Permissions are sorted by key. As in etcd's `authStore.RoleGrantPermission`, a grant is
+        // compared only with the first permission with that key. If two ranges share a start key,
+        // granting the second range again therefore adds a duplicate.
         let first = permissions.partition_point(|permission| permission.key < granted.key);
         match permissions.get_mut(first) {
             Some(entry) if entry.key == granted.key && entry.range_end == granted.range_end => {

@@ -1,4 +1,4 @@
-//! Member and cluster IDs, computed as in etcd.
+//! Member and cluster IDs, computed as in etcd's `computeMemberID` and `RaftCluster.genID`.
 //!
 //! All members of a new cluster derive the same IDs from the same flags, so no coordination is
 //! needed. We use etcd's algorithm because tools and snapshot restores compute the IDs too.

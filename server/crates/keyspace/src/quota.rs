@@ -1,7 +1,8 @@
 //! The storage quota (`--quota-backend-bytes`).
 //!
 //! The quota limits the store's logical size, so a compaction makes room without a defragmentation.
-//! A request's *cost* is the number of bytes that it is expected to add, estimated as in etcd.
+//! A request's *cost* is the number of bytes that it is expected to add, estimated as in etcd's
+//! `costPut` and `costTxn`.
 
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 

@@ -25,8 +25,8 @@ pub struct TtlTooLarge {
     pub requested: i64,
 }
 
-/// The minimum TTL in seconds, as etcd derives it: 1.5 election timeouts in whole heartbeat ticks,
-/// rounded up to a second. 2 s with the defaults.
+/// The minimum TTL in seconds, as etcd's `NewServer` derives it: 1.5 election timeouts in whole
+/// heartbeat ticks, rounded up to a second. 2 s with the defaults.
 ///
 /// A shorter lease could expire during a normal leader change. A heartbeat interval of 0 counts as
 /// 1 ms.

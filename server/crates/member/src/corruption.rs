@@ -1,7 +1,8 @@
 //! Corruption checks: detects members whose data has diverged.
 //!
 //! Members compare HashKV, which is equal for equal histories. A member that differs gets a CORRUPT
-//! alarm, which makes every member reject writes. There are three checks, as in etcd:
+//! alarm, which makes every member reject writes. There are three checks, as in etcd's
+//! `corruptionChecker`:
 //!
 //! * at startup, before serving clients (`InitialCorruptCheck`): a member that differs from a peer
 //!   does not start;

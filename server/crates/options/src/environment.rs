@@ -12,7 +12,7 @@ const NON_OPTION_VARIABLES: &[&str] = &["ETCD_UNSUPPORTED_ARCH", CONFIG_FILE_VAR
 
 /// Merges the environment into the settings from the command line.
 ///
-/// Empty variables count as unset, as in etcd.
+/// Empty variables count as unset, as in etcd's `setFlagFromEnv`.
 ///
 /// # Errors
 /// [`ConfigError::Invalid`] for a bad value, or [`ConfigError::Conflict`] if a flag sets the same

@@ -168,8 +168,8 @@ fn resolve_advertised_urls(
     settings: &Settings,
     has_config_file: bool,
 ) -> Option<String> {
-    // Custom listen URLs require explicit advertise URLs. As in etcd, this is not enforced for a
-    // configuration file.
+    // Custom listen URLs require explicit advertise URLs. As in etcd's `configFromCmdLine`, this is
+    // not enforced for a configuration file.
     if !has_config_file
         && settings.is_set("listen-client-urls")
         && !settings.is_set("advertise-client-urls")

@@ -131,7 +131,8 @@ impl Keyspace {
             return Ok(());
         }
 
-        // As in etcd, a missing leader is reported before a missing permission.
+        // As in etcd's `EtcdServer.LeaseRenew`, a missing leader is reported before a missing
+        // permission.
         self.replication
             .wait_for_leader(self.replication.request_timeout())
             .await?;

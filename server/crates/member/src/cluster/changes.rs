@@ -183,8 +183,9 @@ impl Member {
         }
     }
 
-    /// Proposes a membership change and returns the member list. As in etcd, only promotions have a
-    /// server-side timeout. Without a quorum, other changes wait until the client's deadline.
+    /// Proposes a membership change and returns the member list. As in etcd's
+    /// `EtcdServer.PromoteMember`, only promotions have a server-side timeout. Without a quorum,
+    /// other changes wait until the client's deadline.
     ///
     /// # Errors
     /// `MemberNotEnoughStarted` or `Unhealthy` if the change could cause quorum loss, or a
@@ -424,8 +425,9 @@ impl Member {
             let quorum = quorum_size(voters.len());
             let mut healthy = self.healthy_members(&voters).await;
             let is_safe = if is_down {
-                // As in etcd, a member that is down can always be removed. But a member under
-                // repair cannot help to commit that, and its repair would wait for the commit.
+                // As in etcd's `mayRemoveMember`, a member that is down can always be removed. But
+                // a member under repair cannot help to commit that, and its repair would wait for
+                // the commit.
                 let connected = voters
                     .iter()
                     .filter(|voter| self.is_connected(**voter))

@@ -88,8 +88,8 @@ impl TlsSettings {
         self.trusted_ca_file.is_some() && !self.is_empty()
     }
 
-    /// Switches to a self-signed certificate. As in etcd, this clears all client verification
-    /// settings, because self-signed certificates cannot be verified.
+    /// Switches to a self-signed certificate. As in etcd's `Config.ClientSelfCert`, this clears all
+    /// client verification settings, because self-signed certificates cannot be verified.
     pub fn use_self_signed(&mut self, cert_file: &Path, key_file: &Path) {
         *self = Self {
             cert_file: Some(cert_file.to_owned()),

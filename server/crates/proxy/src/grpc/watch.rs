@@ -174,7 +174,7 @@ struct ClientStream {
 struct Watches {
     /// The [`WatchKey`] of each watch, and the id of its receiver.
     by_id: HashMap<i64, (WatchKey, u64)>,
-    /// Where the search for a free id starts. As in etcd, ids are not reused.
+    /// Where the search for a free id starts. As with etcd's `nextWatcherID`, ids are not reused.
     next_id: i64,
 }
 
@@ -313,8 +313,8 @@ impl WatchProxy {
             match request {
                 Some(Ok(request)) => self.handle(&headers, request, &stream).await,
                 Some(Err(status)) => return stream.fail(status),
-                // As in etcd's proxy, a client that has half-closed its stream gets no more
-                // responses.
+                // As in etcd's `watchProxy.Watch`, a client that has half-closed its stream gets no
+                // more responses.
                 None => return stream.fail(Status::cancelled("context canceled")),
             }
         }
