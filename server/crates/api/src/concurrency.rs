@@ -67,7 +67,7 @@ impl Session {
     /// Returns the caller's lease, or grants a new one that is never renewed.
     ///
     /// # Errors
-    /// The status of LeaseGrant, such as `database space exceeded`. Return it to the client.
+    /// The status of LeaseGrant, such as `database space exceeded`.
     pub async fn lease(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
@@ -116,7 +116,7 @@ impl Session {
     /// `max_create_revision`.
     ///
     /// # Errors
-    /// The status of the failed read or cancelled watch. Return it to the client.
+    /// The status of the failed read or cancelled watch.
     pub async fn wait_for_predecessors(
         &self,
         prefix: &Bytes,
@@ -161,8 +161,7 @@ impl Watch {
     /// The next response with events, or `None` once the stream has ended.
     ///
     /// # Errors
-    /// The error that clientv3 would report if the watch fails or is cancelled. Return it to the
-    /// client.
+    /// The error that clientv3 would report if the watch fails or is cancelled.
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         while let Some(message) = self.responses.next_message().await {
             let response = WatchResponse::decode(message.map_err(to_clientv3_status)?)
@@ -186,7 +185,7 @@ impl Watch {
 /// Decodes a key-value pair.
 ///
 /// # Errors
-/// `Internal` if it is malformed, which the store's checksums rule out. Return it to the client.
+/// `Internal` if it is malformed, which the store's checksums rule out.
 pub fn decode(pair: &EncodedKeyValue) -> Result<KeyValue, Status> {
     pair.decode()
         .map_err(|error| Status::internal(error.to_string()))
@@ -274,7 +273,7 @@ pub fn delete(key: &Bytes) -> RequestOp {
 /// The first pair returned by the transaction's range operation at `position`.
 ///
 /// # Errors
-/// `Internal` if the key-value pair is malformed. Return it to the client.
+/// `Internal` if the key-value pair is malformed.
 pub fn first_pair_of_range_op(
     response: &TxnResponse,
     position: usize,

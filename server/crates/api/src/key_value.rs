@@ -42,7 +42,7 @@ pub fn is_allowed_on_learner(request: &RangeRequest) -> bool {
 /// # Errors
 /// `InvalidArgument` for an empty key or invalid sort option, `OutOfRange` for a compacted or
 /// future revision, `PermissionDenied`, or `Unavailable` if a linearizable read cannot reach a
-/// quorum. Return the status to the client.
+/// quorum.
 pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     validate::range(&request)?;
     let started = Instant::now();
@@ -119,7 +119,7 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
 /// # Errors
 /// `InvalidArgument` for an empty key or an oversized request, `NotFound` for an unknown lease,
 /// `ResourceExhausted` above the quota, `PermissionDenied`, or `Unavailable`, after which the write
-/// may still be applied. Return the status to the client.
+/// may still be applied.
 pub async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let keyspace = call.keyspace();
     keyspace
@@ -157,7 +157,7 @@ pub async fn delete_range(
 ///
 /// # Errors
 /// `InvalidArgument` for duplicate keys or too many operations, or any error of the operations it
-/// contains. After `Unavailable`, its writes may still be applied. Return the status to the client.
+/// contains. After `Unavailable`, its writes may still be applied.
 pub async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
     let keyspace = call.keyspace();
     keyspace

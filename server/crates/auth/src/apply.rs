@@ -118,8 +118,7 @@ impl AuthState {
     /// Applies [`Request::Authenticate`], which only issues a token.
     ///
     /// # Errors
-    /// `AuthNotEnabled`, or `AuthFailed` if the user is unknown or has no password. Return the
-    /// error to the client.
+    /// `AuthNotEnabled`, or `AuthFailed` if the user is unknown or has no password.
     pub fn authenticate(&self, request: &AuthenticateCommand) -> Result<Change, EtcdError> {
         if !self.enabled {
             return Err(EtcdError::AuthNotEnabled);

@@ -119,7 +119,7 @@ impl AuthState {
     /// Checks that the client has the `root` role. Ignores the identity's revision.
     ///
     /// # Errors
-    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`.
     pub fn check_admin(&self, identity: Option<&Identity>) -> Result<(), EtcdError> {
         if !self.enabled {
             return Ok(());
@@ -149,7 +149,7 @@ impl AuthState {
     /// themselves.
     ///
     /// # Errors
-    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`.
     pub fn check_user_get(&self, identity: Option<&Identity>, name: &str) -> Result<(), EtcdError> {
         let caller = identity.map_or("", |identity| &*identity.username);
         self.check_admin(identity)
@@ -160,7 +160,7 @@ impl AuthState {
     /// own.
     ///
     /// # Errors
-    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`.
     pub fn check_role_get(&self, identity: Option<&Identity>, role: &str) -> Result<(), EtcdError> {
         self.check_admin(identity).or_else(|error| {
             let user = identity.and_then(|identity| self.user(&identity.username));

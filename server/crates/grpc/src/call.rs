@@ -265,8 +265,7 @@ pub fn unknown_rpc(path: &str) -> Response<ResponseBody> {
 /// Decodes the message of a request.
 ///
 /// # Errors
-/// `Internal`, with grpc-go's wording, if the message is malformed. Return the status to the
-/// client.
+/// `Internal`, with grpc-go's wording, if the message is malformed.
 pub fn decode<Req: Message + Default>(message: &Bytes) -> Result<Req, Status> {
     Req::decode(message.clone())
         .or_else(|_| decode_known_fields(message))

@@ -68,8 +68,7 @@ impl<S: LocalService> InProcessClient<S> {
     /// Makes a unary call.
     ///
     /// # Errors
-    /// The status that a client would get, or `Internal` if the response is malformed. Return it to
-    /// the client.
+    /// The status that a client would get, or `Internal` if the response is malformed.
     pub async fn unary<Req, Resp>(&self, path: &'static str, request: &Req) -> Result<Resp, Status>
     where
         Req: Message,
@@ -151,8 +150,7 @@ impl Responses {
     /// The single response message of a unary call.
     ///
     /// # Errors
-    /// The call's status, or `Internal` if there is not exactly one message. Return it to the
-    /// client.
+    /// The call's status, or `Internal` if there is not exactly one message.
     pub async fn single_message(&mut self) -> Result<Bytes, Status> {
         let message = self
             .next_message()

@@ -298,8 +298,7 @@ impl Keyspace {
     /// Hashes this member's keys at `revision`, or at the current revision for 0.
     ///
     /// # Errors
-    /// `Compacted` or `FutureRev` if the revision is not readable, or a storage error. Return it to
-    /// the client.
+    /// `Compacted` or `FutureRev` if the revision is not readable, or a storage error.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
         let reader = self.reader();
         let work = tokio::task::spawn_blocking(move || reader.hash_kv(revision));

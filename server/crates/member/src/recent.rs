@@ -118,8 +118,7 @@ impl Member {
     /// `/health` of this member reveal.
     ///
     /// # Errors
-    /// An [`EngineError`] other than corruption, if the key count cannot be read. Return it to the
-    /// client.
+    /// An [`EngineError`] other than corruption, if the key count cannot be read.
     pub async fn cluster_overview(
         &self,
         seconds: u32,

@@ -21,7 +21,7 @@ impl Member {
     /// The response to Maintenance.Status.
     ///
     /// # Errors
-    /// An engine error if the store's size cannot be read. Return it to the client.
+    /// An engine error if the store's size cannot be read.
     pub fn status(&self) -> Result<StatusResponse, RequestError> {
         let keyspace = &self.keyspace;
         let status = self.replication.status();

@@ -48,8 +48,7 @@ impl Replication {
     /// client. For the member's own commands, pass an empty name and revision 0.
     ///
     /// # Errors
-    /// [`EtcdError::RequestTooLarge`] if the command exceeds `--max-request-bytes`. Return it to
-    /// the client.
+    /// [`EtcdError::RequestTooLarge`] if the command exceeds `--max-request-bytes`.
     pub fn encode<T>(
         &self,
         request: Request,

@@ -76,7 +76,7 @@ impl Conditions {
     /// Parses the `If-Match` and `If-None-Match` headers.
     ///
     /// # Errors
-    /// 400 if a value is not an entity tag. Return it to the client.
+    /// 400 if a value is not an entity tag.
     pub fn parse(headers: &HeaderMap) -> Result<Self, Problem> {
         Ok(Self {
             if_match: EntityTags::parse(headers, &header::IF_MATCH, false)?,

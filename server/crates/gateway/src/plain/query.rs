@@ -12,8 +12,7 @@ impl Query {
     /// Reads the query of `uri`.
     ///
     /// # Errors
-    /// 400 if a parameter is not in `known`, is repeated, or has invalid percent-encoding. Return
-    /// it to the client.
+    /// 400 if a parameter is not in `known`, is repeated, or has invalid percent-encoding.
     pub fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
         let mut parameters: Vec<(String, Vec<u8>)> = Vec::new();
         for pair in uri.query().unwrap_or_default().split('&') {
@@ -48,7 +47,7 @@ impl Query {
     /// Returns an integer parameter.
     ///
     /// # Errors
-    /// 400 if the value is not an integer, or is below `minimum`. Return it to the client.
+    /// 400 if the value is not an integer, or is below `minimum`.
     pub fn integer(&self, name: &str, minimum: i64) -> Result<Option<i64>, Problem> {
         let Some(value) = self.bytes(name) else {
             return Ok(None);
@@ -68,7 +67,7 @@ impl Query {
     /// Returns a boolean parameter: false if it is absent, true if it has no value.
     ///
     /// # Errors
-    /// 400 if the value is neither `true` nor `false`. Return it to the client.
+    /// 400 if the value is neither `true` nor `false`.
     pub fn flag(&self, name: &str) -> Result<bool, Problem> {
         match self.bytes(name) {
             None | Some(b"false") => Ok(false),

@@ -133,7 +133,7 @@ impl Keyspace {
     /// authentication is disabled.
     ///
     /// # Errors
-    /// `invalid auth token`, or the error that `check` returns. Return it to the client.
+    /// `invalid auth token`, or the error that `check` returns.
     pub async fn authorize(
         &self,
         credentials: &Credentials,
@@ -240,7 +240,6 @@ impl Keyspace {
     ///
     /// # Errors
     /// `user name is empty`, `user name already exists`, `permission denied`, or a proposal error.
-    /// Return it to the client.
     pub async fn add_user(
         &self,
         name: String,
@@ -265,8 +264,7 @@ impl Keyspace {
     /// base64-encoded hash.
     ///
     /// # Errors
-    /// `user name not found`, `permission denied`, invalid base64, or a proposal error. Return it
-    /// to the client.
+    /// `user name not found`, `permission denied`, invalid base64, or a proposal error.
     pub async fn change_password(
         &self,
         name: String,

@@ -485,7 +485,7 @@ impl Member {
 /// Validates and sorts the peer URLs of a request.
 ///
 /// # Errors
-/// [`EtcdError::MemberBadURLs`] if the list is empty or a URL is invalid. Return it to the client.
+/// [`EtcdError::MemberBadURLs`] if the list is empty or a URL is invalid.
 pub fn parse_peer_urls(urls: &[String]) -> Result<Vec<String>, EtcdError> {
     if urls.is_empty() {
         return Err(EtcdError::MemberBadURLs);

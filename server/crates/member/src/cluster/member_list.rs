@@ -65,8 +65,7 @@ impl SharedMemberList {
     /// Applies a cluster request and returns the resulting member list.
     ///
     /// # Errors
-    /// `MemberNotFound` or `PeerURLExist` for an invalid member update. Return the error to the
-    /// client.
+    /// `MemberNotFound` or `PeerURLExist` for an invalid member update.
     pub fn apply(
         &self,
         applier: &mut Applier,

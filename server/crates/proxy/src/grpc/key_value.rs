@@ -44,7 +44,7 @@ impl KeyValueProxy {
     ///
     /// # Errors
     /// `InvalidArgument` for an empty key, `OutOfRange` for a compacted revision, or the cluster's
-    /// gRPC error. Return it to the client.
+    /// gRPC error.
     pub async fn range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: RangeRequest = decode(message.clone())?;
         if request.key.is_empty() {
@@ -80,7 +80,7 @@ impl KeyValueProxy {
     ///
     /// # Errors
     /// `InvalidArgument` for an empty key, or the cluster's gRPC error if the stream cannot be
-    /// opened. Return it to the client.
+    /// opened.
     pub async fn range_stream(
         &self,
         headers: &HeaderMap,

@@ -117,8 +117,7 @@ impl Members {
     /// Handles `MemberList`.
     ///
     /// # Errors
-    /// The cluster's gRPC error, or `Unknown` if a registration is malformed. Return it to the
-    /// client.
+    /// The cluster's gRPC error, or `Unknown` if a registration is malformed.
     pub async fn list(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         if self.options.advertise_url.is_empty() {
             let path = rpc::MEMBER_LIST.path();

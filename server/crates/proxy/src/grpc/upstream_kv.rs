@@ -33,7 +33,7 @@ pub struct UpstreamKv {
 /// Decodes a message.
 ///
 /// # Errors
-/// `Internal` if the message is malformed. Return the status to the client.
+/// `Internal` if the message is malformed.
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message)
         .map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
@@ -58,7 +58,7 @@ impl UpstreamKv {
     ///
     /// # Errors
     /// The cluster's status, `Unavailable` if the cluster is unreachable, or `Unknown` if no member
-    /// has reached the highest revision returned so far. Return the status to the client.
+    /// has reached the highest revision returned so far.
     pub async fn range(
         &self,
         headers: &HeaderMap,
