@@ -66,7 +66,8 @@ macro_rules! etcd_errors {
 etcd_errors! {
     /// A request, or an operation of a transaction, has an empty key.
     EmptyKey = InvalidArgument, "etcdserver: key is not provided";
-    /// `ignore_value` or `ignore_lease` for a key that does not exist, or an empty operation in a transaction.
+    /// `ignore_value` or `ignore_lease` for a key that does not exist, or an empty operation in a
+    /// transaction.
     KeyNotFound = InvalidArgument, "etcdserver: key not found";
     /// `ignore_value` together with a value.
     ValueProvided = InvalidArgument, "etcdserver: value is provided";
@@ -100,8 +101,8 @@ etcd_errors! {
     PeerURLExist = FailedPrecondition, "etcdserver: Peer URLs already exists";
     /// Too few members have started for this membership change.
     ///
-    /// etcd intends FailedPrecondition but sends Unknown, because its server maps the error to a value that
-    /// carries no status (`v3rpc/util.go`).
+    /// etcd intends FailedPrecondition but sends Unknown, because its server maps the error to a
+    /// value that carries no status (`v3rpc/util.go`).
     MemberNotEnoughStarted = Unknown, "etcdserver: re-configuration failed due to not enough started members";
     /// A peer URL is invalid.
     MemberBadURLs = InvalidArgument, "etcdserver: given member URLs are invalid";
@@ -119,8 +120,8 @@ etcd_errors! {
     RequestTooLarge = InvalidArgument, "etcdserver: request is too large";
     /// More than 5000 entries are waiting to be applied.
     ///
-    /// etcd intends ResourceExhausted but sends Unknown, because its server maps the error to a value that
-    /// carries no status (`v3rpc/util.go`).
+    /// etcd intends ResourceExhausted but sends Unknown, because its server maps the error to a
+    /// value that carries no status (`v3rpc/util.go`).
     RequestTooManyRequests = Unknown, "etcdserver: too many requests";
     /// Authentication cannot be enabled without a root user.
     RootUserNotExist = FailedPrecondition, "etcdserver: root user does not exist";
@@ -152,7 +153,8 @@ etcd_errors! {
     AuthNotEnabled = FailedPrecondition, "etcdserver: authentication is not enabled";
     /// The token is unknown or has expired.
     InvalidAuthToken = Unauthenticated, "etcdserver: invalid auth token";
-    /// The request would remove the root user or role while authentication is enabled, or has an invalid key range.
+    /// The request would remove the root user or role while authentication is enabled, or has an
+    /// invalid key range.
     InvalidAuthMgmt = InvalidArgument, "etcdserver: invalid auth management";
     /// Users or roles have changed since the client logged in.
     AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";

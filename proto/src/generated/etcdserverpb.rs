@@ -8,7 +8,8 @@ pub struct ResponseHeader {
     /// The responding member, which need not be the leader.
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
-    /// The store's revision when the request was served. A progress notification covers all events up to this revision.
+    /// The store's revision when the request was served. A progress notification covers all events up
+    /// to this revision.
     #[prost(int64, tag = "3")]
     pub revision: i64,
     /// The Raft term.
@@ -21,8 +22,8 @@ pub struct RangeRequest {
     /// First key of the range.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// Exclusive end of the range. If empty, only `key` is read. A single zero byte means no upper bound. To read a
-    /// prefix, pass the prefix with its last byte incremented.
+    /// Exclusive end of the range. If empty, only `key` is read. A single zero byte means no upper
+    /// bound. To read a prefix, pass the prefix with its last byte incremented.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
     /// Maximum pairs in the response, or 0 for no limit.
@@ -36,7 +37,8 @@ pub struct RangeRequest {
     /// Sort key. The first `limit` pairs in that order are returned.
     #[prost(enumeration = "range_request::SortTarget", tag = "6")]
     pub sort_target: i32,
-    /// Read this member's local state without contacting the leader. Faster and works without a quorum, but may be stale.
+    /// Read this member's local state without contacting the leader. Faster and works without a
+    /// quorum, but may be stale.
     #[prost(bool, tag = "7")]
     pub serializable: bool,
     /// Omit the values.
@@ -249,8 +251,8 @@ pub mod response_op {
         ResponseTxn(super::TxnResponse),
     }
 }
-/// A condition that compares a key's `target` with a value. For a missing key, the version, revisions and lease are 0,
-/// and every VALUE comparison fails.
+/// A condition that compares a key's `target` with a value. For a missing key, the version,
+/// revisions and lease are 0, and every VALUE comparison fails.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Compare {
     #[prost(enumeration = "compare::CompareResult", tag = "1")]
@@ -401,7 +403,8 @@ pub struct CompactionRequest {
     /// Oldest revision that can be read afterwards.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// Respond only once the old versions are deleted from the store. Otherwise that happens in the background.
+    /// Respond only once the old versions are deleted from the store. Otherwise that happens in the
+    /// background.
     #[prost(bool, tag = "2")]
     pub physical: bool,
 }
@@ -483,8 +486,8 @@ pub struct WatchCreateRequest {
     /// The revision to watch from, inclusive. If 0, the watch starts after the current revision.
     #[prost(int64, tag = "3")]
     pub start_revision: i64,
-    /// Send an empty response periodically while there are no events, so that the client can resume from a recent
-    /// revision.
+    /// Send an empty response periodically while there are no events, so that the client can resume
+    /// from a recent revision.
     #[prost(bool, tag = "4")]
     pub progress_notify: bool,
     /// Event types to omit.
@@ -562,8 +565,8 @@ pub struct WatchResponse {
     /// The last response of a watch.
     #[prost(bool, tag = "4")]
     pub canceled: bool,
-    /// If not 0, the watch was cancelled because its revisions were compacted. This is the oldest revision to restart
-    /// from.
+    /// If not 0, the watch was cancelled because its revisions were compacted. This is the oldest
+    /// revision to restart from.
     #[prost(int64, tag = "5")]
     pub compact_revision: i64,
     /// Why the watch was cancelled.
@@ -607,7 +610,8 @@ pub struct LeaseRevokeResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
-/// A lease's remaining TTL. The leader replicates it so that the next leader does not reset it to the full TTL.
+/// A lease's remaining TTL. The leader replicates it so that the next leader does not reset it to
+/// the full TTL.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseCheckpoint {
     #[prost(int64, tag = "1")]
@@ -764,7 +768,8 @@ pub struct MemberPromoteResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DefragmentRequest {
-    /// MetaStore only: the member to defragment, to which the request is forwarded. 0 means the receiving member.
+    /// MetaStore only: the member to defragment, to which the request is forwarded. 0 means the
+    /// receiving member.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
 }
@@ -778,7 +783,8 @@ pub struct MoveLeaderRequest {
     /// The next leader.
     #[prost(uint64, tag = "1")]
     pub target_id: u64,
-    /// MetaStore only: the current leader, to which the request is forwarded. 0 means the receiving member.
+    /// MetaStore only: the current leader, to which the request is forwarded. 0 means the receiving
+    /// member.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
 }
@@ -925,7 +931,8 @@ pub struct DowngradeVersionTestRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
-    /// MetaStore only: the member to query, to which the request is forwarded. 0 means the receiving member.
+    /// MetaStore only: the member to query, to which the request is forwarded. 0 means the receiving
+    /// member.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
     /// MetaStore only: also return `quota_used_bytes`, which etcd's JSON clients do not expect.
@@ -1330,7 +1337,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Range"));
             self.inner.unary(req, path, codec).await
         }
-        /// Streams a range in chunks, for lists that are too large for one message. All chunks are at the same revision.
+        /// Streams a range in chunks, for lists that are too large for one message. All chunks are at the
+        /// same revision.
         pub async fn range_stream(
             &mut self,
             request: impl tonic::IntoRequest<super::RangeRequest>,
@@ -1418,7 +1426,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Txn"));
             self.inner.unary(req, path, codec).await
         }
-        /// Discards the history before a revision. Without periodic compaction, the store grows with every write.
+        /// Discards the history before a revision. Without periodic compaction, the store grows with every
+        /// write.
         pub async fn compact(
             &mut self,
             request: impl tonic::IntoRequest<super::CompactionRequest>,
@@ -1535,7 +1544,8 @@ pub mod watch_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Multiplexes many watches on one stream. Requests create and cancel watches, and responses carry a watch id.
+        /// Multiplexes many watches on one stream. Requests create and cancel watches, and responses carry
+        /// a watch id.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::WatchRequest>,

@@ -2,19 +2,20 @@
 /// A client or server request that is committed through Raft and applied by every member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    /// The member that is waiting for the result, and the request id that it assigned. Neither affects the state machine.
+    /// The member that is waiting for the result, and the request id that it assigned. Neither affects
+    /// the state machine.
     #[prost(uint64, tag = "1")]
     pub origin_member: u64,
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
-    /// The user on whose behalf the command runs, and the auth revision at which permissions were checked.
-    /// Empty if authentication is disabled.
+    /// The user on whose behalf the command runs, and the auth revision at which permissions were
+    /// checked. Empty if authentication is disabled.
     #[prost(string, tag = "3")]
     pub username: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub auth_revision: u64,
-    /// The keyspace that the command modifies. Only keyspace 0, which every member hosts, exists so far. A member
-    /// stops if a command names an unknown keyspace.
+    /// The keyspace that the command modifies. Only keyspace 0, which every member hosts, exists so
+    /// far. A member stops if a command names an unknown keyspace.
     #[prost(uint32, tag = "5")]
     pub keyspace: u32,
     #[prost(
@@ -119,14 +120,15 @@ pub struct MirrorBatch {
     /// An auth change that a member forwarded to the source. Permissions have already been checked.
     #[prost(message, optional, boxed, tag = "8")]
     pub auth_change: ::core::option::Option<::prost::alloc::boxed::Box<Command>>,
-    /// The leader reports this every second, and immediately when the mirror stalls. Absent in other batches.
+    /// The leader reports this every second, and immediately when the mirror stalls. Absent in other
+    /// batches.
     #[prost(message, optional, tag = "9")]
     pub health: ::core::option::Option<MirrorHealth>,
     /// A member that can reach the source and volunteers to become leader, or 0 for none.
     #[prost(uint64, tag = "10")]
     pub candidate: u64,
-    /// A source endpoint that is about to hash its data for the leader and will be unresponsive meanwhile. Members
-    /// try it last. Empty if no endpoint is busy, absent if unchanged.
+    /// A source endpoint that is about to hash its data for the leader and will be unresponsive
+    /// meanwhile. Members try it last. Empty if no endpoint is busy, absent if unchanged.
     #[prost(string, optional, tag = "11")]
     pub busy_endpoint: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -164,7 +166,8 @@ pub struct CutoverStep {
     /// A random id shared by all steps of one cutover.
     #[prost(uint64, tag = "2")]
     pub cutover_id: u64,
-    /// For COMMIT: the source's last revision. The step only takes effect if this is also the last local revision.
+    /// For COMMIT: the source's last revision. The step only takes effect if this is also the last
+    /// local revision.
     #[prost(int64, tag = "3")]
     pub last_revision: i64,
     /// For BEGIN: this is a rollback, which makes the source authoritative instead of this cluster.
@@ -236,8 +239,8 @@ pub struct MirrorState {
     /// After a cutover: the source's last revision.
     #[prost(int64, tag = "5")]
     pub last_revision: i64,
-    /// Auth changes have been replayed individually since the last full copy. Concurrent changes may have been
-    /// ordered differently on the source.
+    /// Auth changes have been replayed individually since the last full copy. Concurrent changes may
+    /// have been ordered differently on the source.
     #[prost(bool, tag = "6")]
     pub replayed_auth_changes: bool,
     /// The most recent cutover was a rollback, which makes the source authoritative.
@@ -330,8 +333,8 @@ pub struct UserChangePasswordCommand {
 pub struct LeaseRevokeCommand {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// The term of the leader that saw the lease expire. The command is ignored if its entry has a different
-    /// term (etcd #15247). 0: revoked by a client.
+    /// The term of the leader that saw the lease expire. The command is ignored if its entry has a
+    /// different term (etcd #15247). 0: revoked by a client.
     #[prost(uint64, tag = "2")]
     pub expired_in_term: u64,
 }

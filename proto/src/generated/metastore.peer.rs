@@ -31,13 +31,15 @@ pub struct Membership {
     #[prost(uint64, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<u64>,
 }
-/// The payload of a log entry. Both fields are absent in the no-op entry that starts a leader's term.
+/// The payload of a log entry. Both fields are absent in the no-op entry that starts a leader's
+/// term.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EntryPayload {
     /// The application's command.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub command: ::core::option::Option<::prost::bytes::Bytes>,
-    /// Set when the entry changes the membership; `command` then holds the application's data for that change.
+    /// Set when the entry changes the membership; `command` then holds the application's data for that
+    /// change.
     #[prost(message, optional, tag = "2")]
     pub membership: ::core::option::Option<Membership>,
 }
@@ -102,11 +104,13 @@ pub struct AppendRequest {
     pub committed: ::core::option::Option<LogPosition>,
     #[prost(message, repeated, tag = "5")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
-    /// The last index that the receiver has acknowledged to this leader. A receiver without that entry has lost data.
+    /// The last index that the receiver has acknowledged to this leader. A receiver without that entry
+    /// has lost data.
     #[prost(uint64, optional, tag = "6")]
     pub acknowledged: ::core::option::Option<u64>,
 }
-/// Session 0 without a result is a keepalive: the receiver is still reading a large request or writing it to disk.
+/// Session 0 without a result is a keepalive: the receiver is still reading a large request or
+/// writing it to disk.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
     #[prost(uint64, tag = "1")]
@@ -130,8 +134,8 @@ pub mod append_response {
         /// The receiver has stopped. Ends the session.
         #[prost(string, tag = "5")]
         Failed(::prost::alloc::string::String),
-        /// The receiver has lost part of its log, and accepts nothing until it gets a RecoveryConfirmation with this nonce.
-        /// Ends the session.
+        /// The receiver has lost part of its log, and accepts nothing until it gets a
+        /// RecoveryConfirmation with this nonce. Ends the session.
         #[prost(fixed64, tag = "6")]
         Recovering(u64),
     }
@@ -143,7 +147,8 @@ pub struct RecoveryConfirmation {
     pub nonce: u64,
     #[prost(message, optional, tag = "2")]
     pub vote: ::core::option::Option<Vote>,
-    /// The end of the leader's log. It covers every entry that the receiver has acknowledged and that may be committed.
+    /// The end of the leader's log. It covers every entry that the receiver has acknowledged and that
+    /// may be committed.
     #[prost(message, optional, tag = "3")]
     pub last_log: ::core::option::Option<LogPosition>,
 }
@@ -264,14 +269,15 @@ pub struct LogNotFlushed {
     #[prost(message, optional, tag = "2")]
     pub actual: ::core::option::Option<LogPosition>,
 }
-/// A leader checks its leadership by sending its Vote. The receiver confirms unless it has voted for a
-/// later leader.
+/// A leader checks its leadership by sending its Vote. The receiver confirms unless it has voted for
+/// a later leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmLeaderResponse {
     #[prost(bool, tag = "1")]
     pub is_confirmed: bool,
 }
-/// Asks whether the receiver has lost all connections to this leader, and nothing listens on the leader's addresses.
+/// Asks whether the receiver has lost all connections to this leader, and nothing listens on the
+/// leader's addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderLossRequest {
     #[prost(uint64, tag = "1")]
@@ -407,7 +413,8 @@ pub mod snapshot_response {
         Vote(super::Vote),
         #[prost(string, tag = "3")]
         Failed(::prost::alloc::string::String),
-        /// The files were transferred intact, but their contents are corrupt or do not match SnapshotStart.
+        /// The files were transferred intact, but their contents are corrupt or do not match
+        /// SnapshotStart.
         #[prost(string, tag = "4")]
         Corrupt(::prost::alloc::string::String),
     }

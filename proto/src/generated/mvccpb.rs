@@ -7,7 +7,8 @@ pub struct Event {
     /// The pair after the change. After a deletion it has only a key and the revision of the deletion.
     #[prost(message, optional, tag = "2")]
     pub kv: ::core::option::Option<crate::EncodedKeyValue>,
-    /// The pair before the change, if the watch asked for it. Absent if there was none or it has been compacted.
+    /// The pair before the change, if the watch asked for it. Absent if there was none or it has been
+    /// compacted.
     #[prost(message, optional, tag = "3")]
     pub prev_kv: ::core::option::Option<crate::EncodedKeyValue>,
 }

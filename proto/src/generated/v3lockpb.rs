@@ -11,7 +11,8 @@ pub struct LockRequest {
 pub struct LockResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
-    /// The holder's key. Making a transaction conditional on its existence fences a holder that has lost the lock.
+    /// The holder's key. Making a transaction conditional on its existence fences a holder that has
+    /// lost the lock.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
 }

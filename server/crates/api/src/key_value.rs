@@ -421,7 +421,8 @@ fn stream_range(
             }
             let is_memory_scarce = call.services.throttle().pool(Resource::StreamMemory).is_busy();
             let chunk_bytes = if is_memory_scarce { SMALL_CHUNK_BYTES } else { keyspace.options().request_bytes_max };
-            // Double or halve the keys per chunk, so that a chunk's encoded size approaches the maximum request size.
+            // Double or halve the keys per chunk, so that a chunk's encoded size approaches the
+            // maximum request size.
             if size < chunk_bytes / 2 {
                 chunk_keys = chunk_keys.saturating_mul(2);
             } else if size > chunk_bytes * 2 {

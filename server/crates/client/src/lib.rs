@@ -650,8 +650,8 @@ impl Cluster {
                 }
 
                 // On the last endpoint, a unary call keeps waiting past the failover timeout. A
-                // stream is allowed to time out even on the last endpoint, because
-                // the caller will reopen the stream.
+                // stream is allowed to time out even on the last endpoint, because the caller will
+                // reopen the stream.
                 let can_fail_over = may_retry && (position + 1 < count || !is_unary);
                 let response =
                     endpoint.send_with_timeout(timeout, request, is_unary, messages, can_fail_over);

@@ -404,8 +404,7 @@ impl StateMachineAdapter {
             single_member: adapter.single_member.clone(),
             inline_entries_max: match cores {
                 // With two CPUs, the thread that serves clients uses one CPU and the Raft thread
-                // uses the other, so handing entries to a third thread gains
-                // nothing.
+                // uses the other, so handing entries to a third thread gains nothing.
                 ..=2 => usize::MAX,
                 _ => INLINE_ENTRIES_MAX,
             },

@@ -601,8 +601,8 @@ impl Consensus {
     /// it is elected. Does nothing if `to` is already the leader.
     ///
     /// # Errors
-    /// [`TransferError::NotLeader`]: retry on the leader. `TargetNotVoter` or `Unreachable`: choose another voter. After
-    /// `TimedOut` or `Stopped`, check which member is the leader.
+    /// [`TransferError::NotLeader`]: retry on the leader. `TargetNotVoter` or `Unreachable`: choose
+    /// another voter. After `TimedOut` or `Stopped`, check which member is the leader.
     pub async fn transfer_leader(
         &self,
         to: MemberId,

@@ -17,8 +17,8 @@ use rand::{RngExt, SeedableRng};
 const SIMULATED_WORK_MAX: Duration = Duration::from_millis(3);
 
 thread_local! {
-    /// Seed for this thread's next RNG, or `None` outside a simulation. All simulated members share one thread, and
-    /// therefore one sequence.
+    /// Seed for this thread's next RNG, or `None` outside a simulation. All simulated members share
+    /// one thread, and therefore one sequence.
     static NEXT_SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 

@@ -124,7 +124,8 @@ impl BoltFile {
     /// Like [`Self::open`], for an open file. `path` is only used in error messages.
     ///
     /// # Errors
-    /// [`FileError::WrongFormat`] or [`FileError::Damaged`]: reject the file. [`FileError::Io`] if it cannot be read.
+    /// [`FileError::WrongFormat`] or [`FileError::Damaged`]: reject the file. [`FileError::Io`] if
+    /// it cannot be read.
     pub fn from_file(file: File, path: &Path) -> Result<Self, FileError> {
         let io = |source| FileError::Io {
             verb: "read",

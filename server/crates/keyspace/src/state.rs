@@ -282,8 +282,7 @@ impl<'a> Batch<'a> {
                 let took_effect = mirror.apply(&mut self.applier, step, term);
                 if took_effect && step.step() == Step::Commit && mirror.is_mirroring() {
                     // A rollback has completed, so the source cluster now expires the leases.
-                    // Reloading them from the store stops this member from
-                    // expiring them.
+                    // Reloading them from the store stops this member from expiring them.
                     self.state.leases.load(&self.state.reader())?;
                 }
                 return Ok(Ok(CommandOutput::Cutover(took_effect)));

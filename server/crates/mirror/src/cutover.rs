@@ -376,8 +376,7 @@ impl Mirror {
                 }
                 Ok(true) => Err(CutoverError::Rejected(self.describe_authority())),
                 // The switch completed, and writes have resumed. A rollback does not record its
-                // last revision, so report the current revision as an upper bound
-                // for it.
+                // last revision, so report the current revision as an upper bound for it.
                 Ok(false) => match self.keyspace.mirror().record() {
                     Some(record) if record.last_revision > 0 => Ok(record.last_revision),
                     _ => Ok(self.keyspace.reader().revision()),

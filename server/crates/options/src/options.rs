@@ -319,7 +319,8 @@ macro_rules! options {
         /// All options, in `--help` order.
         pub static OPTIONS: &[OptionSpec] = &[$($option$(.with_field(stringify!($field)))?),*];
 
-        /// The typed option values. A 0 or an empty value with a special meaning is already replaced by what it means.
+        /// The typed option values. A 0 or an empty value with a special meaning is already
+        /// replaced by what it means.
         #[allow(missing_docs)]
         #[derive(Clone, Debug)]
         pub struct Options {

@@ -73,7 +73,8 @@ impl Replication {
             let response = tokio::select! {
                 biased;
                 response = response => response,
-                // A call to a paused or partitioned leader hangs until it times out, so abandon it on a leader change.
+                // A call to a paused or partitioned leader hangs until it times out, so abandon it
+                // on a leader change.
                 () = self.leadership_changed(leadership) => Err(LeaderCallError::NotLeader),
             };
             match response {

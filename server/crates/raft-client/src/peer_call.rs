@@ -213,7 +213,8 @@ impl PeerResponse {
     /// Decodes a response.
     ///
     /// # Errors
-    /// [`LeaderCallError::NotLeader`]: retry. `Failed` holds the peer's error, or `Unknown` for a malformed response.
+    /// [`LeaderCallError::NotLeader`]: retry. `Failed` holds the peer's error, or `Unknown` for a
+    /// malformed response.
     pub fn decode_result<T: Message + Default>(response: Bytes) -> Result<T, LeaderCallError> {
         let malformed = |error: prost::DecodeError| {
             RequestError::Unknown(format!("malformed peer response: {error}"))

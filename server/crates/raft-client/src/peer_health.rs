@@ -145,7 +145,8 @@ pub async fn run(replication: Arc<Replication>) {
         tokio::select! {
             () = tokio::time::sleep(PING_INTERVAL) => {}
             () = replication.peer_health.inactive_peer_pinged.notified() => {}
-            // Watch the Raft configuration, because a new member appears there before it appears in `MemberList`.
+            // Watch the Raft configuration, because a new member appears there before it appears in
+            // `MemberList`.
             Ok(_) = status.wait_for(|status| member_ids(status) != members) => {}
         }
     }

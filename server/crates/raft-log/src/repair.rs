@@ -45,8 +45,8 @@ pub fn quarantine(disk: &dyn Disk, directory: &Path, name: &str) -> Result<(), L
                 .map_err(LogError::io("move", &path))?;
         } else if file == crate::segment::SPARE_NAME {
             // The spare (the preallocated next segment) may be a recycled file. Checksums are
-            // seeded with the sequence number, so the old records could become valid
-            // again when the new log restarts the numbering.
+            // seeded with the sequence number, so the old records could become valid again when the
+            // new log restarts the numbering.
             disk.remove(&path).map_err(LogError::io("remove", &path))?;
         }
     }

@@ -189,9 +189,9 @@ impl AppendClient {
 
         async_stream::stream! {
             let Connection { reader, writer } = &mut connection.connection;
-            // A large request takes a while on a slow link or disk. The follower sends keepalives meanwhile, and each
-            // one restarts the progress timeout. A blocked write is no sign of a stall: a full
-            // socket buffer may take seconds to drain.
+            // A large request takes a while on a slow link or disk. The follower sends keepalives
+            // meanwhile, and each one restarts the progress timeout. A blocked write is no sign of
+            // a stall: a full socket buffer may take seconds to drain.
             let mut last_response_at = Instant::now();
             // Send time and payload size of each request in flight.
             let mut in_flight: VecDeque<(Instant, usize)> = VecDeque::new();
@@ -212,7 +212,8 @@ impl AppendClient {
                 }
 
                 let is_sending = writer.buffered() > 0;
-                // Flow control: followers respond after syncing, so this bounds what a slow follower must buffer.
+                // Flow control: followers respond after syncing, so this bounds what a slow
+                // follower must buffer.
                 let has_capacity = in_flight.len() < REQUESTS_IN_FLIGHT_MAX && in_flight_bytes < bytes_max;
                 let oldest_sent_at = in_flight.front().map(|(at, _)| *at);
                 let awaits_response = oldest_sent_at.is_some();

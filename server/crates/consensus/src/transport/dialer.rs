@@ -272,7 +272,8 @@ impl Dialer {
                     peer = format_args!("{member:x}"),
                     %address,
                     ?rejection,
-                    // Keep etcd's wording: the entrypoint script of Bitnami's image searches the log for it.
+                    // Keep etcd's wording: the entrypoint script of Bitnami's image searches the
+                    // log for it.
                     error = (rejection == peer::Rejection::Cluster).then_some("cluster ID mismatch"),
                     reason = welcome.reason,
                     our_cluster = format_args!("{:x}", self.identity.cluster_id),

@@ -191,7 +191,8 @@ impl Client {
                 },
                 _ = interval.tick(), if !pending.lock().is_empty() => Event::Tick,
                 _ = &mut responses => break,
-                // Do not reset a new connection: the call may have timed out only because it had to dial first.
+                // Do not reset a new connection: the call may have timed out only because it had to
+                // dial first.
                 () = self.reset.notified(), if opened_at.elapsed() > self.dialer.timeouts.connect => break,
             };
         }

@@ -452,7 +452,8 @@ async fn stream_lines(
                     return;
                 }
                 None => {
-                    // The service ends when its request stream does, so a decoding error is known by now.
+                    // The service ends when its request stream does, so a decoding error is known
+                    // by now.
                     if !decode_error.is_terminated()
                         && let Some(Some(status)) = decode_error.now_or_never()
                     {

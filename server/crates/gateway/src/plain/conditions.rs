@@ -1,7 +1,7 @@
 //! `If-Match` and `If-None-Match`: entity tags are revisions.
 //!
-//! A key's ETag is its quoted mod revision. A missing key has the ETag `"0"`,
-//! so that a client can express "only if it does not exist" in either header.
+//! A key's ETag is its quoted mod revision. A missing key has the ETag `"0"`, so that a client can
+//! express "only if it does not exist" in either header.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};

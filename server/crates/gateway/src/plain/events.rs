@@ -119,7 +119,8 @@ impl<S: LocalService> RequestContext<S> {
                         Ok(changes) => yield changes,
                         Err(_) => return,
                     },
-                    // End the stream. If the error persists, the client gets it as an HTTP status when it reconnects.
+                    // End the stream. If the error persists, the client gets it as an HTTP status
+                    // when it reconnects.
                     Ok(Ok(None) | Err(_)) => return,
                 }
             }

@@ -25,7 +25,8 @@ pub(super) const GOAWAY: u8 = 7;
 pub(super) const ACK: u8 = 1;
 
 thread_local! {
-    /// A pool of empty buffers. A connection only needs them while being polled, and most connections are idle.
+    /// A pool of empty buffers. A connection only needs them while being polled, and most
+    /// connections are idle.
     static SPARE_BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 

@@ -95,8 +95,7 @@ impl AuthManager {
         let new = AuthState::load(reader.scan_rows(Table::Auth, b"")?)?;
         if let TokenProvider::Simple(tokens) = &self.tokens {
             // Installing a snapshot skips the commands that would have invalidated tokens, so
-            // invalidate the tokens of users who were deleted or changed their
-            // password.
+            // invalidate the tokens of users who were deleted or changed their password.
             let old = self.state();
             tokens.retain_users(|name| tokens_stay_valid(name, &old, &new));
         }

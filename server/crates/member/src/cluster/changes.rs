@@ -304,9 +304,9 @@ impl Member {
             Change::Add(member) => {
                 self.check_can_add(member).await?;
                 // In openraft a membership takes effect when appended, in etcd only when committed.
-                // A new member cannot start until its addition is committed, so it
-                // must not count towards the quorum for that commit. It joins as a
-                // learner, and `auto_promote_learners` promotes it once it has caught up.
+                // A new member cannot start until its addition is committed, so it must not count
+                // towards the quorum for that commit. It joins as a learner, and
+                // `auto_promote_learners` promotes it once it has caught up.
                 MembershipChange::AddLearner(member.id())
             }
             Change::Remove(id) => {
