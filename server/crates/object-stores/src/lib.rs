@@ -138,62 +138,8 @@ impl<'a> Location<'a> {
         // Only fails if a crypto provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
 
-        let is_http = |url: Option<String>| match url {
-            Some(url) if !url.starts_with("http://") && !url.starts_with("https://") => {
-                bail!("the object store endpoint {url} must begin with https:// or http://")
-            }
-            url => Ok(url.is_some_and(|url| url.starts_with("http://"))),
-        };
-
         let store: Arc<dyn ObjectStore> = match self.service {
-            Service::S3 => {
-                use AmazonS3ConfigKey::{Bucket, Client, Endpoint, Region};
-                let settings = [
-                    (Bucket, self.bucket),
-                    (Region, self.region),
-                    (Endpoint, self.endpoint),
-                ];
-
-                // A token or an endpoint in the environment belongs to other credentials.
-                let has_key = self
-                    .credentials
-                    .iter()
-                    .any(|(name, _)| *name == "AWS_ACCESS_KEY_ID");
-                let mut builder = if has_key {
-                    AmazonS3Builder::new()
-                } else {
-                    AmazonS3Builder::from_env()
-                };
-
-                if let Some(options) = self.options_with_private_ca()? {
-                    builder = builder.with_client_options(options);
-                    // That has replaced the client's settings from the environment.
-                    for (name, value) in std::env::vars_os() {
-                        let key = name.to_str().filter(|name| name.starts_with("AWS_"));
-                        if let (Some(Ok(key @ Client(_))), Some(value)) = (
-                            key.map(|key| key.to_ascii_lowercase().parse()),
-                            value.to_str(),
-                        ) {
-                            builder = builder.with_config(key, value);
-                        }
-                    }
-                }
-
-                for (key, value) in self.credentials() {
-                    builder = builder.with_config(key, value);
-                }
-                let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
-                for (key, value) in settings
-                    .into_iter()
-                    .filter(|(_, value)| !value.is_empty())
-                    .chain(timeouts)
-                {
-                    builder = builder.with_config(key, value);
-                }
-
-                let is_http = is_http(builder.get_config_value(&Endpoint))?;
-                Arc::new(builder.with_allow_http(is_http).build()?)
-            }
+            Service::S3 => self.open_s3()?,
             Service::Gcs => {
                 let mut builder = GoogleCloudStorageBuilder::from_env();
                 for (key, value) in self.credentials() {
@@ -204,31 +150,7 @@ impl<'a> Location<'a> {
                 }
                 Arc::new(builder.with_bucket_name(self.bucket).build()?)
             }
-            Service::Azure => {
-                use AzureConfigKey::{AccountName, Client, Endpoint};
-                let settings = [(AccountName, self.account), (Endpoint, self.endpoint)];
-                let mut builder = MicrosoftAzureBuilder::from_env();
-                for (key, value) in self.credentials() {
-                    builder = builder.with_config(key, value);
-                }
-
-                let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
-                for (key, value) in settings
-                    .into_iter()
-                    .filter(|(_, value)| !value.is_empty())
-                    .chain(timeouts)
-                {
-                    builder = builder.with_config(key, value);
-                }
-
-                let is_http = is_http(builder.get_config_value(&Endpoint))?;
-                Arc::new(
-                    builder
-                        .with_allow_http(is_http)
-                        .with_container_name(self.bucket)
-                        .build()?,
-                )
-            }
+            Service::Azure => self.open_azure()?,
             Service::Directory => {
                 std::fs::metadata(self.bucket)
                     .with_context(|| format!("cannot open {}", self.bucket))?;
@@ -242,6 +164,91 @@ impl<'a> Location<'a> {
             "" => store,
             prefix => Arc::new(PrefixStore::new(store, prefix)),
         })
+    }
+
+    fn open_s3(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        use AmazonS3ConfigKey::{Bucket, Client, Endpoint, Region};
+        let settings = [
+            (Bucket, self.bucket),
+            (Region, self.region),
+            (Endpoint, self.endpoint),
+        ];
+
+        // A token or an endpoint in the environment belongs to other credentials.
+        let has_key = self
+            .credentials
+            .iter()
+            .any(|(name, _)| *name == "AWS_ACCESS_KEY_ID");
+        let mut builder = if has_key {
+            AmazonS3Builder::new()
+        } else {
+            AmazonS3Builder::from_env()
+        };
+
+        if let Some(options) = self.options_with_private_ca()? {
+            builder = builder.with_client_options(options);
+            // That has replaced the client's settings from the environment.
+            for (name, value) in std::env::vars_os() {
+                let key = name.to_str().filter(|name| name.starts_with("AWS_"));
+                if let (Some(Ok(key @ Client(_))), Some(value)) = (
+                    key.map(|key| key.to_ascii_lowercase().parse()),
+                    value.to_str(),
+                ) {
+                    builder = builder.with_config(key, value);
+                }
+            }
+        }
+
+        for (key, value) in self.credentials() {
+            builder = builder.with_config(key, value);
+        }
+        let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
+        for (key, value) in settings
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .chain(timeouts)
+        {
+            builder = builder.with_config(key, value);
+        }
+
+        let is_http = is_http(builder.get_config_value(&Endpoint))?;
+        Ok(Arc::new(builder.with_allow_http(is_http).build()?))
+    }
+
+    fn open_azure(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        use AzureConfigKey::{AccountName, Client, Endpoint};
+        let settings = [(AccountName, self.account), (Endpoint, self.endpoint)];
+        let mut builder = MicrosoftAzureBuilder::from_env();
+        for (key, value) in self.credentials() {
+            builder = builder.with_config(key, value);
+        }
+
+        let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
+        for (key, value) in settings
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .chain(timeouts)
+        {
+            builder = builder.with_config(key, value);
+        }
+
+        let is_http = is_http(builder.get_config_value(&Endpoint))?;
+        Ok(Arc::new(
+            builder
+                .with_allow_http(is_http)
+                .with_container_name(self.bucket)
+                .build()?,
+        ))
+    }
+}
+
+/// Whether an endpoint uses plain HTTP. Fails if it uses neither HTTP nor HTTPS.
+fn is_http(url: Option<String>) -> anyhow::Result<bool> {
+    match url {
+        Some(url) if !url.starts_with("http://") && !url.starts_with("https://") => {
+            bail!("the object store endpoint {url} must begin with https:// or http://")
+        }
+        url => Ok(url.is_some_and(|url| url.starts_with("http://"))),
     }
 }
 
