@@ -229,6 +229,7 @@ async fn record_and_upload(archiver: &Archiver, stop: &CancellationToken) {
             .and_then(Result::ok)
             .flatten(),
     };
+
     loop {
         let record = async {
             record::run(archiver, start, stop).await;
@@ -296,5 +297,6 @@ fn metrics(archiver: &Archiver) -> prometheus::Result<String> {
         gauge.set(value);
         registry.register(Box::new(gauge))?;
     }
+
     TextEncoder::new().encode_to_string(&registry.gather())
 }

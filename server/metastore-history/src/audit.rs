@@ -112,6 +112,7 @@ fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
             } else {
                 namespace
             };
+
             let client = event.user_agent.split('/').next().unwrap_or_default();
             let user = format!(
                 "{} with {client} from {}",
@@ -128,6 +129,7 @@ fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
                 ));
         }
     }
+
     anyhow::ensure!(
         !requests.is_empty(),
         "the file contains no successful write in JSON format; check the audit policy and --audit-log-format"

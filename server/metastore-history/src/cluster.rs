@@ -254,6 +254,7 @@ impl Cluster {
         if let Some(Subject::Range(range)) = subject {
             ranges.push(range.clone());
         }
+
         // Scan keys only, because the selected objects are usually a small fraction of all objects.
         if !selection.roots.is_empty() || matches!(subject, Some(Subject::Objects { .. })) {
             let collect = |pair: KeyValue| {
@@ -268,6 +269,7 @@ impl Cluster {
             )
             .await?;
         }
+
         if let Some((first, last)) = keys
             .first()
             .zip(keys.last())
@@ -278,6 +280,7 @@ impl Cluster {
                 [&last[..], b"\0"].concat().into(),
             ));
         }
+
         for range in &ranges {
             let collect = |pair: KeyValue| {
                 let pair = selection.contains(&pair.key).then(|| deep_copy(&pair));
@@ -286,6 +289,7 @@ impl Cluster {
             };
             self.scan(range, revision, false, collect).await?;
         }
+
         keys.retain(|key| !ranges.iter().any(|range| range.contains(key)));
         let reads = stream::iter(keys).map(|key| self.get(key, revision));
         let pairs: Vec<_> = reads
@@ -384,6 +388,7 @@ impl Cluster {
         let mut watch = self
             .watch_with(&all_keys, archived.base.revision, false)
             .await?;
+
         while next <= last {
             match timeout(IDLE_TIMEOUT, watch.next())
                 .await
@@ -427,6 +432,7 @@ impl Cluster {
     ) -> anyhow::Result<Watch> {
         // Refresh an expired auth token with a unary call; a watch stream cannot do that.
         self.header(range).await?;
+
         let create = WatchRequest::create(WatchCreateRequest {
             key: range.start.clone(),
             range_end: range_end(range),
@@ -435,6 +441,7 @@ impl Cluster {
             fragment: true,
             ..WatchCreateRequest::default()
         });
+
         let (requests, mut queue) = mpsc::channel(1);
         let later_requests = stream::poll_fn(move |context| queue.poll_recv(context));
         let mut client = WatchClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
@@ -442,6 +449,7 @@ impl Cluster {
         request
             .metadata_mut()
             .insert(WATCH_BATCH_EVENTS_KEY, MetadataValue::from_static("true"));
+
         let responses = with_timeout(client.watch(request)).await?;
         let (responses, received_at) = (responses.into_inner(), Instant::now());
         Ok(Watch {
@@ -467,6 +475,7 @@ impl Cluster {
         let newest = self.header(range).await?.revision;
         let mut watch = self.watch(range, first_revision).await?;
         let mut last = first_revision - 1;
+
         while last.max(watch.progress_revision) < newest {
             match timeout(PROGRESS_INTERVAL, watch.next()).await {
                 Ok(Ok(events)) => {
@@ -539,6 +548,7 @@ impl Watch {
             let response = self.responses.message().await.map_err(RpcError)?;
             let response = response.context("the member closed the watch")?;
             self.received_at = Instant::now();
+
             if response.compact_revision > 0 {
                 bail!(Compacted(response.compact_revision));
             }
@@ -551,6 +561,7 @@ impl Watch {
             if response.events.is_empty() && !response.created {
                 self.progress_revision = response.header.unwrap_or_default().revision;
             }
+
             for event in response.events {
                 let mut event = Event {
                     is_deletion: event.r#type != 0,
@@ -564,6 +575,7 @@ impl Watch {
                 self.budget.apply(&mut event);
                 self.fragments.push(event);
             }
+
             // The next fragment may continue the last revision.
             let partial_revision = self
                 .fragments

@@ -83,18 +83,21 @@ pub async fn run(
         "{} is not a regular file; use another name",
         flags.file.display()
     );
+
     let directory = flags
         .file
         .parent()
         .filter(|directory| !directory.as_os_str().is_empty());
     let output = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")));
     let mut output = output.with_context(|| format!("cannot write {}", flags.file.display()))?;
+
     let step = Arc::new(Mutex::new("Listing the archive".to_owned()));
     let set_step = |text: String| *step.lock() = text;
     let _progress = ProgressReporter::start({
         let step = step.clone();
         move || step.lock().clone()
     });
+
     let mut timelines = Timeline::open_selected(bucket, flags.timeline).await?;
     // Skip new timelines that have no snapshot: the cluster may have been lost before the archiver
     // could take one.
@@ -107,12 +110,14 @@ pub async fn run(
             last.number
         );
     }
+
     let (timeline, revision) = locate(&timelines, flags.at).await?;
     let time_ms = if let Some(RestorePoint::TimeMs(time_ms)) = flags.at {
         Some(time_ms)
     } else {
         None
     };
+
     set_step("Downloading the snapshot".to_owned());
     let snapshot = timeline.download(revision, time_ms, scratch_dir).await?;
     let compact_revision = flags
@@ -151,6 +156,7 @@ pub async fn run(
         .into_iter()
         .map(OsStringExt::into_vec)
         .collect();
+
     let mut store = Store {
         snapshot,
         changes,
@@ -159,6 +165,7 @@ pub async fn run(
         last_changes: HashMap::new(),
         leases: BTreeMap::new(),
     };
+
     let bytes = tokio::task::block_in_place(|| {
         set_step("Compacting".to_owned());
         store.compact(&ttls)?;
@@ -180,6 +187,7 @@ pub async fn run(
         file.get_ref().sync_all()?;
         anyhow::Ok(file.stream_position()?)
     });
+
     let path = flags.file.display();
     let bytes = bytes.with_context(|| format!("cannot write {path}"))?;
     output
@@ -283,6 +291,7 @@ impl Store {
             };
             Ok(())
         })?;
+
         self.last_changes = last_changes;
         self.leases = self.snapshot.file.rows("lease")?.into_iter().collect();
         for id in lease_by_key.into_values() {
@@ -317,6 +326,7 @@ impl Store {
                     COMPACT_REVISION_KEYS.map(|key| (key.to_vec(), revision.as_bytes().to_vec())),
                 );
             }
+
             for (key, value) in &rows {
                 builder.row(key, value)?;
             }

@@ -197,6 +197,7 @@ mod tests {
         let message = DescriptorPool::from_file_descriptor_set(files)
             .unwrap()
             .get_message_by_name("metastore.history.History");
+
         let pair = KeyValue {
             key: "k".into(),
             mod_revision: 5,
@@ -222,6 +223,7 @@ mod tests {
             complete_ms: 9,
             is_fresh_start: true,
         };
+
         let decoded =
             DynamicMessage::decode(message.unwrap(), history.encode_to_vec().as_slice()).unwrap();
         let pair = serde_json::json!({"key": "aw==", "modRevision": "5"});

@@ -127,6 +127,7 @@ impl Incident {
                 None => keys.push(key),
             }
         }
+
         let mut parts = Vec::new();
         if !kinds.is_empty() {
             let objects = count(kinds.values().map(|(_, number, _)| number).sum(), "object");
@@ -148,6 +149,7 @@ impl Incident {
             }
             parts.push(format!("{objects}{scope_text}: {}", kinds.join(", ")));
         }
+
         if let (Some(first), Some(last)) = (keys.first(), keys.last()) {
             let common_len = first
                 .iter()
@@ -319,6 +321,7 @@ impl Detector {
                 })
         };
         let is_batch = events.len() > 1 && !events.iter().all(is_cascade);
+
         // Leased keys (locks, registrations, Events) are ephemeral, so their changes are routine.
         // Routine changes are added last, because they cannot start an incident.
         for is_routine_pass in [false, true] {
@@ -340,6 +343,7 @@ impl Detector {
                 }
             }
         }
+
         self.anchors.remove(&(false, Link::Revision(when.revision)));
         self.anchors.remove(&(true, Link::Revision(when.revision)));
     }
@@ -357,6 +361,7 @@ impl Detector {
             .as_ref()
             .and_then(|pair| registry.object(pair));
         let after = registry.object(&event.pair);
+
         if !event.is_deletion && event.pair.version == 1 {
             return self.record_creation(&event.pair);
         }
@@ -371,6 +376,7 @@ impl Detector {
             }
             return;
         }
+
         let is_edit = !event.is_deletion && !is_terminating(&after);
         let object = before.as_ref().or(after.as_ref());
         let name = registry
@@ -381,6 +387,7 @@ impl Detector {
         if name.is_none() && when.is_estimate {
             when.time_ms = None;
         }
+
         let key = Bytes::copy_from_slice(&event.pair.key);
         let kind = object
             .map(|object| object.kind.clone())
@@ -396,6 +403,7 @@ impl Detector {
             is_recreated: false,
             deleted_value_hash: event.previous.as_ref().map_or(0, |pair| hash(&pair.value)),
         };
+
         let (lookup_links, anchor_links) = Default::default();
         let may_be_routine = !is_edit && object.is_some_and(|object| !object.is_readable());
         let mut candidate = Candidate {
@@ -406,6 +414,7 @@ impl Detector {
             anchor_links,
             may_be_routine,
         };
+
         if is_edit && !self.try_mark_edit(&mut candidate, event, before.as_ref(), after.as_ref()) {
             return;
         }
@@ -414,6 +423,7 @@ impl Detector {
         if is_batch {
             candidate.link(Link::Revision(when.revision), 0);
         }
+
         match name {
             // The API server changes only one key per revision, so a batch must come from another
             // client.
@@ -431,6 +441,7 @@ impl Detector {
                 }
             }
         }
+
         if let Some(name) = name.filter(|_| !is_edit) {
             candidate.anchor_links.extend(
                 object
@@ -442,6 +453,7 @@ impl Detector {
                     .then(|| Link::NamespaceOrCrd(candidate.key.clone())),
             );
         }
+
         self.assign(candidate, is_edit);
     }
 
@@ -461,6 +473,7 @@ impl Detector {
         else {
             return false;
         };
+
         let (key, when) = (&candidate.key, candidate.change.when);
         if let Some(object) = after {
             // Ignore edits of Helm's release records: reverting them would leave the release in a
@@ -479,6 +492,7 @@ impl Detector {
                 }
                 return false;
             }
+
             let writer = object.writer(before);
             // `managedFields` can miss field removals and writes in the same second. Fall back to
             // the latest manager.
@@ -488,6 +502,7 @@ impl Detector {
                 .filter(|manager| manager.subresource.is_empty());
             let likely_writer =
                 writer.or(managers.max_by_key(|manager| (manager.time, manager.is_controller())));
+
             // Kubernetes' controllers remove taints and the like, but hardly ever a label.
             let changes_labels = || {
                 before.is_some_and(|before| {
@@ -502,10 +517,12 @@ impl Detector {
             }
             candidate.by = writer.map(|manager| printable(manager.manager.as_bytes()));
         }
+
         let fingerprint = self.registry.fingerprint(&event.pair);
         if fingerprint == self.registry.fingerprint(previous) {
             return false;
         }
+
         let (last, edits) = self.edits.entry(key.clone()).or_insert((when, 0));
         *edits = if is_within(*last, when, ROUTINE_GAP_MS) {
             *edits + 1
@@ -563,6 +580,7 @@ impl Detector {
                     (Some(deployed_record), Some("helm".into()));
             }
         }
+
         let owners = object.map_or(&[][..], Object::owners);
         let volume = object.and_then(|object| self.registry.volume(object));
         let uids = owners.iter().map(|owner| owner.uid.clone());
@@ -582,6 +600,7 @@ impl Detector {
                 break;
             }
         }
+
         if let Some(namespace_link) = name
             .namespace
             .map(|namespace| Link::AffectedNamespace(namespace.to_owned()))
@@ -600,9 +619,11 @@ impl Detector {
                 .anchor_links
                 .extend((!name.is_controller_managed()).then_some(namespace_link));
         }
+
         if candidate.change.cause.is_some() {
             return true;
         }
+
         let has_ttl = |job: &Object| job.json()["spec"]["ttlSecondsAfterFinished"].is_number();
         // The finalizer of a custom resource often deletes more, as that of an Argo CD Application
         // does.
@@ -669,12 +690,14 @@ impl Detector {
             may_be_routine,
         } = candidate;
         let when = change.when;
+
         let anchors = lookup_links
             .iter()
             .filter_map(|(link, gap_ms)| self.anchor(is_edit, link, when, *gap_ms));
         let mut linked: BTreeSet<_> = anchors
             .map(|anchor| self.find_root(anchor.incident))
             .collect();
+
         // An incident can delete an object twice, because controllers recreate objects during a
         // deletion. In all other cases, a second change to the same key starts a new
         // incident.
@@ -687,6 +710,7 @@ impl Detector {
             incident.is_closed |= is_repeat && !change.is_routine;
             !is_repeat
         });
+
         // A deletion that may be routine joins an incident, but does not keep it open for others.
         if may_be_routine && !linked.is_empty() {
             anchor_links.retain(|link| {
@@ -696,6 +720,7 @@ impl Detector {
                 )
             });
         }
+
         let index = match linked.pop_first() {
             Some(index) => index,
             None if change.is_routine => return,
@@ -712,6 +737,7 @@ impl Detector {
                 self.incidents.len() - 1
             }
         };
+
         let others = linked.into_iter().filter(|_| !change.is_routine);
         let others: Vec<_> = others
             .flat_map(|other| std::mem::replace(&mut self.incidents[other], Err(index)))
@@ -725,6 +751,7 @@ impl Detector {
                 incident.changes.entry(key).or_insert(change);
             }
         }
+
         if !change.is_routine {
             incident.last = when;
             incident.by.extend(by);
@@ -734,6 +761,7 @@ impl Detector {
             .entry(key.clone())
             .or_insert(change)
             .is_recreated = false;
+
         for link in anchor_links {
             self.anchors.insert(
                 (is_edit, link),
@@ -758,6 +786,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
     if candidate.change.is_routine {
         return;
     }
+
     if name.namespace.is_none() {
         candidate.link(Link::ClusterScoped, BURST_GAP_MS);
     }
@@ -770,6 +799,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
         candidate.link(Link::Command(command), BURST_GAP_MS / 5);
     }
     candidate.anchor_links.push(Link::AnyObject);
+
     // A Helm release record can be in a different namespace than the release's objects.
     if let Some((release, _)) = name
         .name
@@ -781,6 +811,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
     if name.resource == "argoproj.io/applications" {
         candidate.link(Link::Application(name.name.to_owned()), gap_ms);
     }
+
     let json = object.map_or(&serde_json::Value::Null, Object::json);
     let (labels, annotations) = (
         &json["metadata"]["labels"],
@@ -792,6 +823,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
             candidate.link(Link::Application(application.to_owned()), gap_ms);
         }
     }
+
     // Without an application label, only timing links a CRD or ClusterRole to the other objects of
     // its manifest.
     let has_application = candidate

@@ -50,6 +50,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let progress = ProgressReporter::with_message("Searching the history");
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
+
     let is_archive = matches!(reader.source, Source::Archive(_));
     let since = flags
         .since
@@ -59,12 +60,14 @@ pub async fn run(
         Some(RestorePoint::TimeMs(time_ms)) => reader.start_revision(time_ms).await,
         None => 1,
     };
+
     let mut detector = Detector::new(selection.registry.clone());
     let (range, first) = (search_range(selection), (start - LOOKBACK_REVISIONS).max(1));
     let coverage = reader
         .revisions(&range, first, |events, when| detector.add(events, when))
         .await?;
     drop(progress);
+
     let is_shown = |(incident, is_significant): &(Incident, bool)| {
         let is_recent = match since {
             Some(RestorePoint::TimeMs(since_ms)) => incident
@@ -79,6 +82,7 @@ pub async fn run(
                 .non_routine_changes()
                 .any(|(key, _)| selection.contains(key))
     };
+
     let line = |(incident, _): (Incident, bool)| {
         let Incident { first, last, .. } = incident;
         let first_change = incident
@@ -112,6 +116,7 @@ pub async fn run(
             is_recreated,
         }
     };
+
     let mut lines: Vec<_> = detector
         .incidents()
         .into_iter()
@@ -120,6 +125,7 @@ pub async fn run(
         .map(line)
         .collect();
     lines.sort_by_key(|line| std::cmp::Reverse(line.last_revision));
+
     if json_output {
         for line in &lines {
             text::print(&serde_json::to_string(line)?);
@@ -187,6 +193,7 @@ fn print_table(lines: &[Line]) {
             line.by.clone(),
         ]
     };
+
     let rows: Vec<_> = [["ID", "WHEN", "WHAT", "BY"].map(str::to_owned)]
         .into_iter()
         .chain(lines.iter().map(row))

@@ -67,6 +67,7 @@ pub async fn run(
         Some(RestorePoint::TimeMs(time_ms)) => (1, time_ms),
         None => (1, 0),
     };
+
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
     let (clock, deleted_uids) = (
         RevisionClock::new(selection.registry.clone()),
@@ -81,6 +82,7 @@ pub async fn run(
         since_ms,
         deleted_uids,
     };
+
     if since_ms > 0
         && !selection.may_include_kubernetes_objects()
         && !matches!(source, Source::Archive(_))
@@ -89,6 +91,7 @@ pub async fn run(
             "--since is ignored: non-Kubernetes keys have timestamps only in an archive; pass an archive to --from, or a revision to --since"
         );
     }
+
     let range = search_range(selection);
     let oldest = match source {
         Source::Cluster => {
@@ -107,6 +110,7 @@ pub async fn run(
             0
         }
     };
+
     if oldest > first_revision {
         eprintln!("the changes before revision {oldest} are compacted");
     }
@@ -137,6 +141,7 @@ impl Printer<'_> {
                     timeline.start.reason
                 );
             }
+
             let earlier_snapshot = timeline
                 .snapshots
                 .iter()
@@ -145,6 +150,7 @@ impl Printer<'_> {
                 .oldest_revision()
                 .max(first_revision - 1)
                 .max(earlier_snapshot.map_or(0, |snapshot| snapshot.revision));
+
             let mut print = |history: History| {
                 for changes in history
                     .changes
@@ -157,6 +163,7 @@ impl Printer<'_> {
                 }
                 Ok(())
             };
+
             let (end, damage) = timeline.end().await?;
             while let Err(error) = timeline
                 .read(after, end.position.revision, &mut print)
@@ -166,6 +173,7 @@ impl Printer<'_> {
                 eprintln!("{missing}");
                 (after, is_complete) = (missing.last, false);
             }
+
             eprintln!(
                 "timeline {} ends with revision {}; later changes were made after {}",
                 timeline.number,
@@ -177,6 +185,7 @@ impl Printer<'_> {
                 is_complete = false;
             }
         }
+
         anyhow::ensure!(
             is_complete,
             "the log is incomplete: files are damaged or missing"
@@ -209,6 +218,7 @@ impl Printer<'_> {
         let manager_time_ms = manager
             .and_then(|manager| manager.time)
             .map(Time::milliseconds);
+
         let terminating = object
             .as_ref()
             .filter(|object| begins_deletion && object.name.resource != "pods");
@@ -222,12 +232,14 @@ impl Printer<'_> {
                 ..when
             };
         }
+
         // The `managedFields` of a restored value name the client that wrote it long ago.
         let live_uid = object
             .as_ref()
             .filter(|object| object.deletion_ms().is_none())
             .and_then(Object::uid);
         let was_deleted = live_uid.is_some_and(|uid| self.deleted_uids.remove(uid));
+
         let previous_entries = before
             .iter()
             .flat_map(Object::managers)
@@ -242,6 +254,7 @@ impl Printer<'_> {
                     .time_ms
                     .is_some_and(|time_ms| manager_time_ms < time_ms - MINUTE_MS)
         });
+
         let is_direct_write =
             (object.is_some() || before.is_some()) && (is_batch || was_deleted || is_stale);
         self.deleted_uids.extend(
@@ -251,9 +264,11 @@ impl Printer<'_> {
                 .and_then(Object::uid)
                 .map(str::to_owned),
         );
+
         if when.time_ms.is_some_and(|time_ms| time_ms < self.since_ms) {
             return;
         }
+
         let request_ms = if when.is_estimate {
             manager_time_ms.or(when.time_ms)
         } else {
@@ -262,6 +277,7 @@ impl Printer<'_> {
         let request = registry.parse_key(&pair.key).zip(request_ms);
         let user =
             request.and_then(|(name, time_ms)| self.audit.user(name, begins_deletion, time_ms));
+
         let line = Line {
             revision: event.revision(),
             time: when.time(),
@@ -284,6 +300,7 @@ impl Printer<'_> {
                 .or(manager.map(|manager| manager.manager.as_str()))
                 .map(|by| printable(by.as_bytes())),
         };
+
         let text = if self.json_output {
             serde_json::to_string(&line).unwrap_or_default()
         } else {
@@ -300,6 +317,7 @@ impl Printer<'_> {
                 line.by.map(|by| format!("  by {by}")).unwrap_or_default()
             )
         };
+
         self.lines += 1;
         if !text::print(&text) {
             std::process::exit(0);

@@ -247,12 +247,14 @@ impl Connection {
             self.key.is_none() || self.cert.is_some(),
             "--key is the private key of --cert; to select a key of the store, use key=KEY"
         );
+
         let tls = TlsSettings {
             cert_file: self.cert,
             key_file: self.key,
             trusted_ca_file: self.cacert,
             ..TlsSettings::default()
         };
+
         let credentials = match (self.user, self.password) {
             (None, _) => None,
             (Some(user), Some(password)) => Some(Credentials::Password { user, password }),
@@ -266,6 +268,7 @@ impl Connection {
                 })
             }
         };
+
         Ok(DialOptions {
             tls: (tls != TlsSettings::default())
                 .then(|| ClientTls::open(&tls))
@@ -302,6 +305,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             age_key: age_key.clone(),
         })
     };
+
     let Connection {
         endpoints,
         cacert,
@@ -332,6 +336,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         .chain(user)
         .chain(file_flags)
         .collect();
+
     let endpoints = endpoints.clone();
     let options = flags.connection.options();
     match flags.command {
@@ -352,6 +357,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             if !matches!(selection.subject, Subject::Revert(_)) {
                 cluster.header(&selection.probe_key()).await?;
             }
+
             let source = flags.source.open(age_key.clone(), &scratch_dir).await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
             let show = if json_output {
@@ -361,6 +367,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             };
             let (age_key, stop) = (age_key.as_deref(), archiver::stop_signal);
             let report = undo::run(&flags, &reader, selection, age_key, show, stop).await?;
+
             if json_output {
                 print(true, &report, "")?;
             }
@@ -389,9 +396,11 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
                 planned_at: None,
                 age_key: age_key.as_deref(),
             };
+
             let progress = ProgressReporter::with_message("Searching the history");
             let past = search.past_state(at).await?;
             drop(progress);
+
             let pairs: Vec<_> = past
                 .state
                 .values()
@@ -424,6 +433,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             let progress = ProgressReporter::with_message("Reading the archive");
             let status = status::Status::read(&bucket(&from)?, directory).await?;
             drop(progress);
+
             let mut lines = status.lines();
             lines
                 .extend((verify && status.error.is_empty()).then(|| "all files are intact".into()));

@@ -148,6 +148,7 @@ impl RestorePointSearch<'_> {
                 leases_prefix.clone(),
             ];
         }
+
         let view = self.reader.state_at(&extended, point).await?;
         let mut past = PastState::new(selection, view.revision, view.state);
         let selected = past
@@ -157,11 +158,13 @@ impl RestorePointSearch<'_> {
         let volumes: Vec<_> = selected
             .filter_map(|pair| registry.bound_volume_key(&registry.object(pair)?))
             .collect();
+
         past.selection.keys.extend(
             volumes
                 .into_iter()
                 .filter(|key| past.state.contains_key(key)),
         );
+
         past.leases = past.state.clone();
         past.leases.retain(|key, _| key.starts_with(&leases_prefix));
         past.state.retain(|key, _| past.selection.contains(key));
@@ -189,6 +192,7 @@ impl RestorePointSearch<'_> {
                 .is_none_or(|pair| self.selection.registry.is_terminating(pair)),
             None => past.state.is_empty(),
         };
+
         // Earlier edits of a single key are normal, and do not indicate an incident.
         let reverts_edits = self.reverts_edits && !is_deleted && !self.selection.is_single();
         let is_missing = |key: &Bytes| {
@@ -196,6 +200,7 @@ impl RestorePointSearch<'_> {
                 .get(key)
                 .is_none_or(|pair| self.selection.registry.is_terminating(pair))
         };
+
         let hint = format!("--at={newest} selects the snapshot's newest revision");
         match (Self {
             reverts_edits,
@@ -432,6 +437,7 @@ impl RestorePointSearch<'_> {
         if selection.is_single() {
             return self.before_last_change().await;
         }
+
         let count_changes = |incident: &Incident, include_recreated: bool| {
             let selected = incident
                 .changes
@@ -444,6 +450,7 @@ impl RestorePointSearch<'_> {
         };
         let affected_keys = |incident: &Incident| count_changes(incident, true);
         let unrestored_keys = |incident: &Incident| count_changes(incident, false);
+
         let mut lookback = 2 * LOOKBACK_REVISIONS;
         let (mut candidates, coverage) = loop {
             let start = reader.lookback_start(lookback);
@@ -471,6 +478,7 @@ impl RestorePointSearch<'_> {
                 _ => lookback = lookback.saturating_mul(4),
             }
         };
+
         let (last, _) = candidates.pop().context("there is no incident")?;
         let is_alternative = |other: &&Incident| {
             let age_ms = last
@@ -486,6 +494,7 @@ impl RestorePointSearch<'_> {
             .rev()
             .filter(is_alternative)
             .collect();
+
         // Prefer the deletion of the Namespace or CRD itself if it affected more keys than each
         // earlier incident.
         let is_unambiguous = selection
@@ -514,6 +523,7 @@ impl RestorePointSearch<'_> {
                 selection.text
             );
         }
+
         let mut past = self.before_incident(&last, coverage).await?;
         past.warnings.extend(alternatives.iter().map(|other| {
             format!(
@@ -555,6 +565,7 @@ impl RestorePointSearch<'_> {
             reader, selection, ..
         } = *self;
         let registry = &selection.registry;
+
         let mut keys: BTreeSet<_> = incident
             .changes
             .keys()
@@ -570,11 +581,13 @@ impl RestorePointSearch<'_> {
         if !is_range {
             keys = incident.with_cascade(keys);
         }
+
         let mut undo_selection = selection.narrowed(keys);
         if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
             (undo_selection.includes_subject, undo_selection.roots) =
                 (true, selection.roots.clone());
         }
+
         // A deletion that is still in progress will delete more objects.
         let is_namespace_or_crd = |key: &&Bytes| {
             !is_range
@@ -596,6 +609,7 @@ impl RestorePointSearch<'_> {
             .read_at(undo_selection, RestorePoint::Revision(incident.id() - 1))
             .await
             .with_context(|| cause.clone())?;
+
         let changes: Vec<_> = incident
             .changes
             .iter()
@@ -646,6 +660,7 @@ impl RestorePointSearch<'_> {
                 .revisions(&search_range(selection), incident.id(), apply_earlier_edits)
                 .await?;
         }
+
         let verb = if incident.is_edit {
             "changed"
         } else {
@@ -661,6 +676,7 @@ impl RestorePointSearch<'_> {
                     .map(|fingerprint| (key.clone(), Some(fingerprint))),
             );
         }
+
         if incident
             .non_routine_changes()
             .any(|(key, change)| !past.selection.contains(key) && !change.is_recreated)
@@ -671,6 +687,7 @@ impl RestorePointSearch<'_> {
                 incident.id()
             ));
         }
+
         if coverage.oldest > 2
             && are_close_in_time(
                 RevisionTime {
@@ -682,6 +699,7 @@ impl RestorePointSearch<'_> {
         {
             past.warnings.push(format!("the revisions before {} are not available, and the incident may have begun earlier", coverage.oldest));
         }
+
         if past.selection.roots.is_empty()
             && incident.first.revision < incident.last.revision
             && incident
@@ -691,15 +709,18 @@ impl RestorePointSearch<'_> {
         {
             past.warnings.push("the incident may still be in progress. Stop the client that is causing it, and repeat the undo afterwards".into());
         }
+
         if incident.first.revision < incident.last.revision && incident.first.time_ms.is_none() {
             past.warnings.push(format!(
                 "the changes in revisions {} to {} have no timestamps, and may be unrelated; `log` lists them, and --at skips the earlier ones",
                 incident.first.revision, incident.last.revision
             ));
         }
+
         if incident.by.contains(DIRECT_WRITE) {
             past.warnings.push("informers may have missed a part of this incident, which changed many objects in one revision. Restart the API servers after the undo".into());
         }
+
         past.warnings.extend(coverage.gaps);
         Ok(PastState {
             cause: Some(cause),
@@ -714,6 +735,7 @@ impl RestorePointSearch<'_> {
         let Self {
             reader, selection, ..
         } = *self;
+
         let (revision, events) = match parse_revisions(undo_ref) {
             Some(ranges) => {
                 let first = ranges.iter().map(|range| *range.start()).min().unwrap_or(1);
@@ -727,6 +749,7 @@ impl RestorePointSearch<'_> {
                     )
                 };
                 reader.revisions(&KeyRange::all(), first, collect).await?;
+
                 let available: BTreeSet<_> = events.iter().map(Event::revision).collect();
                 ensure!(
                     ranges
@@ -753,6 +776,7 @@ impl RestorePointSearch<'_> {
                 (saved.base.revision, saved.events().cloned().collect())
             }
         };
+
         let keys = events.iter().map(|event| event.pair.key.clone()).collect();
         let mut past = PastState::new(selection.narrowed(keys), revision, State::new());
         for Event {

@@ -86,6 +86,7 @@ impl<'a> Reader<'a> {
             damage: None,
             continuity,
         };
+
         match source {
             Source::Cluster => {}
             Source::Snapshot(snapshot) => {
@@ -149,6 +150,7 @@ impl<'a> Reader<'a> {
         if self.cluster.header(range).await?.revision < snapshot.revision {
             return Ok(false);
         }
+
         let (mut unchanged, mut keys_scanned) = (State::new(), 0);
         let collect = |pair: KeyValue| {
             unchanged
@@ -157,6 +159,7 @@ impl<'a> Reader<'a> {
             keys_scanned < COMPARED_KEYS
         };
         self.cluster.scan(range, 0, false, collect).await?;
+
         if unchanged.is_empty() {
             let list: MemberListResponse = self
                 .cluster
@@ -173,6 +176,7 @@ impl<'a> Reader<'a> {
                 .iter()
                 .any(|(id, _)| ids.contains(id)));
         }
+
         snapshot.rows(&mut |row| {
             if let Some(pair) = unchanged.get(row.key())
                 && pair.mod_revision == row.revision.main
@@ -236,6 +240,7 @@ impl<'a> Reader<'a> {
             first_visited.time_ms = first_visited.time_ms.or(when.time_ms);
             visit(events, when);
         };
+
         let mut gaps = Vec::new();
         let oldest = match self.source {
             Source::Cluster => {
@@ -254,6 +259,7 @@ impl<'a> Reader<'a> {
                     .context("there is no timeline")?;
                 let (start, last) = (newest.oldest_revision(), end.position.revision);
                 let mut oldest = first.max(start + 1);
+
                 if first <= start
                     && !self.may_be_other_cluster()
                     && self
@@ -272,6 +278,7 @@ impl<'a> Reader<'a> {
                         .replay(range, first, visit_before_archive)
                         .await?;
                 }
+
                 let mut visit_archived = |history: History| {
                     for mut changes in history.changes {
                         let has_reliable_time =
@@ -285,6 +292,7 @@ impl<'a> Reader<'a> {
                     }
                     Ok(())
                 };
+
                 let mut after = start.max(first - 1);
                 while let Err(error) = newest.read(after, last, &mut visit_archived).await {
                     let missing: MissingRevisions = error.downcast()?;
@@ -292,6 +300,7 @@ impl<'a> Reader<'a> {
                     gaps.push(missing.to_string());
                 }
                 gaps.extend(self.damage.clone());
+
                 let next = first.max(last + 1);
                 // Events at the compact revision may be incomplete.
                 if self.may_be_other_cluster()
@@ -309,6 +318,7 @@ impl<'a> Reader<'a> {
                 oldest
             }
         };
+
         Ok(Coverage {
             first: first_visited.unwrap_or_default(),
             oldest,
@@ -347,6 +357,7 @@ impl<'a> Reader<'a> {
             (_, RestorePoint::TimeMs(time_ms)) => self.estimate_revision(time_ms).await?,
             (_, RestorePoint::Revision(revision)) => revision,
         };
+
         let state = match self.source {
             Source::Snapshot(snapshot) => {
                 let (oldest, newest) = (snapshot.compact_revision.max(1), snapshot.revision);
@@ -360,6 +371,7 @@ impl<'a> Reader<'a> {
                 format!("the cluster does not have revision {revision}: it is compacted or in the future; {FROM_FLAG_HINT}")
             })?,
         };
+
         Ok(StateAtRevision {
             revision,
             timeline: None,
@@ -421,6 +433,7 @@ impl<'a> Reader<'a> {
             .zip(self.end)
             .context("there is no timeline")?;
         let end = end.position.revision;
+
         if let RestorePoint::Revision(revision) = point
             && !self.may_be_other_cluster()
         {
@@ -441,12 +454,14 @@ impl<'a> Reader<'a> {
                 "revision {revision} is neither in the newest timeline nor in the cluster; wait for the archiver's next upload, or choose an older timeline with --timeline"
             );
         }
+
         let (timeline, revision) = locate(timelines, Some(point)).await?;
         let to_result = |state| StateAtRevision {
             revision,
             timeline: Some(timeline.number),
             state,
         };
+
         if timeline.number == newest.number && self.continuity == Continuity::Continues {
             let forward_bytes = |file: &crate::bucket::SnapshotFile| {
                 file.bytes + timeline.bytes_between(file.revision, revision)
@@ -464,6 +479,7 @@ impl<'a> Reader<'a> {
                 return Ok(to_result(state));
             }
         }
+
         let snapshot = timeline.download(revision, None, self.scratch_dir).await?;
         let mut state = snapshot.state(selection, snapshot.revision)?;
         let replay_forward = |history: History| {
@@ -489,6 +505,7 @@ impl<'a> Reader<'a> {
         end: i64,
     ) -> anyhow::Result<Option<State>> {
         let mut state = self.cluster.state(selection, end).await?;
+
         let mut before: HashMap<Vec<u8>, Option<KeyValue>> = HashMap::new();
         let mut is_complete = true;
         let collect = |history: History| {
@@ -504,6 +521,7 @@ impl<'a> Reader<'a> {
             Ok(())
         };
         timeline.read(revision, end, collect).await?;
+
         for (key, pair) in before {
             match pair {
                 Some(pair) => state.insert(key.into(), pair),

@@ -105,6 +105,7 @@ impl Selection {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
             && name.is_none_or(|name| !name.is_empty() && !name.contains('/'));
+
         let subject = if let Some(prefix) = text.strip_prefix(b"prefix=") {
             Subject::Range(prefix_range(prefix))
         } else if let Some(key) = text.strip_prefix(b"key=").filter(|key| !key.is_empty()) {
@@ -134,6 +135,7 @@ impl Selection {
                 ),
             }
         };
+
         Ok(Self::new(subject, printable(text), namespace, registry))
     }
 

@@ -86,6 +86,7 @@ impl Snapshot {
                 path.display()
             );
         }
+
         let file = BoltFile::from_file(file, path)?;
         if let DigestCheck::Absent = check {
             eprintln!(
@@ -93,6 +94,7 @@ impl Snapshot {
                 path.display()
             );
         }
+
         let compacted = file
             .row("meta", COMPACT_REVISION_KEYS[0])?
             .and_then(|row| Revision::from_key(&row));
@@ -102,6 +104,7 @@ impl Snapshot {
             revision: 0,
             compact_revision,
         };
+
         let mut revision = compact_revision.max(1);
         snapshot.rows(&mut |row| {
             revision = revision.max(row.revision.main);
@@ -170,6 +173,7 @@ impl Snapshot {
             }
             Ok(())
         })?;
+
         let mut events: Vec<Event> = Vec::new();
         self.rows(&mut |row| {
             let Some(value) = values.get_mut(row.key()) else {
@@ -181,12 +185,14 @@ impl Snapshot {
             {
                 visit(&std::mem::take(&mut events));
             }
+
             let mut event = row.event()?;
             event.previous =
                 std::mem::replace(value, (!event.is_deletion).then(|| event.pair.clone()));
             events.extend((event.revision() >= first).then_some(event));
             Ok(())
         })?;
+
         if !events.is_empty() {
             visit(&events);
         }

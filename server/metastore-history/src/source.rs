@@ -35,6 +35,7 @@ impl Flags {
         let Some(from) = &self.from else {
             return Ok(Source::Cluster);
         };
+
         let _progress = ProgressReporter::with_message("Reading --from");
         let is_artifact = from.ends_with(COMPRESSED_SUFFIX) || from.ends_with(ENCRYPTED_SUFFIX);
         let is_remote = from.contains("://");
@@ -43,6 +44,7 @@ impl Flags {
         } else {
             Path::new(from).is_file()
         };
+
         if !is_file {
             let bucket = Bucket {
                 store: Location::parse(from)?.open()?,
@@ -52,6 +54,7 @@ impl Flags {
                 Timeline::open_selected(&bucket, self.timeline).await?,
             ));
         }
+
         anyhow::ensure!(
             self.timeline.is_none(),
             "a snapshot file has no timelines; omit --timeline"
@@ -59,6 +62,7 @@ impl Flags {
         if !is_artifact && !is_remote {
             return Ok(Source::Snapshot(Snapshot::open(Path::new(from))?));
         }
+
         let (directory, name) = from.rsplit_once('/').unwrap_or((".", from));
         let store = Location::parse(&format!("{directory}/"))?.open()?;
         Ok(Source::Snapshot(

@@ -80,6 +80,7 @@ impl Timeline {
             bucket.heartbeat(number).await?,
         );
         let (changes, snapshots) = bucket.files(number).await?;
+
         let infer_start = || {
             let first_change = changes
                 .first()
@@ -98,6 +99,7 @@ impl Timeline {
                 reason,
             })
         };
+
         let start = start.or_else(infer_start);
         Ok(start.map(|start| Self {
             bucket: bucket.clone(),
@@ -171,6 +173,7 @@ impl Timeline {
             complete_ms: self.start.time_ms,
         };
         let mut damage = None;
+
         // The archiver merges small files into large files. An unmerged file can overlap the last
         // merged file.
         for is_merged in [true, false] {
@@ -200,11 +203,13 @@ impl Timeline {
                 break;
             }
         }
+
         let revision = end.position.revision;
         let mut damage = match damage.filter(|(first, ..)| *first > revision) {
             Some((_, cause, true)) => bail!("{cause}; use the right --age-key-file"),
             damage => damage.map(|(_, cause, _)| Damage::Unreadable { revision, cause }),
         };
+
         match self.heartbeat {
             Some(heartbeat) if heartbeat.revision <= revision => {
                 end.complete_ms = later_valid_time(end.complete_ms, heartbeat.time_ms)
@@ -303,10 +308,12 @@ impl Timeline {
         let mut timeline = self.clone();
         let mut position = None;
         let (mut missing_until, mut cause) = (until, String::new());
+
         for _ in 0..LIST_ATTEMPTS_MAX {
             if after >= until {
                 return Ok(());
             }
+
             missing_until = until;
             let fetches = stream::iter(timeline.files_between(after, until))
                 .map(|file| async { (self.bucket.fetch(&file.name).await, file) });
@@ -323,6 +330,7 @@ impl Timeline {
                     }
                     Err(error) => return Err(error),
                 };
+
                 if history.base.revision > after {
                     missing_until = history.base.revision;
                     break;
@@ -333,6 +341,7 @@ impl Timeline {
                     "{} belongs to a different history than the file before it; choose a restore point up to revision {after}",
                     file.name
                 );
+
                 position = Some(history.end());
                 history.changes.retain_mut(|changes| {
                     changes.events.retain(|event| event.revision() <= until);
@@ -346,6 +355,7 @@ impl Timeline {
             }
             timeline.changes = self.bucket.files(self.number).await?.0;
         }
+
         let next = self
             .snapshots
             .iter()
@@ -390,6 +400,7 @@ impl Timeline {
             .map_or(0, |snapshot| snapshot.revision)
             .max(self.oldest_revision());
         let mut high = end.position.revision;
+
         // Binary search: the target revision is between `low` and `high`.
         let mut files = &self.changes[self
             .changes
@@ -407,6 +418,7 @@ impl Timeline {
                 (high, files) = (middle.first_revision, &files[..files.len() / 2])
             }
         }
+
         let (mut revision, mut next_change_interval) = (low, None);
         let collect = |history: History| {
             for Changes {
@@ -424,6 +436,7 @@ impl Timeline {
             Ok(())
         };
         let read_result = self.read(low, high, collect).await;
+
         let Some((after_ms, until_ms)) = next_change_interval else {
             return read_result.map(|()| revision);
         };
@@ -435,6 +448,7 @@ impl Timeline {
             format_time(until_ms),
             revision + 1
         );
+
         let is_pruned =
             revision == self.oldest_revision() && revision > self.start.position.revision;
         ensure!(snapshot.is_some() || !is_pruned, TOO_OLD);
@@ -480,6 +494,7 @@ impl Timeline {
             .skip_while(|file| file.name != best.name)
             .skip(1);
         let mut file = best;
+
         loop {
             let snapshot = Snapshot::download(
                 &self.bucket.store,
@@ -499,6 +514,7 @@ impl Timeline {
                 }
                 Err(error) => error,
             };
+
             let Some(earlier) = earlier_files.next().filter(|_| file.name == best.name) else {
                 return Err(error);
             };
@@ -528,6 +544,7 @@ pub async fn locate(
             next = Some(timeline);
             continue;
         }
+
         let (end, damage) = timeline.end().await?;
         let last = end.position.revision;
         let newest_snapshot = timeline
@@ -546,6 +563,7 @@ pub async fn locate(
             }
             _ => {}
         }
+
         if let Some(damage) = damage {
             bail!("{damage}; choose a restore point with --at");
         }

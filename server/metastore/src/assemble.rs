@@ -71,6 +71,7 @@ pub fn consensus_options(
     options.heartbeat_interval = config.heartbeat_interval;
     options.election_timeout = config.election_timeout;
     options.pre_vote = config.pre_vote;
+
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
     // The limit must fit the largest request, or that request alone would look like a backlog on
     // the log disk.
@@ -78,6 +79,7 @@ pub fn consensus_options(
         .proposals
         .max(receive_bytes_max(config))
         .min(options.in_flight_bytes_max);
+
     if let Some(entries) = config.snapshot_count {
         options.snapshot_entries = entries;
     }
@@ -89,6 +91,7 @@ pub fn consensus_options(
         Engine::Memory => SNAPSHOT_LOG_BYTES,
         Engine::RocksDb => ROCKSDB_SNAPSHOT_LOG_BYTES,
     };
+
     let log_directory = config.wal_dir.as_ref().unwrap_or(&config.data_dir);
     if let Ok(volume) = rustix::fs::statvfs(log_directory) {
         let share = volume.f_blocks * volume.f_frsize / LOG_VOLUME_DIVISOR;
@@ -211,6 +214,7 @@ pub fn state_machine(
         lease_checkpoints: config.feature_gates.is_enabled("LeaseCheckpoint"),
         bcrypt_cost: config.bcrypt_cost,
     };
+
     let health = Arc::clone(engines.health());
     let open = || {
         let state = State::open(
@@ -251,6 +255,7 @@ pub fn member(
         },
         stopping,
     );
+
     let keyspace = Keyspace::new(
         identity.cluster_id,
         Arc::clone(state_machine.keyspace()),
@@ -307,5 +312,6 @@ pub fn member(
             })
             .collect(),
     };
+
     Arc::new(Member::new(Arc::new(keyspace), state_machine, options))
 }

@@ -53,6 +53,7 @@ impl ClientThreads {
     ) -> std::io::Result<Self> {
         let ready = routes.services.member().ready.subscribe();
         let context = Arc::new(ConnectionContext::new(routes, options));
+
         let mut senders = Vec::with_capacity(count);
         for number in 0..count.max(1) {
             let (sender, mut receiver) =
@@ -61,6 +62,7 @@ impl ClientThreads {
                 .enable_all()
                 .build()?;
             runtimes::register(&runtime);
+
             let context = Arc::clone(&context);
             thread::Builder::new()
                 .name(format!("client-{number}"))
@@ -75,6 +77,7 @@ impl ClientThreads {
                 })?;
             senders.push(sender);
         }
+
         Ok(Self {
             senders,
             context,
@@ -109,6 +112,7 @@ impl ClientThreads {
                     }
                 }
             };
+
             if endpoint.traffic != Traffic::Metrics && !*self.ready.borrow() {
                 let (ready, target, endpoint) =
                     (self.ready.clone(), target.clone(), Arc::clone(&endpoint));
@@ -120,6 +124,7 @@ impl ClientThreads {
                 });
                 continue;
             }
+
             let stream = match stream.detach() {
                 Ok(stream) => stream,
                 Err(error) => {

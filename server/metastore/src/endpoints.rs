@@ -33,6 +33,7 @@ pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, TlsError> {
     } else {
         Traffic::Both
     };
+
     let mut plans = Vec::new();
     for url in config
         .listen_client_urls
@@ -45,12 +46,14 @@ pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, TlsError> {
             )));
         }
     }
+
     for url in &config.listen_client_urls {
         add(&mut plans, url, client_traffic)?;
     }
     for url in &config.listen_client_http_urls {
         add(&mut plans, url, Traffic::Http)?;
     }
+
     for url in &config.listen_metrics_urls {
         if url.scheme.is_secure() && config.client_tls.is_empty() {
             return Err(TlsError::Settings(
@@ -69,6 +72,7 @@ fn add(plans: &mut Vec<EndpointPlan>, url: &ListenUrl, traffic: Traffic) -> Resu
     let existing = plans
         .iter_mut()
         .find(|plan| plan.address == address && !is_ephemeral);
+
     match existing {
         Some(plan) if plan.traffic == traffic => {
             plan.secure |= secure;

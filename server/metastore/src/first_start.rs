@@ -61,6 +61,7 @@ pub async fn resolve_identity(
 ) -> Result<Identity, BootstrapError> {
     let (cluster, token) = configured_members(config).await?;
     let seeds = seed_members(&cluster, token);
+
     match config.initial_cluster_state {
         ClusterState::New => {
             let local_id = seeds
@@ -73,11 +74,13 @@ pub async fn resolve_identity(
                     ))
                 })?
                 .id;
+
             check_not_bootstrapped(config, dialer, local_id, &seeds).await?;
             let seeds = match &config.discovery {
                 None => seeds,
                 Some(discovery) => discover(discovery, local_id, &cluster).await?,
             };
+
             Ok(Identity {
                 cluster_id: ids::cluster_id(seeds.iter().map(|seed| seed.id)),
                 member_id: local_id,
@@ -331,6 +334,7 @@ fn configured_name<'a>(
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| BootstrapError::Configuration(error.to_string()))?;
     urls.sort_by_cached_key(ToString::to_string);
+
     if let Some((name, _)) = initial_cluster
         .members
         .iter()
@@ -338,6 +342,7 @@ fn configured_name<'a>(
     {
         return Ok(name);
     }
+
     let mut reason = String::new();
     for (name, peer_urls) in &initial_cluster.members {
         match check_same_addresses(&urls, peer_urls) {
@@ -345,6 +350,7 @@ fn configured_name<'a>(
             Err(difference) => reason = difference.to_string(),
         }
     }
+
     Err(BootstrapError::Configuration(format!(
         "error validating peerURLs: PeerURLs: no match found for existing member ({:x}, [{}]), last \
          resolver error ({reason})",
@@ -363,6 +369,7 @@ async fn check_versions(
     let others = || members.iter().filter(|member| member.id != local_id.0);
     let requests = futures::future::join_all(others().map(|member| fetch_version(dialer, member)));
     let versions = requests.await;
+
     let requests = others().map(|member| fetch_from(dialer, member, DOWNGRADE_ENABLED_PATH));
     let responses = futures::future::join_all(requests).await;
     let is_downgrading = responses
@@ -370,6 +377,7 @@ async fn check_versions(
         .flatten()
         .any(|response| response == "true");
     let allowed = joinable_versions(is_downgrading);
+
     let mut has_cluster_version = false;
     for (member, version) in others().zip(versions) {
         let Some(version) = version else { continue };
@@ -385,6 +393,7 @@ async fn check_versions(
         }
         has_cluster_version = true;
     }
+
     if has_cluster_version {
         return Ok(());
     }
@@ -551,6 +560,7 @@ async fn send(
     let request = request
         .header(header::HOST, host)
         .body(Empty::<Bytes>::new())?;
+
     let exchange = async {
         let stream = dialer.dial(&peer_address(&url)).await?;
         let (mut sender, connection) =
@@ -565,6 +575,7 @@ async fn send(
             .to_bytes();
         Ok::<_, BoxError>((parts.status, parts.headers, body))
     };
+
     tokio::time::timeout(PEER_TIMEOUT, exchange)
         .await
         .map_err(|_| format!("no response within {PEER_TIMEOUT:?}"))?

@@ -45,6 +45,7 @@ pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
         .chain(&config.listen_client_http_urls);
     let client_hosts = tls::url_hosts(client_urls);
     let peer_hosts = tls::url_hosts(&config.listen_peer_urls);
+
     for (side, settings, hosts) in [
         ("peer", &mut config.peer_tls, peer_hosts),
         ("client", &mut config.client_tls, client_hosts),
@@ -61,6 +62,7 @@ pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
                 "ignoring {side} certificate authentication: auto TLS certificates cannot be verified"
             );
         }
+
         let directory = std::path::absolute(directory.join(side))
             .map_err(|error| TlsError::Settings(error.to_string()))?;
         let generated = tls::generate(&directory, &hosts, years)?;
@@ -119,6 +121,7 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
     );
     log_tls("peer", config, settings);
     let tls = server_tls(settings)?;
+
     // URLs with the same address share one socket.
     let mut addresses: BTreeMap<_, (Option<_>, bool)> = BTreeMap::new();
     for url in &config.listen_peer_urls {
@@ -130,6 +133,7 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
             ))
             .into());
         }
+
         let (address_tls, insecure) = addresses.entry(address).or_default();
         if url.scheme.is_secure() {
             address_tls.clone_from(&tls)
@@ -137,6 +141,7 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
             *insecure = true
         }
     }
+
     addresses
         .into_iter()
         .map(|(address, (tls, insecure))| {
@@ -187,6 +192,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
         "listen-client-urls" = metastore_network::join(&config.listen_client_urls),
         "configuring client listeners"
     );
+
     for url in config
         .listen_client_urls
         .iter()
@@ -194,6 +200,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
     {
         warn_if_plaintext(url, settings, "http or unix", "client-url");
     }
+
     let plans = plan(config)?;
     log_tls("client", config, settings);
     plans
@@ -208,6 +215,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
             } else {
                 None
             };
+
             let socket = if is_inherited_from_source(config, &plan) {
                 None
             } else {
@@ -337,6 +345,7 @@ pub async fn serve_peer_http(
         {
             oldest.abort();
         }
+
         let http_endpoints = http_endpoints.clone();
         tasks.push_back(tokio::spawn(async move {
             let service = service_fn(move |request: http::Request<_>| {

@@ -29,6 +29,7 @@ fn main() -> ExitCode {
     // ms on a virtual machine. Disabling them is best effort.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     raise_open_file_limit();
+
     let mut arguments = std::env::args_os().skip(1).peekable();
     let command = arguments
         .peek()
@@ -38,6 +39,7 @@ fn main() -> ExitCode {
         Some(grpc::COMMAND) => return grpc::run(arguments),
         _ => {}
     }
+
     let (config, notices) = match Config::from_process(std::env::args_os(), std::env::vars_os()) {
         Ok(Parsed::Start { config, notices }) => (*config, notices),
         Ok(Parsed::Print { stdout, stderr }) => {
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
             return ExitCode::from(error.exit_code());
         }
     };
+
     if let Err(error) = log::init(&config.log) {
         eprintln!("cannot start logging: {error}");
         return ExitCode::FAILURE;
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
         notice.log();
     }
     config.log_effective();
+
     let requested = config.memory_budget_bytes;
     let memory = MemoryBudget::from_option(requested);
     if requested == 0 || requested == memory.total {
@@ -72,10 +76,12 @@ fn main() -> ExitCode {
     if memory.is_low_memory {
         release_memory_eagerly();
     }
+
     // The umask can only be read by setting it. The member changes it, but a restart must inherit
     // the original.
     let inherited_umask = umask(Mode::empty());
     umask(inherited_umask);
+
     match start::run(config) {
         Ok(()) => exit(0),
         Err(RunError::Restart) => {

@@ -98,6 +98,7 @@ pub async fn serve_on_source_address(
         // The source reclaimed the address while this member was down.
         fs::remove_file(marker)?;
     }
+
     let client_for = |endpoint: &String| {
         source_client(&MirrorSettings {
             endpoints: vec![endpoint.clone()],
@@ -111,6 +112,7 @@ pub async fn serve_on_source_address(
         address = socket.address(),
         "waiting for the source cluster to release the address"
     );
+
     let mut free_since = None;
     let mut was_source_down = false;
     loop {
@@ -119,11 +121,13 @@ pub async fn serve_on_source_address(
             was_source_down = true;
             continue;
         }
+
         if !socket.try_bind()? {
             free_since = None;
             was_source_down = false;
             continue;
         }
+
         let free_for = free_since.get_or_insert_with(Instant::now).elapsed();
         if was_source_down || free_for > SHUTDOWN_TIME_MAX || !keyspace.is_mirroring() {
             fs::write(marker, "")?;

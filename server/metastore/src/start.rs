@@ -94,10 +94,12 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         .map(metastore_options::read_password)
         .transpose()
         .map_err(|error| RunError::Fatal(format!("--root-password-file {error}")))?;
+
     let directory = prepare_data_directory(&config)?;
     warn_if_root_is_not_the_owner(&config);
     layout::check_format(&directory, config.wal_dir.as_deref())?;
     marker::check_single_store(&directory, config.wal_dir.as_deref())?;
+
     let sockets = BoundSockets::open(&mut config)?;
     // The member keeps a file that reserves disk space. Release that space only after binding the
     // ports, so that a duplicate process cannot release the space of a running member.
@@ -110,11 +112,13 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         config.wal_dir.as_deref(),
         assemble::engine_kind(&config),
     )?;
+
     let source = crate::mirror::source(&config);
     let identity = resolve_identity(&config, &directory, &sockets, &source, &mut signals);
     let Some(identity) = identity.await? else {
         return Ok(());
     };
+
     let guard = DirectoryGuard::start(
         &directory,
         &assemble::log_directory(&config),
@@ -126,6 +130,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         ..assemble::storage(&config, &identity, &health)
     };
     let engines = assemble::open_engines(&config, &health)?;
+
     let find_leaders =
         || first_start::find_leaders(&sockets.dialer, identity.cluster_id, health.peers());
     tokio::select! {
@@ -143,6 +148,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let running = join(&config, data, &health, sockets)
         .await
         .map_err(handle_failure)?;
+
     tokio::spawn(reserve::maintain(
         Arc::clone(&running.member),
         directory.clone(),
@@ -159,6 +165,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
             None
         }
     };
+
     let clients = serve(
         &config,
         &running.member,
@@ -166,6 +173,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         running.client_sockets,
         root_password,
     )?;
+
     let exit_reason = tokio::select! {
         exit_reason = wait_for_exit(&mut signals, running.events) => exit_reason,
         reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
@@ -173,6 +181,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     };
     // Stopping flushes the store.
     guard.check();
+
     let restart = if matches!(exit_reason, ExitReason::Repair) {
         Restart::ForRepair
     } else {
@@ -190,6 +199,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         ExitReason::Failed(message) => Err(RunError::Fatal(message)),
         ExitReason::Removed => handle_removal(&config, &running.member),
     };
+
     let is_graceful = outcome.is_ok() || restart == Restart::ForRepair;
     stop(&config, &running.member, &running.stop, is_graceful).await;
     outcome.map_err(|error| match error {
@@ -349,6 +359,7 @@ async fn resolve_identity(
         lease_ttl_min: assemble::lease_ttl_min(config),
     };
     import_at_start(&import, is_new)?;
+
     if let Some(identity) = identity_file::read(directory)? {
         if let Some(discovery) = &config.discovery {
             tracing::warn!(
@@ -358,6 +369,7 @@ async fn resolve_identity(
         }
         return Ok(Some(identity));
     }
+
     // A joining member needs the source etcd only while the cluster is mirroring.
     if !matches!(source, Ok(None))
         && let Some(member) = first_start::mirror_seed_member(config).await?
@@ -371,6 +383,7 @@ async fn resolve_identity(
         }
         return Ok(identity_file::read(directory)?);
     }
+
     // Discovering the other members may take forever.
     let identity = tokio::select! {
         identity = first_start::resolve_identity(config, &sockets.dialer) => identity?,
@@ -411,6 +424,7 @@ impl MemberData {
             engine = ?config.engine,
             "starting member"
         );
+
         let log = storage.open()?;
         let last_index = log.state().last.map(|last| last.index);
         let is_restart = identity.log_exists;
@@ -418,6 +432,7 @@ impl MemberData {
             identity.log_exists = true;
             identity_file::write(directory, &identity)?;
         }
+
         let first_request_id = rand::random();
         let state_machine = assemble::state_machine(
             config,
@@ -427,6 +442,7 @@ impl MemberData {
             last_index,
             first_request_id,
         )?;
+
         if is_restart && config.force_new_cluster {
             force_new_cluster(&log, &state_machine, identity.member_id)?;
             health.record_forced_new_cluster()?;
@@ -436,6 +452,7 @@ impl MemberData {
             let voters: BTreeSet<MemberId> = identity.seeds.iter().map(|seed| seed.id).collect();
             metastore_consensus::bootstrap_cluster(&log, identity.member_id, voters)?;
         }
+
         if let Some(reason) = state_machine.member_list.current().binary_version_error() {
             return Err(RunError::Fatal(reason));
         }
@@ -444,6 +461,7 @@ impl MemberData {
         let hash_at_start = hash
             .transpose()
             .map_err(|error| RunError::Fatal(format!("cannot hash the store: {error}")))?;
+
         Ok(Self {
             identity,
             log,
@@ -499,6 +517,7 @@ async fn join(
         should_bootstrap,
         hash_at_start,
     } = data;
+
     // The first event ends the process, so one slot is enough.
     let (events, event_receiver) = mpsc::channel(1);
     let (http_sender, http_connections) = mpsc::channel(PEER_HTTP_BACKLOG);
@@ -506,6 +525,7 @@ async fn join(
     let handler = Arc::clone(&peer_service) as Arc<dyn PeerHandler>;
     let listener_handler = Arc::clone(&handler);
     let peer_sockets = sockets.peer_sockets;
+
     let consensus = Consensus::start(
         assemble::consensus_options(config, &identity, health),
         log,
@@ -515,9 +535,11 @@ async fn join(
         move || transport::listeners(peer_sockets, &listener_handler),
         handler,
     )?;
+
     let (stop, stopping) = watch::channel(false);
     let member = assemble::member(config, &identity, state_machine, consensus, stopping);
     peer_service.serve(&member);
+
     let consensus = &member.replication.consensus;
     if let Some(hash) = hash_at_start
         && let Err(error) = member.initial_corruption_check(hash).await
@@ -526,11 +548,13 @@ async fn join(
         consensus.shutdown().await;
         return Err(RunError::Fatal(error.to_string()));
     }
+
     if should_bootstrap {
         consensus.campaign().await;
     } else {
         consensus.campaign_if_sole_voter().await;
     }
+
     tasks::start_threads(&member, move |message| {
         // The receiver lives as long as the process.
         let _ = events.try_send(PeerEvent::Fatal(message));
@@ -538,6 +562,7 @@ async fn join(
     tasks::start(&member, assemble::bootstrap_command(&identity));
     let http_endpoints = HttpEndpoints::new(Arc::clone(&member), route_flags(config));
     tokio::spawn(listeners::serve_peer_http(http_endpoints, http_connections));
+
     Ok(StartedMember {
         member,
         client_sockets: sockets.client_sockets,
@@ -620,12 +645,14 @@ fn serve(
         &options,
         count,
     )?);
+
     let (metrics_sockets, mut client_sockets): (Vec<_>, Vec<_>) = sockets
         .into_iter()
         .partition(|socket| socket.endpoint.traffic == Traffic::Metrics);
     for socket in metrics_sockets {
         socket.serve(&threads)?;
     }
+
     if route_flags(config).enable(Flag::Ui) {
         for socket in client_sockets
             .iter_mut()
@@ -637,6 +664,7 @@ fn serve(
             tracing::info!(url = format!("{url}/ui/"), "serving the web UI");
         }
     }
+
     let client_threads = Arc::clone(&threads);
     let member = Arc::clone(member);
     let (mirror_settings, data_directory) = (config.mirror.clone(), config.data_dir.clone());
@@ -653,6 +681,7 @@ fn serve(
             tasks::set_root_password(&member, &password).await;
         }
         member.ready.send_replace(true);
+
         for socket in client_sockets {
             if let Some(mirror_settings) = mirror_settings
                 .clone()
@@ -674,6 +703,7 @@ fn serve(
                 });
                 continue;
             }
+
             tracing::info!("ready to serve client requests");
             if let Err(error) = socket.serve(&threads) {
                 tracing::error!(%error, "failed to listen for clients");
@@ -837,6 +867,7 @@ async fn stop_gracefully(member: &Member, election_timeout: Duration) {
             None => tracing::info!("skipped leadership transfer for single voting member cluster"),
         }
     }
+
     let engine = member.keyspace.reader().engine();
     let flush = tokio::task::spawn_blocking(move || engine.flush());
     let remaining = (transfer_timeout + FINAL_FLUSH_TIMEOUT).saturating_sub(started.elapsed());

@@ -13,6 +13,7 @@ fn joining_member_retries_after_a_timeout_but_not_after_a_refused_connection() -
     );
     // Leaves the first connection open without a response, and refuses later ones.
     let _connection = std::thread::spawn(move || peer.accept());
+
     let directory = tempfile::tempdir()?;
     let output = Command::new(env!("CARGO_BIN_EXE_metastore"))
         .args([
@@ -27,6 +28,7 @@ fn joining_member_retries_after_a_timeout_but_not_after_a_refused_connection() -
         .arg("--advertise-client-urls=http://127.0.0.1:1")
         .current_dir(directory.path())
         .output()?;
+
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && log.contains("refused"), "{log}");
     assert_eq!(

@@ -51,11 +51,13 @@ impl ClientOptions {
                 )));
             }
         }
+
         let domain = Some(arguments.text("discovery-srv"));
         let server_name =
             domain.filter(|name| !name.is_empty() && !arguments.boolean("insecure-discovery"));
         let skips_verification = arguments.boolean("insecure-skip-tls-verify");
         let defaults = DialOptions::default();
+
         Ok(Self {
             endpoints: arguments.list("endpoints"),
             command_timeout: arguments.duration("command-timeout"),

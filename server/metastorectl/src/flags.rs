@@ -136,6 +136,7 @@ impl Arguments {
                 .collect(),
             ..Self::default()
         };
+
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let bytes = argument.as_bytes();
@@ -144,6 +145,7 @@ impl Arguments {
                 parsed.positional.extend(rest.cloned());
                 break;
             }
+
             if let Some(long) = bytes.strip_prefix(b"--") {
                 let (name, value) = match long.iter().position(|byte| *byte == b'=') {
                     Some(end) => (&long[..end], Some(&long[end + 1..])),
@@ -231,6 +233,7 @@ impl Arguments {
             (Kind::Duration, Some(text)) => parse_duration(text).is_ok(),
             (_, None) => false,
         };
+
         if !valid {
             let expected = match flag.kind {
                 Kind::Boolean => "true or false",
@@ -242,6 +245,7 @@ impl Arguments {
             let message = format!("invalid argument {value} for \"--{}\" flag", flag.name);
             return Err(Failure::error(message).with_hint(Some(format!("expected {expected}"))));
         }
+
         let is_repeated = self.explicitly_set.contains(&flag.name);
         let stored = self.values.entry(flag.name).or_default();
         if flag.kind == Kind::List && is_repeated {

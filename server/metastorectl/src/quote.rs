@@ -104,6 +104,7 @@ fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
         }
         _ => return None,
     };
+
     bytes.push(unescaped_byte);
     Some(tail)
 }

@@ -62,6 +62,7 @@ impl OpenDirectory {
             )));
         };
         marker::check_single_store(&member_directory, wal_directory)?;
+
         let engine = detect_engine(&member_directory);
         let log_directory = layout::log_directory(&member_directory, wal_directory);
         if !log_directory.is_dir() {
@@ -78,6 +79,7 @@ impl OpenDirectory {
                 log_directory.display()
             )));
         }
+
         let _spinner = progress::spinner("Opening the data directory");
         // The Raft log's file lock also prevents a member from starting while this command runs.
         let log = RaftLog::open_inline(
@@ -89,12 +91,14 @@ impl OpenDirectory {
             },
             LogOptions::default(),
         )?;
+
         if let Some(problem) = Health::open(&member_directory, Vec::new())?.problem() {
             tracing::warn!(problem, "the data of this member is damaged or incomplete");
         }
         if log.has_lost_tail() {
             tracing::warn!("the Raft log has lost its tail: acknowledged writes may be missing");
         }
+
         let storage = EngineDirectory::new(engine, &member_directory)?.open()?;
         let (_, reader) = metastore_store::open(storage, StoreOptions::default())?;
         let applied = applied_position::read(&reader)?;
@@ -167,6 +171,7 @@ fn summarize_directory(directory: &OpenDirectory) -> Result<Value, Failure> {
     let applied = directory.applied.position;
     let committed = state.committed.map(|position| position.index.0 + 1);
     let size = directory.reader.size()?;
+
     Ok(json!({
         "kind": "data directory",
         "memberId": format!("{:x}", directory.identity.member_id),

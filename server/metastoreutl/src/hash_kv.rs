@@ -34,6 +34,7 @@ pub(super) fn run(
             from_file(&BoltFile::open(path)?, revision)
         }
     })?;
+
     print(
         format,
         &[
@@ -97,6 +98,7 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         latest.at_revision = Some((rev, tombstone));
         Ok(())
     })?;
+
     if requested_revision > current_revision {
         return Err(Failure::error(
             "mvcc: required revision is a future revision",
@@ -105,6 +107,7 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
     if requested_revision > 0 && requested_revision < compact_revision {
         return Err(Failure::error("mvcc: required revision has been compacted"));
     }
+
     let revision = match requested_revision {
         0 => current_revision,
         requested_revision => requested_revision,
@@ -112,6 +115,7 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
     let has_live_keys = latest
         .values()
         .any(|latest| latest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
+
     // As in etcd, the bucket name is hashed first.
     let mut hash = crc32c::crc32c(BUCKET.as_bytes());
     scan(file, &mut |rev, tombstone, value| {
@@ -134,6 +138,7 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         hash = crc32c::crc32c_append(hash, value);
         Ok(())
     })?;
+
     Ok(KvHash {
         hash,
         revision,

@@ -38,11 +38,13 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         default_data_dir(&member.name, program.ends_with("etcdutl")).into()
     });
     reject_existing_directories(&data_directory, wal_dir.as_deref())?;
+
     tracing::info!(
         path = %filename.display(),
         "data-dir" = %data_directory.display(),
         "restoring snapshot"
     );
+
     let database = open_snapshot(filename, member.skip_hash_check)?;
     let member_directory = data_directory.join("member");
     let target = ImportTarget {
@@ -50,6 +52,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         wal_directory: wal_dir.as_deref(),
         engine: arguments.engine,
     };
+
     let progress = progress::bytes(database.database_bytes());
     let mut new_member = cluster.new_member(&database)?;
     new_member.auth = match &arguments.root_password_file {
@@ -57,11 +60,13 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         None if arguments.disable_auth => RestoredAuth::Disabled,
         None => RestoredAuth::Unchanged,
     };
+
     create_directory(&member_directory)?;
     let imported = import(&database, &new_member, &target, &mut |bytes| {
         progress.inc(bytes)
     })?;
     drop(progress);
+
     tracing::info!(
         "data-dir" = %data_directory.display(),
         "member-id" = format!("{:x}", cluster.member_id),
@@ -154,6 +159,7 @@ impl RestoredCluster {
         }
         let revision_bump = i64::try_from(arguments.bump_revision)
             .map_err(|_| Failure::bad_arguments("--bump-revision is too large"))?;
+
         let cluster = InitialCluster::parse(&arguments.initial_cluster).map_err(Failure::error)?;
         let token = &arguments.initial_cluster_token;
         let name = &arguments.name;
@@ -162,6 +168,7 @@ impl RestoredCluster {
                 "couldn't find local name {name:?} in the initial cluster configuration"
             )));
         };
+
         let urls = arguments.initial_advertise_peer_urls.split(',');
         let entries: Vec<_> = urls.map(|url| format!("{name}={url}")).collect();
         let advertised = InitialCluster::parse(&entries.join(",")).map_err(Failure::error)?;
@@ -177,6 +184,7 @@ impl RestoredCluster {
                 "initial cluster {cluster} has duplicate url"
             )));
         }
+
         let mut members: Vec<MemberRecord> = cluster
             .members
             .iter()
@@ -189,6 +197,7 @@ impl RestoredCluster {
             })
             .collect();
         members.sort_by_key(|member| member.id);
+
         Ok(Self {
             member_id: identity::member_id(local_urls, token),
             cluster_id: identity::cluster_id(members.iter().map(MemberRecord::id)),
@@ -204,6 +213,7 @@ impl RestoredCluster {
             cluster_version: read_members(database)?.cluster_version,
             ..MemberList::default()
         };
+
         // The Raft log starts as if one ConfChange entry per member had already been applied. etcd
         // counts entries from 1, openraft from 0.
         let position = LogPosition {
@@ -211,6 +221,7 @@ impl RestoredCluster {
             index: LogIndex(self.members.len() as u64 - 1),
         };
         let voted_for = self.members.first().map_or(0, |member| member.id);
+
         Ok(NewMember {
             identity: Identity {
                 cluster_id: self.cluster_id,

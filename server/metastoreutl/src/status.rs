@@ -53,6 +53,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
             integrity.problems.join("\n")
         )));
     }
+
     let mut status = SnapshotStatus {
         total_bytes: file.database_bytes(),
         version: file
@@ -61,6 +62,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
             .unwrap_or_default(),
         ..SnapshotStatus::default()
     };
+
     let mut live_keys = HashSet::new();
     for (name, bucket) in file.buckets() {
         status.hash = crc32c::crc32c_append(status.hash, name);
@@ -74,6 +76,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
             Ok(())
         })?;
     }
+
     status.total_keys = live_keys.len();
     Ok(status)
 }

@@ -104,6 +104,7 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
             return;
         }
     };
+
     execute(applier, request);
 }
 
@@ -133,10 +134,12 @@ fn new_member() -> NewMember {
             ..MemberRecord::default()
         },
     );
+
     let position = LogPosition {
         term: Term(1),
         index: LogIndex(0),
     };
+
     NewMember {
         identity: Identity {
             cluster_id: 9,

@@ -91,11 +91,13 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
             findings.problem("the SHA-256 digest does not match".to_owned())
         }
     }
+
     let status = status::read(path)?;
     findings.summary.push(format!(
         "pages: {} bytes, consistent; hash {:x}",
         status.total_bytes, status.hash
     ));
+
     let file = BoltFile::open(path)?;
     let mut records = 0u64;
     records::scan(&file, &mut |rev, tombstone, value| {
@@ -113,6 +115,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
         "history: {records} records up to revision {}",
         status.revision
     ));
+
     let members = read_members(&file)?;
     let leases = file.rows("lease")?;
     for (_, value) in &leases {
@@ -120,6 +123,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
             findings.problem(format!("a lease is damaged ({error})"));
         }
     }
+
     let (users, roles) = (file.rows("authUsers")?, file.rows("authRoles")?);
     for (name, value) in &users {
         if let Err(error) = authpb::User::decode(&value[..]) {
@@ -131,6 +135,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
             findings.problem(format!("role {} is damaged ({error})", name.escape_ascii()));
         }
     }
+
     findings.summary.push(format!(
         "members: {}, leases: {}, users: {}, roles: {}",
         members.members.len(),
@@ -148,6 +153,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
     let end = state.last.map_or(0, |last| last.index.0 + 1);
     let first = next;
     let mut term = state.purged.map_or(Term(0), |purged| purged.term);
+
     while next < end {
         let entries = directory
             .log
@@ -169,6 +175,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
         }
         next = entries.last().map_or(end, |entry| entry.index.0 + 1);
     }
+
     let applied = directory
         .applied
         .position
@@ -178,6 +185,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
             "the store has applied {applied} entries, but the log covers entries {first} to {end}"
         ));
     }
+
     findings.summary.push(format!(
         "log: entries {first} to {end}, {} of them not yet in the store",
         directory.unapplied_entries()
@@ -222,6 +230,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
     let mut pending: Vec<(Revision, Revision)> = Vec::new();
     let end = Revision::new(i64::MAX, i64::MAX);
     let mut outcome = Ok(());
+
     let check_predecessors = |pending: &mut Vec<(Revision, Revision)>, findings: &mut Findings| {
         let predecessors: Vec<Revision> = pending.iter().map(|(_, previous)| *previous).collect();
         let found = engine.multi_get_revisions(&predecessors)?;
@@ -234,6 +243,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
         }
         Ok::<(), metastore_store::EngineError>(())
     };
+
     engine.scan_revisions(Revision::NONE, end, &mut |rev, tombstone, record| {
         records += 1;
         check_record(rev, tombstone, &record, findings);
@@ -253,6 +263,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
     })?;
     outcome?;
     check_predecessors(&mut pending, findings)?;
+
     findings.summary.push(format!(
         "history: {records} records up to revision {}, compacted to {compact_revision}",
         directory.reader.revision()

@@ -156,6 +156,7 @@ impl LatestRow {
             return Err(error());
         }
         let flags = rest.get_u8();
+
         let mut read_varint = || {
             decode_varint(&mut rest)
                 .map(|n| n as i64)
@@ -171,6 +172,7 @@ impl LatestRow {
         } else {
             None
         };
+
         Ok(Self {
             revision,
             create_revision,

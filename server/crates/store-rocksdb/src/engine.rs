@@ -286,6 +286,7 @@ impl RocksDbEngine {
             if !is_first_segment && family == REVISIONS {
                 options.set_readahead_size(READ_AHEAD_BYTES);
             }
+
             let end = self.scan_segment(mode, options, family, bounds, direction, visit)?;
             match (end, direction) {
                 (SegmentEnd::Done, _) => break,
@@ -322,6 +323,7 @@ impl RocksDbEngine {
         if let Some(upper) = upper {
             options.set_iterate_upper_bound(upper);
         }
+
         let skipped_before = skipped_entries();
         let skipped = || skipped_entries().saturating_sub(skipped_before);
         let mut iterator = self.db.raw_iterator_cf_opt(self.family(family), options);
@@ -329,6 +331,7 @@ impl RocksDbEngine {
             Direction::Forward => iterator.seek_to_first(),
             Direction::Backward => iterator.seek_to_last(),
         }
+
         let mut visited_rows = 0;
         let end = loop {
             let Some((key, value)) = iterator.item() else {
@@ -343,6 +346,7 @@ impl RocksDbEngine {
                     (Err(error), _) => return Err(self.map_error("scanning")(error)),
                 }
             };
+
             visited_rows += 1;
             if visit(key, value)?.is_break() {
                 break SegmentEnd::Done;
@@ -350,6 +354,7 @@ impl RocksDbEngine {
             if visited_rows == SCAN_SEGMENT_ROWS {
                 break SegmentEnd::RowLimitReached(key.to_vec());
             }
+
             // RocksDB applies `max_skippable_internal_keys` to each iterator step, so check the
             // total here.
             if let ScanMode::SkipLimited(skipped_max) = mode
@@ -358,11 +363,13 @@ impl RocksDbEngine {
             {
                 break SegmentEnd::SkipLimitReached;
             }
+
             match direction {
                 Direction::Forward => iterator.next(),
                 Direction::Backward => iterator.prev(),
             }
         };
+
         // The reclaimer compacts key ranges in which scans skip many entries. Do not report
         // snapshot scans to it, because a compaction cannot remove the entries that a
         // snapshot pins.
@@ -433,6 +440,7 @@ impl RocksDbEngine {
         if tombstones > 0 || is_never_overwritten {
             return Ok(tombstones > 0);
         }
+
         // The last level has one version of each row, so there are at most as many overwritten rows
         // as there are entries in the upper levels.
         let files = self
@@ -445,6 +453,7 @@ impl RocksDbEngine {
         if upper_level_files.map(|file| file.num_entries).sum::<u64>() <= entries / 20 {
             return Ok(false);
         }
+
         let mut rows = 0;
         self.scan(
             ScanMode::Latest,
@@ -475,6 +484,7 @@ impl RocksDbEngine {
         let mut raw_batch = rocksdb::WriteBatch::with_capacity_bytes(
             2 * pairs_bytes + put_revisions.len() * RECORD_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES,
         );
+
         let family = self.family(REVISIONS);
         let mut value = Vec::new();
         for (revision, tombstone, record) in put_revisions {
@@ -486,6 +496,7 @@ impl RocksDbEngine {
         for revision in delete_revisions {
             raw_batch.delete_cf(family, revision.to_key(false).as_bytes());
         }
+
         let family = self.family(LATEST);
         for (key, row) in latest {
             match row {
@@ -497,6 +508,7 @@ impl RocksDbEngine {
                 None => raw_batch.delete_cf(family, &key),
             }
         }
+
         for (table, key, row) in rows {
             let family = self.family(table.name());
             match row {
@@ -641,6 +653,7 @@ impl Engine for RocksDbEngine {
                 "the database in {directory} is read-only"
             )));
         };
+
         let deleted_keys = batch.latest.iter().filter(|(_, row)| row.is_none());
         let deleted_keys = SlowRange::from_deletions(LATEST, deleted_keys.map(|(key, _)| &key[..]));
         let deleted_lease_keys = batch
@@ -651,6 +664,7 @@ impl Engine for RocksDbEngine {
             Table::LeaseKeys.name(),
             deleted_lease_keys.map(|(_, key, _)| &key[..]),
         );
+
         let batch = self.to_rocksdb_batch(batch);
         let bytes = batch.size_in_bytes() as u64;
         reclaimer.admit_write(bytes)?;
@@ -658,6 +672,7 @@ impl Engine for RocksDbEngine {
             .write_opt(batch, &self.write_options)
             .map_err(self.map_error("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+
         for range in deleted_keys.into_iter().chain(deleted_lease_keys) {
             reclaimer.record_deletions(range, Instant::now());
         }
@@ -707,11 +722,13 @@ impl Engine for RocksDbEngine {
     fn compact_files(&self) -> Result<(), EngineError> {
         let errors_before = self.background_errors();
         self.flush()?;
+
         let mut options = CompactOptions::default();
         // Let automatic compactions continue, so that writes do not stall behind a defragmentation.
         // Compact each table as a whole: upper-level files span all keys, so compacting any
         // subrange would rewrite all the lower levels.
         options.set_exclusive_manual_compaction(false);
+
         for name in family_names() {
             if !self.has_garbage(name)? {
                 continue;
@@ -732,6 +749,7 @@ impl Engine for RocksDbEngine {
                 }
             }
         }
+
         // RocksDB's C API does not return compaction errors. They only show up in this counter.
         match self.background_errors() - errors_before {
             0 => Ok(()),

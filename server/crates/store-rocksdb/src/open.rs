@@ -35,6 +35,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
     if !has_database(directory)? {
         return create(directory, options);
     }
+
     let existing: BTreeSet<String> = DB::list_cf(&Options::default(), directory)
         .map_err(|error| open_error(directory, &error))?
         .into_iter()
@@ -50,6 +51,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
             None => Err(foreign_database_error(directory, &existing)),
         };
     }
+
     // The column families differ, so check whether another version wrote them. Open read-only,
     // since the directory may not be ours.
     let db = DB::open_for_read_only(&read_only_options(), directory, false)
@@ -80,6 +82,7 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         entries => entries.map_err(to_error)?,
     };
+
     let mut names = Vec::new();
     for entry in entries {
         names.push(
@@ -90,6 +93,7 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
                 .into_owned(),
         );
     }
+
     if names.iter().any(|name| name == "CURRENT") {
         return Ok(true);
     }
@@ -102,6 +106,7 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
             directory.display()
         )));
     }
+
     let is_database_file = |name: &String| {
         name == LOST_AND_FOUND
             || FILES_BEFORE_CURRENT
@@ -177,6 +182,7 @@ pub fn verify_checkpoint(
     if !has_database(directory)? {
         return Err(corrupt("it has no files"));
     }
+
     let map_error = |error| operation_error("verifying", directory, &error);
     let mut options = read_only_options();
     options.set_max_open_files(VERIFY_OPEN_FILES_MAX);
@@ -188,6 +194,7 @@ pub fn verify_checkpoint(
         Mode::empty(),
     );
     options.set_use_direct_reads(direct_io_probe.is_ok());
+
     let names = DB::list_cf(&options, directory).map_err(map_error)?;
     if !names.iter().any(|name| name == table.name()) {
         return Err(corrupt("column families are missing"));
@@ -201,6 +208,7 @@ pub fn verify_checkpoint(
     });
     let db = DB::open_cf_with_opts_for_read_only(&options, directory, families, false)
         .map_err(map_error)?;
+
     let mut requested_row = None;
     for name in &names {
         let mut options = ReadOptions::default();

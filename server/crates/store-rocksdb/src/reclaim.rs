@@ -201,6 +201,7 @@ impl Reclaimer {
             has_slow_scans: AtomicBool::new(false),
             changed: Default::default(),
         });
+
         let shared = Arc::clone(&state);
         let run = move || {
             if let Err(error) = shared.run() {
@@ -209,6 +210,7 @@ impl Reclaimer {
         };
         let thread = thread::Builder::new().name("reclaim".into()).spawn(run);
         let thread = thread.map_err(|error| io_error("starting a thread for", directory, error))?;
+
         Ok(Self {
             state,
             thread: Some(thread),
@@ -368,6 +370,7 @@ impl State {
         let bursts_written = || self.written_bytes.load(Ordering::Relaxed) / self.slack_bytes;
         let mut last_burst = 0;
         let mut next_space_check = Instant::now();
+
         loop {
             // Tombstones slow down every scan until they are compacted, so poll more often during a
             // bulk deletion.
@@ -382,6 +385,7 @@ impl State {
                     && !self.has_slow_scans.swap(false, Ordering::Relaxed)
             });
             last_burst = bursts_written();
+
             while is_open() && Instant::now() >= next_space_check {
                 match self.compact_oversized_table()? {
                     None => break,
@@ -392,6 +396,7 @@ impl State {
             if !is_open() {
                 return Ok(());
             }
+
             self.update_backpressure()?;
             self.compact_slow_ranges()?;
         }
@@ -478,6 +483,7 @@ impl State {
             }
         };
         ranges.retain(|range| waste(range) >= FLUSH_COST);
+
         for range in ranges {
             let mut files = self.db.live_files()?;
             files.retain(|file| {

@@ -236,6 +236,7 @@ fn compaction_resumed_from_a_checkpoint_removes_deleted_keys() {
         store.put_all("key", 0..500, b"value");
         store.delete_prefix("key");
         store.put_all("live", 0..1, b"value");
+
         let revision = store.reader.revision();
         store.apply([Request::Compaction(CompactionRequest {
             revision,
@@ -244,6 +245,7 @@ fn compaction_resumed_from_a_checkpoint_removes_deleted_keys() {
         for _ in 0..3 {
             assert!(store.reader.collect_garbage_step(300).unwrap());
         }
+
         let directory = tempfile::tempdir().unwrap();
         let copy = directory.path().join("copy");
         engine.checkpoint(&copy, Table::Meta, b"").unwrap();
@@ -252,9 +254,11 @@ fn compaction_resumed_from_a_checkpoint_removes_deleted_keys() {
         } else {
             Arc::new(MemoryEngine::open_checkpoint(&copy).unwrap())
         };
+
         // Garbage collection must finish without any further client writes.
         let reader = Store::open(copy.clone()).reader;
         while reader.collect_garbage_step(300).unwrap() {}
+
         let mut rows = 0;
         let mut count = |_: &[u8], _| {
             rows += 1;
@@ -271,6 +275,7 @@ fn compaction_resumed_from_a_checkpoint_removes_deleted_keys() {
         for table in [Table::Versions, Table::DeletedKeys] {
             assert_eq!(reader.scan_rows(table, b"").unwrap(), []);
         }
+
         copy.compact_files().unwrap();
         let size = copy.size().unwrap();
         assert!(size.physical_bytes < 20_000, "{size:?}");
@@ -332,6 +337,7 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
         for _ in 0..30 {
             store.put_all("key", 0..KEYS, &[1; 500]);
         }
+
         for are_deleted in [false, true] {
             if are_deleted {
                 store.delete_prefix("key");
@@ -343,11 +349,13 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
                 cost.rows <= 3 * KEYS && cost.record_bytes < KEYS * 600,
                 "{cost:?}"
             );
+
             let (_, cost) = read(RangeRequest {
                 keys_only: true,
                 ..historical.clone()
             });
             assert!(cost.rows <= 2 * KEYS && cost.record_bytes == 0, "{cost:?}");
+
             let (response, cost) = read(RangeRequest {
                 limit: 1,
                 ..historical.clone()
@@ -357,6 +365,7 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
                 (&expected[..1], KEYS as i64)
             );
             assert!(cost.rows < KEYS + 10 && cost.record_bytes < 600, "{cost:?}");
+
             let key = put("key", 7, b"").key;
             let (response, cost) = read(RangeRequest {
                 key,
@@ -615,6 +624,7 @@ fn try_range_aborts_when_over_budget() {
         let revision = store.reader.revision();
         store.put_all("key", 0..2000, b"");
         store.put_all("large", 0..100, b"");
+
         let read = |request| {
             engine.measure(|| {
                 store
@@ -623,6 +633,7 @@ fn try_range_aborts_when_over_budget() {
                     .unwrap()
             })
         };
+
         assert!(
             read(RangeRequest {
                 limit: 1000,
@@ -631,6 +642,7 @@ fn try_range_aborts_when_over_budget() {
             .0
             .is_some()
         );
+
         for request in [
             RangeRequest {
                 limit: 1000,
@@ -647,6 +659,7 @@ fn try_range_aborts_when_over_budget() {
             assert!(response.is_none(), "{cost:?}");
             assert!(cost.rows < 4200 && cost.record_bytes < 3 << 20, "{cost:?}");
         }
+
         let get = RangeRequest {
             key: put("large", 0, b"").key,
             revision,
@@ -728,6 +741,7 @@ fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
         })
     }));
     store.delete_prefix("lock/");
+
     let reader = store.reader;
     let first_page = RangeRequest {
         limit: 1,
@@ -737,6 +751,7 @@ fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
         &|| assert_eq!(reader.range(&first_page).unwrap().count, 0),
         &|| assert!(reader.lease_keys(LeaseId(1)).unwrap().is_empty()),
     ];
+
     assert_eq!(
         reader.try_range(&first_page, &ReadBudget::short()).unwrap(),
         None,

@@ -156,6 +156,7 @@ proptest! {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut model = Model::default();
         let mut engine = open(directory.path());
+
         for step in steps {
             match step {
                 Step::Write(batch) => {
@@ -186,6 +187,7 @@ proptest! {
                 ),
             }
         }
+
         model.assert_equals(&engine);
         drop(engine);
         model.assert_equals(&open(directory.path()));
@@ -268,6 +270,7 @@ fn rows_that_are_rewritten_while_a_scan_runs_are_visited_once() {
                 },
             )
             .expect("the scan succeeds");
+
         if direction == Direction::Backward {
             visited.reverse();
         }

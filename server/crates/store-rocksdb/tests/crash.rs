@@ -29,10 +29,12 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
             batches.parse().expect("a number"),
         );
     }
+
     let mut random = RandomCommands::new(metastore_mutations::seed(), KeyDistribution::Narrow);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let directory = directory.path().join("db");
     let mut last_recovered = 0;
+
     for crash in 0..CRASHES {
         let batches = 1 + random.below(4000);
         let flushed = run_until_abort(&directory, batches);
@@ -41,6 +43,7 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
         eprintln!(
             "crash {crash}: {batches} batches written, {flushed} flushed, {recovered} recovered"
         );
+
         assert!(
             recovered >= flushed.max(last_recovered),
             "lost batches: recovered {recovered}, flushed {flushed}, previously recovered {last_recovered}"
@@ -48,6 +51,7 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
         numbered_model(recovered).assert_equals(&engine);
         last_recovered = recovered;
     }
+
     assert!(
         last_recovered > 0,
         "nothing survived, so nothing was tested"
@@ -113,6 +117,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
     let engine = open(&directory.path().join("db"));
     let stop = AtomicBool::new(false);
     let mut previous = 0;
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut number = 0;
@@ -123,6 +128,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
                     .expect("the batch is written");
             }
         });
+
         let stop_guard = StopWriter(&stop);
         for copy in 0..5 {
             let checkpoint_dir = directory.path().join(format!("copy-{copy}"));
@@ -139,6 +145,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
                 !checkpoint_dir.join("LOG").exists(),
                 "reading must not create files"
             );
+
             let copy = open(&checkpoint_dir);
             let recovered = last_batch_number(&copy);
             assert_eq!(

@@ -269,11 +269,13 @@ fn a_corrupt_block_is_an_error_and_never_wrong_data() {
     for table in files(&directory, |name| name.ends_with(".sst")) {
         corrupt_file(&table);
     }
+
     // Opening detects corruption in a filter or index. Only reading detects it in a data block.
     let engine = match RocksDbEngine::open(&directory, &small_options()) {
         Ok(engine) => engine,
         Err(error) => return assert_contains(&error.to_string(), &["replace this member"]),
     };
+
     let mut errors = Vec::new();
     for (revision, expected) in &model.revisions {
         match engine.get_revision(*revision) {
@@ -290,6 +292,7 @@ fn a_corrupt_block_is_an_error_and_never_wrong_data() {
             )
             .err(),
     );
+
     let error = errors.last().expect("the corruption is detected");
     assert!(matches!(error, EngineError::Corrupt(_)), "{error}");
     let path_text = directory.to_string_lossy();

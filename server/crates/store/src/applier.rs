@@ -171,6 +171,7 @@ impl Applier {
             // Prefetching gains nothing for an in-memory engine.
             return Ok(());
         }
+
         let mut keys = HashSet::new();
         for command in commands {
             match &command.request {
@@ -187,6 +188,7 @@ impl Applier {
                 _ => {}
             }
         }
+
         if keys.is_empty() {
             return Ok(());
         }
@@ -386,6 +388,7 @@ impl Applier {
         self.deletion_bytes = 0;
         self.prev_kv_bytes = 0;
         self.op_counts.publish(&self.shared.counters);
+
         let changes = match self.block_changes()? {
             Some(changes) => changes,
             None => {
@@ -396,6 +399,7 @@ impl Applier {
             }
         };
         self.store_blocks(&changes);
+
         let compact_revision_changed =
             self.state.compact_revision != self.shared.compact_revision();
         let size_changed =
@@ -407,6 +411,7 @@ impl Applier {
             let state = self.state.encode();
             self.overlay.set_row(Table::Meta, STATE_ROW, Some(state));
         }
+
         let batch = self.overlay.take_batch();
         {
             // Add the deletions to `recent_changes` before the write removes the keys from
@@ -419,6 +424,7 @@ impl Applier {
                     .push(events, self.key_changes_bytes_max);
             }
         }
+
         self.shared
             .last_deletion
             .store(self.overlay.last_deletion, Ordering::Release);
@@ -499,6 +505,7 @@ impl Applier {
             "the revision regressed from {published} to {}",
             self.state.revision
         );
+
         let StoreState {
             revision,
             compact_revision,
@@ -509,6 +516,7 @@ impl Applier {
             .filter(|(_, count)| count.is_some_and(|count| count >= SPLIT_KEYS))
             .map(|(fence, _)| fence.clone())
             .collect();
+
         {
             // Update counts and revision together, so that a range's `kvs` and `count` are from the
             // same revision.
@@ -525,6 +533,7 @@ impl Applier {
         self.shared
             .compact_revision
             .store(compact_revision, Ordering::Release);
+
         for fence in oversized_blocks {
             if !self.split_block(fence)? {
                 // The rebuild replaces all blocks, so nothing is left to split.
@@ -532,6 +541,7 @@ impl Applier {
                 break;
             }
         }
+
         Ok(Committed {
             revision,
             counts_rebuilt: std::mem::take(&mut self.counts_rebuilt),
@@ -637,6 +647,7 @@ impl Applier {
         } else {
             &put.value[..]
         };
+
         self.op_counts.puts += 1;
         self.op_counts.put_bytes += (put.key.len() + value.len()) as u64;
         let lease = if put.ignore_lease {
@@ -644,6 +655,7 @@ impl Applier {
         } else {
             put.lease
         };
+
         let revision = write.next_revision();
         let version = live.map_or(1, |live| live.version + 1);
         let create_revision = live.map_or(revision.main, |live| live.create_revision);
@@ -660,6 +672,7 @@ impl Applier {
         // the command's buffer.
         let key = encoding::key(&pair)?;
         self.change_lease(&key, live.map_or(0, |live| live.lease), lease);
+
         let previous = Metadata::predecessor(before, revision.main);
         let row = LatestRow {
             revision,
@@ -670,6 +683,7 @@ impl Applier {
             tombstone: false,
             key_value: Some(pair.clone()),
         };
+
         let event = StoredEvent {
             key: key.clone(),
             revision,
@@ -682,6 +696,7 @@ impl Applier {
             },
             previous_key_value: None,
         };
+
         self.record_change(write, key, row, pair, event, previous_pair.as_ref(), live)?;
         Ok(PutResponse {
             header: header(write.main()),
@@ -737,6 +752,7 @@ impl Applier {
         // put.
         let may_spill = chunk.keys.len() > 1 && self.shared.engine.is_persistent();
         let mut spilled = WriteBatch::default();
+
         for (key, live) in chunk.keys {
             let pair = match &mut previous_pairs {
                 Some(pairs) => {
@@ -756,6 +772,7 @@ impl Applier {
                 self.delete(write, &key, live, pair)?;
             }
         }
+
         if let Some(((first, _), (last, _))) = spilled.latest.first().zip(spilled.latest.last()) {
             let (lowest, highest) = write
                 .spilled_bounds
@@ -788,6 +805,7 @@ impl Applier {
         }
         .encode();
         let key = encoding::key(&tombstone_pair)?;
+
         let row = LatestRow {
             revision,
             create_revision: 0,
@@ -797,6 +815,7 @@ impl Applier {
             tombstone: true,
             key_value: None,
         };
+
         let previous = self.prev_kv_revision(live.revision, revision.main)?;
         let event = StoredEvent::deletion(&key, revision, previous)?;
         self.record_change(
@@ -824,6 +843,7 @@ impl Applier {
     ) -> Result<(), EngineError> {
         let revision = row.revision;
         let tombstone = row.tombstone;
+
         if !event.previous.is_none() {
             let loaded_pair =
                 previous_pair.filter(|_| live.is_some_and(|live| live.revision == event.previous));
@@ -837,6 +857,7 @@ impl Applier {
                 None => None,
             };
         }
+
         let record = RevisionRecord {
             previous: row.previous,
             key_value: pair,
@@ -851,6 +872,7 @@ impl Applier {
         if tombstone {
             self.overlay.last_deletion = revision.main;
         }
+
         self.state.bytes_added += record_bytes(&record);
         self.cache.insert(&key, Metadata::from(&row));
         match self.overlay.keys.get_mut(&key) {
@@ -860,6 +882,7 @@ impl Applier {
                 self.overlay.keys.insert(key, ChangedKey { row, was_live });
             }
         }
+
         debug_assert!(
             self.overlay
                 .history
@@ -955,6 +978,7 @@ impl Applier {
             }
             return Ok((chunk, None));
         }
+
         let mut rest = None;
         self.overlay.scan_latest(
             range,
@@ -1084,6 +1108,7 @@ impl Applier {
         if self.leases.remove(&revoke.id).is_none() {
             return Ok(Err(EtcdError::LeaseNotFound));
         }
+
         let mut write = self.begin();
         let mut chunk = DeletionChunk::default();
         for key in self.lease_keys(LeaseId(revoke.id))? {
@@ -1100,12 +1125,14 @@ impl Applier {
             self.op_counts.deletes += 1;
         }
         self.delete_chunk(&mut write, chunk, None)?;
+
         let row = LeaseRecord::row_key(revoke.id);
         self.overlay.set_row(Table::Lease, row, None);
         self.state.bytes_added -= LEASE_BYTES;
         self.lease_changes.push(LeaseChange::Revoked {
             id: LeaseId(revoke.id),
         });
+
         let revision = self.finish(write);
         Ok(Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse {
             header: header(revision),

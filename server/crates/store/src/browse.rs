@@ -128,6 +128,7 @@ impl Reader {
             // read.
             range.start = range.start.max([after, b"\0"].concat().into());
         }
+
         let mut count = 0;
         let mut keys = Vec::new();
         scan_keys(&*self.engine(), &range, |key| {
@@ -148,6 +149,7 @@ impl Reader {
         if search_terms.is_empty() {
             count = self.count_with_prefix(prefix)?;
         }
+
         let mut matches = Vec::with_capacity(keys.len());
         for key in keys {
             // Read one at a time: a whole page of values can be large.
@@ -223,6 +225,7 @@ impl Reader {
             is_estimate: false,
             has_children: false,
         };
+
         let (mut sampled_keys, mut sampled_bytes) = (0_u32, 0);
         for start_key in &start_keys {
             let mut request = RangeRequest {
@@ -246,6 +249,7 @@ impl Reader {
                 }
             }
         }
+
         let average = sampled_bytes as f64 / f64::from(sampled_keys.max(1));
         stats.bytes = (average * keys as f64).round() as u64;
         // Samples from several start keys may overlap.

@@ -50,6 +50,7 @@ pub(crate) fn collect_step(
             })
         }
     };
+
     let batch = scan_window(shared, window, batch_revisions.max(1))?;
     let is_last = batch.next.is_none();
     let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + batch.bytes;
@@ -61,6 +62,7 @@ pub(crate) fn collect_step(
         },
         bytes_removed,
     };
+
     let record_count = batch.dead_records.len();
     if is_last || !batch.dead_records.is_empty() || !batch.index_rows.is_empty() {
         let mut rows = batch.index_rows;
@@ -74,6 +76,7 @@ pub(crate) fn collect_step(
         shared.report_size();
         shared.counters.count_collected(record_count);
     }
+
     match batch.next {
         Some(next) => window.next = next,
         None => {
@@ -113,6 +116,7 @@ fn scan_window(
     let mut record_count = 0;
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
+
     shared
         .engine
         .scan_revisions(window.next, to, &mut |revision, tombstone, record| {
@@ -123,11 +127,13 @@ fn scan_window(
                 return ControlFlow::Break(());
             }
             record_count += 1;
+
             if !tombstone {
                 window.sizes.push(revision, &record);
             } else if revision.main < window.to {
                 batch.add_dead(revision, record_bytes(&record));
             }
+
             if revision.main > window.from && !record.previous.is_none() {
                 match window.sizes.get(record.previous) {
                     Some(bytes) => batch.add_dead(record.previous, bytes),
@@ -151,6 +157,7 @@ fn scan_window(
     if let Some(error) = failure {
         return Err(error.into());
     }
+
     // Load the superseded records whose sizes were not in `window.sizes`. Some may already be
     // deleted, because after a crash the collector scans the compaction window again from its
     // start.
@@ -164,6 +171,7 @@ fn scan_window(
             }
         }
     }
+
     // A memtable inserts sorted rows faster.
     batch.dead_records.sort_unstable();
     batch.index_rows.sort_unstable();

@@ -138,6 +138,7 @@ mod tests {
                 value: Bytes::copy_from_slice(value),
                 lease,
             });
+
             let encoded = original.encode();
             assert_eq!(encoded, expected);
             let decoded = fields(&encoded).expect("just encoded");

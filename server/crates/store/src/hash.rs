@@ -69,6 +69,7 @@ pub(crate) fn hash_at(
         // There is nothing to hash. Do not scan: an encoded negative revision would sort last.
         return Ok(initial_hash);
     }
+
     let superseded = find_superseded(history, revision, compact_revision, finished_revision)?;
     let mut filtered_hash = initial_hash;
     let mut unfiltered_hash = initial_hash;
@@ -88,6 +89,7 @@ pub(crate) fn hash_at(
         }
         Ok(())
     })?;
+
     let mut hash = if any_live {
         filtered_hash
     } else {
@@ -146,6 +148,7 @@ fn find_superseded(
         // No record is at or below the compact revision, so skip this extra pass over the history.
         return Ok(records);
     }
+
     let from = Revision::new(finished_revision.max(0), 0);
     let to = Revision::new(revision, i64::MAX);
     history.for_each(from, to, |at, tombstone, record| {
@@ -154,6 +157,7 @@ fn find_superseded(
             records.at_compaction.insert(previous);
             return Ok(());
         }
+
         records.ends_with_tombstone |= tombstone && at.main == revision;
         let created = !tombstone && encoding::fields(&record.key_value)?.version == 1;
         // etcd treats a key deleted at the hashed revision as deleted, even if the same revision
@@ -162,6 +166,7 @@ fn find_superseded(
         if !tombstone && !recreated {
             records.live_after_compaction += 1;
         }
+
         if previous.main > compact_revision {
             // The record before a creation is a tombstone, which was not live.
             records.live_after_compaction -= i64::from(!created);

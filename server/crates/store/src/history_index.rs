@@ -131,6 +131,7 @@ mod tests {
             Revision::new(1, 1),
             Revision::new(i64::MAX, 0),
         ];
+
         let mut rows = Vec::new();
         for key in keys {
             for revision in revisions {
@@ -141,6 +142,7 @@ mod tests {
             }
         }
         assert!(rows.is_sorted_by_key(|(row, _)| row));
+
         for start in keys {
             for end in keys.into_iter().chain([&b""[..]]) {
                 let range = KeyRange::new(start.into(), end.into());
@@ -151,6 +153,7 @@ mod tests {
                 }
             }
         }
+
         assert!(key_of(b"short").is_err() && revision_of(b"short").is_err());
     }
 }

@@ -112,6 +112,7 @@ impl Importer {
             rows: std::mem::take(&mut self.rows),
             ..WriteBatch::default()
         };
+
         for (revision, tombstone, key_value) in pending_records {
             let fields = encoding::fields(&key_value)?;
             let mut previous = Revision::NONE;
@@ -131,6 +132,7 @@ impl Importer {
                         Some(history_index::row_value(replaced)),
                     ));
                 }
+
                 let lease = if tombstone { 0 } else { fields.lease };
                 self.change_lease(&mut batch.rows, &key, before, lease);
                 let row = LatestRow {
@@ -144,6 +146,7 @@ impl Importer {
                 };
                 latest.insert(key, Some(row));
             }
+
             let record = RevisionRecord {
                 previous,
                 key_value,
@@ -151,6 +154,7 @@ impl Importer {
             self.bytes_added += record_bytes(&record);
             batch.put_revisions.push((revision, tombstone, record));
         }
+
         let drop_tombstone = |row: Option<LatestRow>| row.filter(|row| !row.tombstone);
         batch.latest = latest
             .into_iter()
@@ -224,6 +228,7 @@ impl Importer {
                 self.last_revision
             )));
         }
+
         self.write_batch()?;
         let state = StoreState {
             revision,
@@ -239,6 +244,7 @@ impl Importer {
             finished_revision,
             bytes_removed: 0,
         };
+
         let mut batch = WriteBatch::default();
         batch
             .rows
@@ -257,6 +263,7 @@ impl Importer {
                 .rows
                 .push((Table::KeyCounts, fence, Some(KeyCounts::encode(count))));
         }
+
         self.engine.write(batch)?;
         self.engine.flush()?;
         Ok(self.engine)

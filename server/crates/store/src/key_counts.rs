@@ -138,6 +138,7 @@ impl KeyCounts {
         if range.is_empty() {
             return BlockSum::default();
         }
+
         // "\0" is the smallest valid key, so starting there is the same as starting at the first
         // fence.
         let start = match &range.start[..] {
@@ -145,6 +146,7 @@ impl KeyCounts {
             _ => range.start.clone(),
         };
         let bound = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.clone()));
+
         let mut sum = BlockSum::default();
         let mut first_fence = None;
         let mut last_fence = None;
@@ -153,12 +155,14 @@ impl KeyCounts {
             last_fence = Some((fence, *count));
             sum.full_block_keys += *count as i64;
         }
+
         let (Some(first_fence), Some((last_fence, last_count))) = (first_fence, last_fence) else {
             return BlockSum {
                 full_block_keys: 0,
                 partial: vec![range.clone()],
             };
         };
+
         if *first_fence > start {
             sum.partial.push(KeyRange {
                 start,

@@ -130,6 +130,7 @@ impl MemoryEngine {
                     Direction::Backward => chunk.extend(copies.rev().take(chunk_rows)),
                 }
             }
+
             let resume_after = chunk.get(chunk_rows - 1).map(|(key, _)| key.clone());
             if chunk
                 .drain(..)
@@ -137,6 +138,7 @@ impl MemoryEngine {
             {
                 return;
             }
+
             match (resume_after, direction) {
                 (None, _) => return,
                 (Some(key), Direction::Forward) => start = Bound::Excluded(key),

@@ -55,6 +55,7 @@ impl Applier {
             // An error means that the lease already exists.
             let _ = self.execute_lease_grant(lease);
         }
+
         let changes = batch.events.iter().map(Change::decode);
         let changes = changes.collect::<Result<Vec<_>, _>>()?;
         for txn_changes in changes.chunk_by(|left, right| left.revision() == right.revision()) {
@@ -72,6 +73,7 @@ impl Applier {
                     .push((txn_changes[0].revision(), txn_changes[0].pair.key.clone()));
             }
         }
+
         for id in &batch.revoked_leases {
             // Skip a lease that still has keys: their delete events may be in flight.
             if self.lease_keys(LeaseId(*id))?.is_empty() {
@@ -83,6 +85,7 @@ impl Applier {
                 let _ = self.execute_lease_revoke(&revoke, Term(0))?;
             }
         }
+
         let revision = batch.compact_revision;
         if revision > 0 && revision <= self.revision() {
             // An error means that the revision is already compacted.
@@ -104,6 +107,7 @@ impl Applier {
         if received != current + 1 {
             return Ok(Err(MirrorError::Gap { current, received }));
         }
+
         // A transaction may change a key twice.
         let mut pending_versions: HashMap<&Bytes, (i64, i64)> = HashMap::new();
         let mut is_lease_expiry = true;
@@ -118,6 +122,7 @@ impl Applier {
                     live.map_or((0, 0), |live| (live.create_revision, live.version))
                 }
             };
+
             let is_consistent = match (change.is_deletion, before) {
                 (true, (_, version)) => version > 0,
                 (false, (_, 0)) => pair.version == 1 && pair.create_revision == received,

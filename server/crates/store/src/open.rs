@@ -31,10 +31,12 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         Some(stored) => GcProgress::decode(&stored)?,
         None => GcProgress::new(),
     };
+
     spill::roll_back(&*engine, state.revision)?;
     check_state(&engine, &state, &gc_progress)?;
     let (counts, counts_are_complete) = load_counts(&engine, state.revision)?;
     let leases = load_leases(&engine)?;
+
     let shared = Arc::new(Shared {
         engine,
         counts: RwLock::new(counts),
@@ -52,6 +54,7 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         counters: options.counters.clone(),
     });
     shared.report_size();
+
     let mut applier = Applier::new(shared.clone(), state, leases, &options);
     if !counts_are_complete {
         applier.rebuild_key_counts()?;
@@ -71,6 +74,7 @@ fn check_state(
         future_revision = Some(revision);
         ControlFlow::Break(())
     })?;
+
     let corrupt = |what: String| {
         Err(EngineError::Corrupt(format!(
             "the store is damaged: {what}"
@@ -82,6 +86,7 @@ fn check_state(
             state.revision
         ));
     }
+
     if state.compact_revision > state.revision
         || gc_progress.finished_revision > state.compact_revision
     {

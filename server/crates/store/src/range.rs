@@ -97,6 +97,7 @@ pub(crate) fn execute(
             ..RangeResult::default()
         });
     }
+
     let needed = match (
         request.keys_only,
         request.sort_target == SortTarget::Value as i32,
@@ -114,6 +115,7 @@ pub(crate) fn execute(
         needed,
         limit,
     };
+
     let descending = request.sort_order == SortOrder::Descend as i32;
     let direction = if descending {
         Direction::Backward
@@ -131,6 +133,7 @@ pub(crate) fn execute(
     } else {
         query.sort_then_limit(direction)?
     };
+
     if result.count < 0 {
         result.count = counter(&range)?;
     }
@@ -199,6 +202,7 @@ impl<V: View> Query<'_, V> {
         } else {
             0
         };
+
         scan_live(
             view,
             range,
@@ -211,6 +215,7 @@ impl<V: View> Query<'_, V> {
                 if !passes_filters(&live, request) {
                     return ControlFlow::Continue(());
                 }
+
                 if limit == 0 || result.key_values.len() < limit {
                     self.retain(&live);
                     result.push(live);
@@ -238,6 +243,7 @@ impl<V: View> Query<'_, V> {
             needed,
             limit,
         } = *self;
+
         let mut entries = Vec::new();
         let scan_max = limit.saturating_add(1);
         scan_live(
@@ -258,6 +264,7 @@ impl<V: View> Query<'_, V> {
                 break_if(entries.len() == scan_max)
             },
         )?;
+
         entries.sort();
         let more = entries.len() > limit;
         let count = if more { -1 } else { entries.len() as i64 };
@@ -276,6 +283,7 @@ impl<V: View> Query<'_, V> {
             needed,
             limit,
         } = *self;
+
         let mut count = 0;
         let mut match_count = 0;
         let mut top_k = BinaryHeap::new();
@@ -301,6 +309,7 @@ impl<V: View> Query<'_, V> {
                 ControlFlow::Continue(())
             },
         )?;
+
         Ok(RangeResult::sorted(
             top_k.into_sorted_vec(),
             limit > 0 && match_count > limit,

@@ -317,6 +317,7 @@ impl Reader {
             validate::is_read_only(request),
             "a transaction that writes is executed by the apply thread"
         );
+
         let mut state = StateAt {
             view,
             revision: current,
@@ -326,6 +327,7 @@ impl Reader {
         txn::choose_path(&mut state, request, &mut path)?;
         let succeeded = txn::next_branch(&mut path.iter());
         let ops = branch(request, succeeded);
+
         let ranges = || {
             ops.iter().filter_map(|op| match &op.request {
                 Some(Request::RequestRange(range)) => Some(range),
@@ -335,6 +337,7 @@ impl Reader {
         for range in ranges() {
             txn::check_range(range, current, self.compact_revision())?;
         }
+
         let mut responses = Vec::with_capacity(ops.len());
         for range in ranges() {
             let response = self.range_in_txn(view, range, current)?;
@@ -342,6 +345,7 @@ impl Reader {
                 response: Some(Response::ResponseRange(response)),
             });
         }
+
         self.shared
             .counters
             .count_ranges(state.reads + responses.len() as u64);
@@ -369,6 +373,7 @@ impl Reader {
     ) -> Result<EventScan, ReadError> {
         let from = from.max(0);
         let to = to.min(self.revision());
+
         let check_not_compacted = || {
             if from < self.compact_revision() {
                 Err(ReadError::Etcd(EtcdError::Compacted))
@@ -383,6 +388,7 @@ impl Reader {
                 next: from,
             });
         }
+
         let mut collector = EventCollector::new(max_bytes, from);
         let mut result = Ok(ControlFlow::Continue(()));
         let (first, last) = (Revision::new(from, 0), Revision::new(to, i64::MAX));
@@ -393,6 +399,7 @@ impl Reader {
                 *result.as_ref().unwrap_or(&ControlFlow::Break(()))
             })?;
         result.map(drop)?;
+
         let mut scan = collector.finish(to);
         hide_superseded(&mut scan, self.compact_revision());
         self.resolve_previous_up_to(&mut scan, max_bytes, with_previous)?;
@@ -469,6 +476,7 @@ impl Reader {
             resolve_revision(revision, current, compact_revision)?;
             // As in etcd, only 0 means the current revision. A negative one hashes nothing.
             let hash_revision = if revision == 0 { current } else { revision };
+
             let history = hash::History {
                 engine: &*self.shared.engine,
                 is_cancelled,
@@ -481,6 +489,7 @@ impl Reader {
                 finished_revision,
                 purpose,
             )?;
+
             if self.compact_revision() == compact_revision {
                 return Ok(HashKv {
                     hash,
@@ -823,6 +832,7 @@ impl Reader {
             if event.created || main - 1 < compact_revision {
                 event.previous = Revision::NONE;
             }
+
             // A transaction can change a key twice. The record from before the transaction may be a
             // tombstone.
             let changed_twice = event.previous.main == main;
@@ -836,6 +846,7 @@ impl Reader {
                 to_load.push(event);
             }
         }
+
         if to_load.is_empty() {
             return Ok(0);
         }
@@ -846,6 +857,7 @@ impl Reader {
             .flatten()
             .map(|(_, record)| record.key_value.0.len())
             .sum();
+
         for (event, record) in to_load.into_iter().zip(records) {
             match record {
                 Some((false, record)) => event.previous_key_value = Some(record.key_value),
@@ -1039,10 +1051,12 @@ impl EventCollector {
             }
             self.current = revision.main;
         }
+
         let fields = encoding::fields(&record.key_value)?;
         if !key_filter(fields.key) {
             return Ok(ControlFlow::Continue(()));
         }
+
         self.bytes += record.key_value.0.len();
         let key = record.key_value.0.slice_ref(fields.key);
         let created = !tombstone && fields.version == 1;
@@ -1065,6 +1079,7 @@ impl EventCollector {
             previous: record.previous,
             previous_key_value: None,
         };
+
         match self.batches.last_mut() {
             Some(batch) if batch.revision == revision.main => batch.events.push(event),
             _ => self.batches.push(RevisionEvents {

@@ -181,6 +181,7 @@ impl ReferenceModel {
             }
             other => panic!("not a store command: {other:?}"),
         };
+
         self.revision = changes.revision();
         Ok(response)
     }
@@ -218,11 +219,13 @@ impl ReferenceModel {
         if revision > self.revision {
             return Err(EtcdError::FutureRev);
         }
+
         let at = if revision == 0 {
             self.revision
         } else {
             revision
         };
+
         let mut newest = BTreeMap::new();
         for record in self.records.iter().filter(|r| r.revision.0 <= at) {
             // etcd treats a key deleted at the hashed revision as deleted, even if the same
@@ -236,6 +239,7 @@ impl ReferenceModel {
         }
         let live = newest.values().filter(|record| !record.tombstone);
         let keep: BTreeSet<(i64, i64)> = live.map(|record| record.revision).collect();
+
         let mut bytes = b"key".to_vec();
         for record in &self.records {
             let (main, sub) = record.revision;
@@ -350,6 +354,7 @@ impl ReferenceModel {
         let main = changes.base_revision + 1;
         let sub = changes.count;
         changes.count += 1;
+
         let tombstone = value.is_none();
         let pair = match value {
             Some((value, lease)) => {
@@ -373,6 +378,7 @@ impl ReferenceModel {
                 }
             }
         };
+
         self.records.push(ModelRecord {
             revision: (main, sub),
             tombstone,
@@ -386,6 +392,7 @@ impl ReferenceModel {
             requested if requested == current => self.live.clone(),
             requested => self.live_at(requested),
         };
+
         let mut pairs = in_range(&live, &request.key, &request.range_end);
         let count = pairs.len() as i64;
         let mut response = RangeResponse {
@@ -397,6 +404,7 @@ impl ReferenceModel {
         if request.count_only {
             return response;
         }
+
         let by_value = request.sort_target == SortTarget::Value as i32;
         if request.keys_only && !by_value {
             for pair in &mut pairs {
@@ -404,6 +412,7 @@ impl ReferenceModel {
                 pair.value = Bytes::new();
             }
         }
+
         let ascending = request.sort_order == SortOrder::Ascend as i32;
         let unordered = request.sort_order == SortOrder::None as i32;
         let by_key = request.sort_target == SortTarget::Key as i32;
@@ -417,6 +426,7 @@ impl ReferenceModel {
         if request.limit > 0 && !fetches_all {
             pairs.truncate(request.limit as usize + 1);
         }
+
         pairs.retain(|pair| {
             let [min_mod, max_mod, min_create, max_create] = filters;
             (max_mod == 0 || pair.mod_revision <= max_mod)
@@ -437,6 +447,7 @@ impl ReferenceModel {
                 if descending { order.reverse() } else { order }
             });
         }
+
         if request.limit > 0 && pairs.len() > request.limit as usize {
             pairs.truncate(request.limit as usize);
             response.more = true;

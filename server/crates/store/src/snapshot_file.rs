@@ -123,6 +123,7 @@ pub(crate) fn read(
         offset: 0,
     };
     let mut rows = Rows::default();
+
     let mut magic = [0; MAGIC.len()];
     reader.read_exact(&mut magic)?;
     if magic != *MAGIC {
@@ -134,6 +135,7 @@ pub(crate) fn read(
         }
         return Err(reader.corrupt("invalid magic number"));
     }
+
     let mut entries = 0;
     let mut table_rows = 0;
     loop {
@@ -177,12 +179,14 @@ fn read_entries(mut payload: Bytes, rows: &mut Rows) -> Option<u64> {
             tombstone,
             key_value: (!tombstone).then(|| record.key_value.clone()),
         };
+
         count += 1;
         if fields.key.is_empty() {
             // A placeholder that only bumps the revision; see `Importer::record`.
             rows.revisions.insert(revision, (tombstone, record));
             continue;
         }
+
         // Records are in revision order, so the last record of each key wins.
         let replaced = if tombstone {
             rows.latest.remove(fields.key)

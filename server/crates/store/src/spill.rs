@@ -108,6 +108,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed_revision: i64) -> Result<
     if engine.get_row(Table::Meta, &SPILLED_ROW)?.is_none() {
         return Ok(());
     }
+
     let mut batch = WriteBatch::default();
     let mut bytes = 0;
     scan(
@@ -126,6 +127,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed_revision: i64) -> Result<
                 return Err(ScanError::MissingRecord(revision).into_engine_error());
             };
             bytes += deletion_bytes(&key);
+
             let KeyValueRef {
                 create_revision,
                 version,
@@ -144,6 +146,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed_revision: i64) -> Result<
                 tombstone,
                 key_value,
             };
+
             batch.rows.push((
                 Table::DeletedKeys,
                 history_index::row_key(&key, deletion),
@@ -158,6 +161,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed_revision: i64) -> Result<
             Ok(())
         },
     )?;
+
     batch.rows.push((Table::Meta, SPILLED_ROW, None));
     engine.write(batch)
 }

@@ -150,6 +150,7 @@ impl Applier {
             };
             responses.push(ResponseOp { response });
         }
+
         Ok(TxnResponse {
             // As in etcd, a nested response has an empty header. The outer header is set at the
             // end.
@@ -237,6 +238,7 @@ fn evaluate_compare(state: &mut impl CompareState, compare: &Compare) -> Result<
         NeededData::Metadata
     };
     let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
+
     let mut any_key_exists = false;
     let mut all_hold = true;
     if range.is_single() {
@@ -255,6 +257,7 @@ fn evaluate_compare(state: &mut impl CompareState, compare: &Compare) -> Result<
             }
         })?;
     }
+
     Ok(if any_key_exists {
         all_hold
     } else {
@@ -292,6 +295,7 @@ fn compare_key(compare: &Compare, live: &LiveKey) -> bool {
         // etcd treats an unknown target as equal.
         Err(_) => Ordering::Equal,
     };
+
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),
         Ok(CompareResult::NotEqual) => ordering.is_ne(),

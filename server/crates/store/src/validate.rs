@@ -353,6 +353,7 @@ mod tests {
             ],
             duplicate,
         );
+
         // etcd misses the overlap if one nested transaction puts a key and a later one deletes it.
         check(
             vec![
@@ -410,6 +411,7 @@ mod tests {
             };
             assert_eq!(range(&request), Err(EtcdError::InvalidSortOption));
         }
+
         let request = |value: &'static str, lease, ignore_value, ignore_lease| PutRequest {
             key: "a".into(),
             value: value.into(),

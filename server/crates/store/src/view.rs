@@ -283,6 +283,7 @@ pub(crate) fn scan_live(
         }
         return Ok(());
     }
+
     let chunk_keys = match expected_keys {
         0 => SCAN_CHUNK_KEYS,
         expected_keys => expected_keys.min(SCAN_CHUNK_KEYS),
@@ -305,6 +306,7 @@ pub(crate) fn scan_live(
             (chunk_range, rest) = (up_to, Some(after));
             ControlFlow::Break(())
         })?;
+
         let mut latest = rows
             .into_iter()
             .map(|(key, row)| (&keys[key], row))
@@ -317,6 +319,7 @@ pub(crate) fn scan_live(
                 let last = deleted.get(chunk_keys - 1);
                 deletion_range = last.map(|(key, _)| split_after(&range, direction, key).1);
             }
+
             let mut merged = Vec::with_capacity(latest.len() + deleted.len());
             for (key, row) in &deleted {
                 while let Some(before) =
@@ -331,6 +334,7 @@ pub(crate) fn scan_live(
             if deletion_range.is_none() {
                 latest.by_ref().for_each(|row| merged.push(row));
             }
+
             let live = resolve(view, merged, revision, needed)?;
             if live.into_iter().try_for_each(&mut *visit).is_break() {
                 return Ok(());
@@ -354,6 +358,7 @@ fn deleted_since(
 ) -> Result<Vec<(Bytes, LatestRow)>, ScanError> {
     // The range may contain any number of earlier deletions, so the cost is unbounded.
     view.charge(usize::MAX)?;
+
     let decode = |row_key: &[u8], value: &[u8]| -> Result<_, RecordError> {
         let row = LatestRow::decode_metadata(value)?;
         if history_index::revision_of(row_key)?.main <= revision || !existed_at(&row, revision) {
@@ -361,6 +366,7 @@ fn deleted_since(
         }
         Ok(Some((history_index::key_of(row_key)?, row)))
     };
+
     let (lower, upper) = history_index::bounds(range);
     let mut deleted_keys = Vec::new();
     let mut result = Ok(());
@@ -448,6 +454,7 @@ fn resolve(
     if needed != NeededData::Existence {
         undo_overwrites(view, &mut rows, revision)?;
     }
+
     let live_key = |(key, row): (&[u8], LatestRow)| {
         let LatestRow {
             revision,
@@ -481,6 +488,7 @@ fn resolve(
             key_value,
         }
     };
+
     let mut live: Vec<LiveKey> = rows.into_iter().map(live_key).collect();
     if needed == NeededData::Pair {
         let missing = live
@@ -519,6 +527,7 @@ fn undo_overwrites(
     if seek_keys.is_empty() {
         return Ok(());
     }
+
     view.charge(seek_keys.len() * ROWS_PER_LOOKUP)?;
     let versions = seek_keys.iter().zip(view.seek_versions(&seek_keys)?);
     let newer = rows
@@ -532,6 +541,7 @@ fn undo_overwrites(
             None => return Err(ScanError::MissingRecord(row.previous)),
         }
     }
+
     // Drop keys with no stored version at `revision`. This happens if an imported history begins
     // after a key's creation.
     rows.retain(|(_, row)| !is_newer(row));

@@ -77,10 +77,12 @@ fn check_read(reader: &Reader, round: i64) {
         count_only: round % 7 == 0,
         ..RangeRequest::default()
     };
+
     let response = match reader.range(&request) {
         Err(ReadError::Etcd(EtcdError::Compacted)) if is_historical => return,
         response => response.expect("read succeeds"),
     };
+
     assert_eq!(response.count, LIVE_KEYS, "{request:?}");
     if limit == 0 && !request.count_only {
         assert_eq!(response.kvs.len() as i64, LIVE_KEYS);
@@ -104,6 +106,7 @@ fn reads_are_consistent_during_writes_and_compaction() {
     };
     execute(&mut applier, Request::Txn(initial_puts));
     applier.commit().expect("the engine works");
+
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for first in 0..2 {
@@ -119,6 +122,7 @@ fn reads_are_consistent_during_writes_and_compaction() {
                 }
             });
         }
+
         let (collector, collector_done) = (reader.clone(), &done);
         scope.spawn(move || {
             while !collector_done.load(Ordering::Acquire) {
@@ -128,6 +132,7 @@ fn reads_are_consistent_during_writes_and_compaction() {
                 std::thread::yield_now();
             }
         });
+
         // Set the flag even if the writer panics, or the readers never exit.
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             write(&mut applier);
@@ -135,6 +140,7 @@ fn reads_are_consistent_during_writes_and_compaction() {
         done.store(true, Ordering::Release);
         result.expect("the writer does not panic");
     });
+
     check_read(&reader, 0);
     reader.hash_kv(0).expect("read succeeds");
 }

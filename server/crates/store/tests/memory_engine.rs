@@ -93,6 +93,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
             put(&mut applier, format!("key-{number}"), "value");
         }
         applier.commit().expect("the engine works");
+
         let path = directory.path().join(format!("{round}"));
         let (revision, hash) = (reader.revision(), reader.hash_kv(0).expect("hash"));
         std::thread::scope(|scope| {
@@ -109,6 +110,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
             reader.hash_kv(0).expect("hash");
             writer.join().expect("the checkpoint was written");
         });
+
         let restored = MemoryEngine::open_checkpoint(&path).expect("checkpoint exists");
         let (_, _, restored) = store(restored);
         // The checkpoint may have started before, between or after the writes.
@@ -171,11 +173,13 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
     applier.commit().expect("the engine works");
     let size = |reader: &Reader| reader.size().expect("the engine works").physical_bytes;
     let full_size = size(&reader);
+
     let mut second_view = Vec::new();
     engine
         .with_view(&mut |first| {
             let before = records_of(first);
             assert_eq!(before.len(), 10);
+
             compact(&mut applier, 11);
             put(&mut applier, "new".into(), "value");
             applier.commit().expect("the engine works");
@@ -185,6 +189,7 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
                 before,
                 "the older view must keep all its records"
             );
+
             engine.with_view(&mut |second| {
                 second_view = records_of(second);
                 Ok(())
@@ -197,6 +202,7 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
             Ok(())
         })
         .expect("the engine works");
+
     assert_eq!(
         second_view.len(),
         3,

@@ -39,6 +39,7 @@ fn to_batch(committed: &Committed) -> MirrorBatch {
             .collect(),
         ..MirrorBatch::default()
     };
+
     for change in &committed.lease_changes {
         match *change {
             LeaseChange::Granted {
@@ -94,6 +95,7 @@ fn gaps_and_divergence_are_rejected_without_side_effects() {
         execute(&mut source, Request::Put(put));
         to_batch(&source.commit().expect("the engine works"))
     });
+
     let gap = MirrorError::Gap {
         current: 1,
         received: 3,
@@ -104,10 +106,12 @@ fn gaps_and_divergence_are_rejected_without_side_effects() {
             .expect("the engine works"),
         Err(gap)
     );
+
     mirror
         .apply_mirrored(&changes[0])
         .expect("the engine works")
         .expect("the first change applies");
+
     // Version 2 cannot apply to a key that never existed.
     let pair = changes[1].events[0]
         .kv
@@ -120,6 +124,7 @@ fn gaps_and_divergence_are_rejected_without_side_effects() {
         ..pair
     };
     changes[1].events[0].kv = Some((&pair).into());
+
     let rejected = mirror
         .apply_mirrored(&changes[1])
         .expect("the engine works");
@@ -127,6 +132,7 @@ fn gaps_and_divergence_are_rejected_without_side_effects() {
         matches!(rejected, Err(MirrorError::Diverged { revision: 3, .. })),
         "{rejected:?}"
     );
+
     mirror.commit().expect("the engine works");
     assert_eq!(mirror_reader.revision(), 2);
 }

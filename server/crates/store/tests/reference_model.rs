@@ -67,9 +67,11 @@ fn executing_without_a_response_gives_the_same_errors_writes_and_counters() {
             .map(|event| (event.revision, event.previous, event.key_value.0))
             .collect()
     };
+
     let (mut proposer, proposer_counters) = store();
     let (mut peer, peer_counters) = store();
     let mut random = RandomCommands::new(seed(), KeyDistribution::Narrow);
+
     for _ in 0..2000 {
         let command = random.command(proposer.revision());
         let expected = proposer.execute(&command, Term(1)).unwrap();
@@ -86,5 +88,6 @@ fn executing_without_a_response_gives_the_same_errors_writes_and_counters() {
             _ => {}
         }
     }
+
     assert_eq!(peer_counters.values(), proposer_counters.values());
 }

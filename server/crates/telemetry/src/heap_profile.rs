@@ -294,6 +294,7 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
     // Symbolize without the lock, since that is slow and allocates.
     let (stack_ids, totals) =
         with_samples(|samples| (samples.stack_ids.clone(), samples.totals.clone()))?;
+
     let mut tables = InternTables::default();
     tables.intern("");
     let mut kind = |kind, unit| messages::ValueType {
@@ -308,6 +309,7 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
     ];
     let period_type = kind("space", "bytes");
     let (allocated_type, live_type) = (sample_types[1].kind, sample_types[3].kind);
+
     let empty_stack: Box<[usize]> = Box::default();
     let samples = stack_ids
         .iter()
@@ -328,6 +330,7 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
             labels: Vec::new(),
         })
         .collect();
+
     Some(tables.finish(messages::Profile {
         sample_types,
         samples,
@@ -373,6 +376,7 @@ fn locations(tables: &mut InternTables, frames: &[usize]) -> Vec<u64> {
             let function = tables.function(&name, &system_name, &file);
             lines.push((function, symbol.lineno().map_or(0, i64::from)));
         });
+
         if !is_allocator_frame && !lines.is_empty() {
             locations.push(tables.location(lines));
         }
@@ -407,6 +411,7 @@ mod tests {
             })
             .expect("the samples are not in use")
         };
+
         // SAFETY: the layout is not empty, and the memory is freed with the layout it was allocated
         // with.
         unsafe {
@@ -421,6 +426,7 @@ mod tests {
             ] {
                 assert!(text.contains(expected), "no {expected} in {text}");
             }
+
             let new_address = allocator.realloc(address, layout, 1 << 20);
             assert_eq!(live(), 0);
             allocator.dealloc(
@@ -428,6 +434,7 @@ mod tests {
                 Layout::from_size_align(1 << 20, 8).expect("a layout"),
             );
         }
+
         let totals =
             with_samples(|samples| samples.totals.clone()).expect("the samples are not in use");
         let allocated: f64 = totals.iter().map(|total| total.allocated.bytes).sum();

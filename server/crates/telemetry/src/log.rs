@@ -333,6 +333,7 @@ fn format_line(
     let fields = fields
         .iter()
         .map(|(name, value)| (Value::from(*name), value));
+
     match format {
         Format::Json => {
             let (caller, message) = (Value::from(caller), Value::from(message));
@@ -600,6 +601,7 @@ mod tests {
         };
         let sink = Arc::new(Sink::open(&options).expect("the file can be opened"));
         let layer = ZapLayer::new(Arc::clone(&sink));
+
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             tracing::info!(
                 "member-id" = "8e9e05c52164694d",
@@ -620,6 +622,7 @@ mod tests {
             &[("any-name", Value::from(1.5))],
         );
         assert!(sink.outputs[0].flush(Instant::now() + Duration::from_secs(60)));
+
         let text = std::fs::read_to_string(&path).expect("the log exists");
         let lines: Vec<Value> = text
             .lines()

@@ -248,16 +248,19 @@ mod tests {
             ..RotationOptions::default()
         };
         let file = RotatingFile::open(&path, options).expect("the directory is created");
+
         let line = vec![b'x'; 700 * 1024];
         for _ in 0..5 {
             file.write(&line).expect("the write succeeds");
             // Backup names have millisecond resolution, so wait until the next name differs.
             std::thread::sleep(Duration::from_millis(5));
         }
+
         let unrelated = path.with_file_name(format!("server-{}.log", "0".repeat(23)));
         fs::write(&unrelated, "").expect("the directory exists");
         file.files.clean_up();
         assert!(unrelated.exists());
+
         let backups = file.files.backups();
         assert_eq!(backups.len(), 2, "{backups:?}");
         assert!(
@@ -268,6 +271,7 @@ mod tests {
         );
         let current = fs::metadata(&path).expect("the log exists").len();
         assert_eq!(current, line.len() as u64);
+
         fs::remove_file(&path).expect("the log exists");
         file.write(&line).expect("a deleted file is recreated");
         drop(file);

@@ -223,6 +223,7 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
     };
     let thread = tables.intern("thread");
     let period = 1_000_000_000 / i64::from(FREQUENCY_HZ);
+
     let samples = report
         .data
         .iter()
@@ -242,6 +243,7 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
             }
         })
         .collect();
+
     let profile = messages::Profile {
         sample_types: vec![count_type, time_type],
         samples,

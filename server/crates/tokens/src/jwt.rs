@@ -249,6 +249,7 @@ mod tests {
             std::fs::write(dir.join(format!("{name}-{kind}.pub")), public).unwrap();
         };
         let line_ending = LineEnding::LF;
+
         let rsa = rsa::PrivateKey::new(&mut SysRng, 2048).unwrap();
         let public = rsa.to_public_key();
         write_keys(
@@ -261,6 +262,7 @@ mod tests {
             &rsa.to_pkcs1_pem(line_ending).unwrap(),
             &public.to_pkcs1_pem(line_ending).unwrap(),
         );
+
         let short = rsa::PrivateKey::new(&mut SysRng, 1024).unwrap();
         write_keys(
             "rsa-1024",
@@ -270,6 +272,7 @@ mod tests {
                 .to_public_key_pem(line_ending)
                 .unwrap(),
         );
+
         let p256 = p256::SecretKey::generate();
         let public = p256.public_key().to_public_key_pem(line_ending).unwrap();
         write_keys("p256", &p256.to_sec1_pem(line_ending).unwrap(), &public);
@@ -280,6 +283,7 @@ mod tests {
             let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
             write_keys(kind, &key.serialize_pem(), &key.public_key_pem());
         }
+
         write_keys("secret", name, "");
     }
 
@@ -403,6 +407,7 @@ mod tests {
             .duration_since(UNIX_EPOCH)
             .unwrap()
             .as_secs();
+
         for (times, is_valid) in [
             (json!({}), true),
             (json!({"exp": now + 60, "nbf": now - 60}), true),
@@ -417,6 +422,7 @@ mod tests {
             fields.extend(times.as_object().unwrap().clone());
             let token = provider.sign_claims(&claims).unwrap();
             assert_eq!(provider.verify(&token).is_some(), is_valid, "{claims}");
+
             // A tampered token is rejected.
             let mut tampered = token.into_bytes();
             let index = tampered.len() / 3;
@@ -427,6 +433,7 @@ mod tests {
                     .is_none()
             );
         }
+
         // The header is {"alg":"none"}, and the claims are {"username":"a","revision":1}.
         let unsigned = "eyJhbGciOiJub25lIn0.eyJ1c2VybmFtZSI6ImEiLCJyZXZpc2lvbiI6MX0.";
         assert_eq!(provider.verify(unsigned), None);
@@ -451,6 +458,7 @@ mod tests {
             provider(&[("sign-method", method), ("priv-key", secret), ("ttl", ttl)]).unwrap()
         };
         let provider = provider_with("HS256", "1h");
+
         assert!(
             provider
                 .verify(&provider_with("HS384", "1h").sign("a", 1).unwrap())
@@ -461,6 +469,7 @@ mod tests {
                 .verify(&provider_with("HS256", "-2s").sign("a", 1).unwrap())
                 .is_none()
         );
+
         let sign = |claims| provider.sign_claims(&claims).unwrap();
         let good = serde_json::json!({"username": "a", "revision": 3});
         assert_eq!(
@@ -478,6 +487,7 @@ mod tests {
         ] {
             assert_eq!(provider.verify(&sign(bad.clone())), None, "{bad}");
         }
+
         for bad in ["", ".", "a.b", "a.b.c", "abcdefghijklmnop.1"] {
             assert_eq!(provider.verify(bad), None, "{bad}");
         }

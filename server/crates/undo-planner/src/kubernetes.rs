@@ -152,6 +152,7 @@ impl Registry {
     pub fn object<'a>(&self, pair: &'a KeyValue) -> Option<Object<'a>> {
         let name = self.parse_key(&pair.key)?;
         let plain = inflate(&pair.value)?;
+
         let (api_version, kind, metadata) = if let Some(envelope) = plain.strip_prefix(PROTOBUF) {
             let type_meta = field(envelope, 1)?;
             let metadata = Metadata::decode(field(field(envelope, 2)?, 1)?).ok()?;
@@ -170,6 +171,7 @@ impl Registry {
             } = serde_json::from_slice(&plain).ok()?;
             (api_version, printable(kind.as_bytes()), Some(metadata))
         };
+
         Some(Object {
             pair,
             name,

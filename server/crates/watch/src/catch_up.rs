@@ -104,6 +104,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
     let Some(mut plan) = plan(&mut core) else {
         return Ok(false);
     };
+
     loop {
         let result = if plan.can_read_under_lock() {
             plan.read_batch()
@@ -116,6 +117,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
             requeue(&mut core, &plan);
             return Ok(true);
         }
+
         match result {
             Ok(()) if plan.should_continue() => {
                 plan.source = ChangeSource::choose(&core, plan.next, plan.to)
@@ -157,6 +159,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
             break next;
         }
     };
+
     let to = core.dispatched_revision.min(from + TURN_REVISIONS_MAX - 1);
     let mut plan = CatchUpPlan {
         epoch: core.epoch,
@@ -172,6 +175,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         groups: Vec::new(),
         index: RangeIndex::new(),
     };
+
     let mut plan_groups = HashMap::new();
     core.catch_up.alternate_priority();
     for key in core.catch_up.watchers_between(from, to + 1) {
@@ -184,6 +188,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
             core.pause(key, next, ticket);
             continue;
         }
+
         core.watchers[key].state = WatcherState::Reading { next, ticket };
         let group = *plan_groups
             .entry(group)
@@ -313,6 +318,7 @@ impl CatchUpPlan {
             bytes,
             ..
         } = self;
+
         for event in &revision.events {
             let mut encoder = EventEncoder::new(event, Some(compact_revision));
             let mut failure = None;
@@ -331,6 +337,7 @@ impl CatchUpPlan {
                     group.next = Some(revision.revision);
                     return;
                 }
+
                 match encoder.get(group.selector.prev_kv, history.as_ref()) {
                     Ok(encoded) => {
                         *bytes += encoded.len();
@@ -359,6 +366,7 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
             next: group.next.unwrap_or(scan_end),
         })
         .collect();
+
     for planned in &plan.watchers {
         if !still_reading(core, planned) {
             continue;
@@ -369,6 +377,7 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
             core.reinsert(planned.watcher, planned.next, planned.ticket);
             continue;
         }
+
         let events = result.chunk.since(planned.next);
         core.watchers[planned.watcher].had_events = !events.is_empty();
         if !events.is_empty()
@@ -377,6 +386,7 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
             core.pause(planned.watcher, planned.next, planned.ticket);
             continue;
         }
+
         let next = result.next;
         if next > core.dispatched_revision {
             core.sync(planned.watcher, next);

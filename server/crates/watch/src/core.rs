@@ -494,6 +494,7 @@ impl Core {
             .inbox
             .take(core.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
         let made_progress = !changes.revisions.is_empty() || changes.resume_at.is_some();
+
         let mut pending = VecDeque::from(changes.revisions);
         let mut first = core.dispatched_revision + 1;
         let mut bytes = 0;
@@ -506,6 +507,7 @@ impl Core {
                 core.deliver(first);
                 core.dispatched_revision = number - 1;
                 (first, bytes) = (number, 0);
+
                 let history = Arc::clone(&core.history);
                 let wakers = std::mem::take(&mut core.wakers);
                 let load_result = MutexGuard::unlocked(core, || {
@@ -514,6 +516,7 @@ impl Core {
                     }
                     load_previous(history.as_ref(), missing)
                 });
+
                 if core.dispatched_revision >= number {
                     // While unlocked, the hub moved past these revisions: a snapshot was installed,
                     // or all watchers were removed and a new watcher was
@@ -523,11 +526,13 @@ impl Core {
                     return Ok(true);
                 }
                 load_result?;
+
                 // Check again, for the watchers that became synced in the meantime.
                 pending.push_front(revision);
                 core.unsync_omitted(&pending);
                 continue;
             }
+
             bytes += core.collect(&revision)?;
             core.ring.push(Arc::new(revision));
             // Check the size again: the inbox's size limit did not include the previous values
@@ -537,6 +542,7 @@ impl Core {
                 (first, bytes) = (number + 1, 0);
             }
         }
+
         core.deliver(first);
         core.dispatched_revision = changes.covered_revision;
         if let Some(resume_at) = changes.resume_at {
@@ -611,6 +617,7 @@ impl Core {
             extra_bytes: 0,
             weight: self.weight(),
         };
+
         for key in std::mem::take(&mut self.dirty_groups) {
             let group = &mut self.groups[key];
             let chunk = self.unsent_chunks.track(group.builder.finish());
@@ -639,6 +646,7 @@ impl Core {
                 }
             }
         }
+
         for (watcher, next) in to_pause {
             self.unsync(watcher);
             self.watchers[watcher].had_events = true;
@@ -855,6 +863,7 @@ impl Core {
             extra_bytes,
             weight: self.weight(),
         };
+
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return true;
@@ -866,6 +875,7 @@ impl Core {
             ..WatchOutput::default()
         };
         let fragment_limit = watcher.fragment.then_some(self.options.fragment_bytes);
+
         let accepted = stream
             .queue
             .push_events(output, fragment_limit, charge, &mut self.wakers);

@@ -104,6 +104,7 @@ impl Inbox {
             covered_revision: dispatched_revision,
             ..TakenChanges::default()
         };
+
         let mut total = 0;
         while let Some((_, bytes)) = state.pending.front() {
             total += bytes;
@@ -117,6 +118,7 @@ impl Inbox {
                 taken.revisions.push(events);
             }
         }
+
         match state.first_dropped_revision.take() {
             None => taken.covered_revision = state.published,
             Some(first_dropped) => {

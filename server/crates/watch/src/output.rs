@@ -117,6 +117,7 @@ impl WatchOutput {
         );
         encode_varint(header.encoded_len() as u64, buffer);
         header.encode_raw(buffer);
+
         if self.watch_id != 0 {
             int64::encode(tag::WATCH_ID, &self.watch_id, buffer);
         }
@@ -229,11 +230,13 @@ mod tests {
             fragment: true,
             events: entries(&[1, 200]),
         };
+
         for output in [full, WatchOutput::default()] {
             let mut buffer = Vec::<u8>::new();
             output.encode_head(1 << 63, MemberId(2), Term(3), &mut buffer);
             buffer.extend_from_slice(&output.events);
             let response = WatchResponse::decode(buffer.as_slice()).unwrap();
+
             let expected = WatchResponse {
                 header: Some(output.header(1 << 63, MemberId(2), Term(3))),
                 watch_id: output.watch_id,

@@ -576,6 +576,7 @@ fn fragmentation_is_opt_in_and_respects_the_limit() {
         fragment: true,
         ..watch_prefix("k")
     });
+
     let value = "v".repeat(3_000);
     let keys: Vec<String> = (0..7).map(|number| format!("k{number}")).collect();
     let changes: Vec<_> = keys
@@ -584,6 +585,7 @@ fn fragmentation_is_opt_in_and_respects_the_limit() {
         .collect();
     store.apply(txn(&changes));
     store.run_until_idle();
+
     let responses: Vec<_> = std::iter::from_fn(|| client.next()).collect();
     let unfragmented: Vec<_> = responses
         .iter()
@@ -593,8 +595,10 @@ fn fragmentation_is_opt_in_and_respects_the_limit() {
         .iter()
         .filter(|response| response.watch_id == 1)
         .collect();
+
     assert_eq!(unfragmented.len(), 1);
     assert!(!unfragmented[0].fragment);
+
     let flags: Vec<bool> = fragments.iter().map(|response| response.fragment).collect();
     assert_eq!(flags, [true, true, false]);
     assert!(
@@ -632,6 +636,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
     let mut client = store.client();
     client.create(&watch("k"));
     client.create(&with_prev_kv(watch("k")));
+
     for step in 0..5 {
         match step {
             2 | 4 => store.delete("k"),
@@ -639,6 +644,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
         };
     }
     store.run_until_idle();
+
     assert_eq!(
         client.drain(),
         [
@@ -654,6 +660,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
             "1 @6: DELETE k (6) prev 3"
         ]
     );
+
     // A replay from the history yields the same events.
     let mut client = store.client_watching(&with_prev_kv(starting_at(watch("k"), 1)));
     store.run_until_idle();
@@ -908,11 +915,13 @@ fn the_background_threads_deliver_events() {
         let hub = store.hub.clone();
         std::thread::spawn(move || body(&hub))
     });
+
     store.put("k", "2");
     let mut client = store.client();
     client.stream.create(&starting_at(watch("k"), 2));
     client.stream.create(&watch("k"));
     let count = 5_000;
+
     let reader_thread = std::thread::spawn(move || {
         let mut last = [1, 2];
         while last != [count + 2, count + 2] {
@@ -924,10 +933,12 @@ fn the_background_threads_deliver_events() {
             }
         }
     });
+
     for _ in 0..count {
         store.put("k", "v");
     }
     reader_thread.join().unwrap();
+
     store.hub.close();
     for thread in threads {
         thread.join().unwrap().unwrap();

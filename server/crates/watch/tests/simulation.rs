@@ -193,12 +193,14 @@ impl Simulation {
             ..HubOptions::default()
         };
         let stalled_client = random.chance(50).then_some(0);
+
         let interruptions = Interruptions::default();
         let store = Fixture::with_history(options, |reader| InterruptedReader {
             reader,
             interruptions: interruptions.clone(),
         });
         let _ = interruptions.hub.set(store.hub.clone());
+
         let mut simulation = Self {
             random,
             store,
@@ -269,6 +271,7 @@ impl Simulation {
             }
             _ => {}
         }
+
         let largest_response_bytes = self.largest_revision_bytes.max(self.history_bytes_max);
         let bound = CLIENTS * (self.queue_bytes + largest_response_bytes + 20_000);
         let statistics = self.store.hub.statistics();
@@ -369,6 +372,7 @@ impl Simulation {
                 }
             }
         }
+
         self.interruptions
             .during_scan
             .lock()
@@ -385,6 +389,7 @@ impl Simulation {
         if !self.clients[client].client.stream.accepts_requests() {
             return;
         }
+
         let key = self.random_key();
         let mut request = match self.random.below(4) {
             0 => watch(key),
@@ -401,6 +406,7 @@ impl Simulation {
             3 => (revision - self.random.below(10) as i64).max(0),
             _ => revision + self.random.below(10) as i64,
         };
+
         request.prev_kv = self.random.chance(50);
         request.fragment = self.random.chance(30);
         request.progress_notify = self.random.chance(50);
@@ -409,6 +415,7 @@ impl Simulation {
             .random
             .pick(&[&[][..], &[], &[0], &[1], &[0, 1]])
             .to_vec();
+
         let start = request.start_revision;
         let compact_revision = self.store.reader.compact_revision();
         let is_start_compacted = start != 0 && start < compact_revision;
@@ -462,6 +469,7 @@ impl Simulation {
         let revision = response.header.as_ref().unwrap().revision;
         let client = &mut self.clients[client];
         assert!(revision <= self.store.revision());
+
         if response.created {
             let (request, is_start_compacted) = client
                 .pending_creates
@@ -473,6 +481,7 @@ impl Simulation {
                 assert!(range.is_empty() || request.watch_id != 0, "{request:?}");
                 return;
             }
+
             let range = KeyRange::new(
                 if request.key.is_empty() {
                     "\0".into()
@@ -496,6 +505,7 @@ impl Simulation {
             assert!(replaced.is_none(), "the id was in use");
             return;
         }
+
         if response.canceled {
             let watcher = client.watchers.remove(&response.watch_id);
             if response.compact_revision != 0 {
@@ -507,6 +517,7 @@ impl Simulation {
             }
             return;
         }
+
         if response.events.is_empty() {
             let notified: Vec<&Watcher> = match response.watch_id {
                 -1 => client.watchers.values().collect(),
@@ -522,6 +533,7 @@ impl Simulation {
             }
             return;
         }
+
         let watcher = client
             .watchers
             .get_mut(&response.watch_id)
@@ -532,6 +544,7 @@ impl Simulation {
             assert!(watcher.request.fragment);
             return;
         }
+
         let events = std::mem::take(&mut watcher.fragments);
         let last = mod_revision(events.last().unwrap());
         assert!(last <= revision);
@@ -555,6 +568,7 @@ impl Simulation {
                 assert_eq!(is_create, expected.prev_kv.is_none());
             }
         }
+
         assert!(expected.next().is_none(), "a part of a revision is missing");
         drop(expected);
         watcher.cursor = last + 1;
@@ -641,11 +655,13 @@ fn previous_values_are_loaded_without_the_lock() {
         });
         let _ = interruptions.hub.set(store.hub.clone());
         let (mut early, mut late) = (store.client(), store.client());
+
         // Catch-up releases the lock only for more than `LOCKED_LOADS_MAX` values.
         let keys: Vec<_> = (0..1025).map(|number| format!("a{number:04}")).collect();
         let mut puts: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("1"))).collect();
         puts.push(("b", Some("2")));
         store.apply(txn(&puts));
+
         // Without any watcher, the hub would drop the events.
         early.create(&watch("other"));
         let deletes: Vec<_> = puts.iter().map(|&(key, _)| (key, None)).collect();
@@ -657,6 +673,7 @@ fn previous_values_are_loaded_without_the_lock() {
         if !is_live {
             store.run_until_idle();
         }
+
         let request = |key: &str| WatchCreateRequest {
             prev_kv: true,
             start_revision: 3,
@@ -666,6 +683,7 @@ fn previous_values_are_loaded_without_the_lock() {
             range_end: "b".into(),
             ..request("a")
         });
+
         let (control, reader) = (late.stream.control(), store.reader.clone());
         let interruption: Interruption = Box::new(move |hub| {
             control.create(&request("b"));
@@ -674,6 +692,7 @@ fn previous_values_are_loaded_without_the_lock() {
             }
         });
         *interruptions.during_load.lock().unwrap() = Some(interruption);
+
         store.run_until_idle();
         let events: Vec<_> = keys
             .iter()

@@ -189,10 +189,12 @@ async fn take_snapshot(
         spool,
         ..
     } = archiver;
+
     let mut file = scratch_file(&spool.directory)?;
     cluster.save_snapshot(&file).await?;
     let time_ms = now_ms();
     archiver.check_not_fenced().await?;
+
     // The cluster's revision can advance before the snapshot begins, so the revision is read from
     // the file.
     let read = || Snapshot::from_file(file.try_clone()?, Path::new("the snapshot"));
@@ -201,6 +203,7 @@ async fn take_snapshot(
         revision >= oldest_revision,
         "the member's snapshot is older than the start of the timeline"
     );
+
     // If the cluster was restored meanwhile, the snapshot does not belong to this timeline. This
     // check also fails if the bucket was unreachable for so long that the cluster has compacted
     // the last archived revision.
@@ -217,6 +220,7 @@ async fn take_snapshot(
         is_same_history,
         "the cluster lacks the last revision of timeline {timeline}"
     );
+
     let name = bucket.snapshot_name(timeline, revision, time_ms, access_version)?;
     file.rewind()?;
     let (bytes, _) =
@@ -262,6 +266,7 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     for timeline in &timelines {
         merge_result = merge_result.and(merge(timeline, before_ms).await);
     }
+
     // A wall clock that jumps ahead must not expire the archive.
     let now = now_ms().min(archiver.started_ms + milliseconds(archiver.started.elapsed()));
     let timelines = Timeline::open_all(&archiver.bucket).await?;
@@ -271,6 +276,7 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
         .map(|file| file.time_ms);
     let gap_max_ms = milliseconds(archiver.merge_interval * (MERGES_PER_SNAPSHOT + 1));
     let cutoff_ms = cutoff_ms(times.collect(), now, retention_ms, gap_max_ms);
+
     // The times of snapshots are rounded up to seconds.
     for names in expired_files(&timelines, cutoff_ms, now + SECOND_MS) {
         delete(&archiver.bucket, names, |file| {
@@ -303,6 +309,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         .filter(|file| !file.is_merged)
         .take_while(|file| file.written_ms < before_ms)
         .collect();
+
     // Merged files cover the revisions in `(start, end]` without a gap.
     let (mut start, mut end) = (0, 0);
     if let Some(last) = timeline
@@ -313,6 +320,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
     {
         (start, end) = (last.base.revision, last.last_revision());
     }
+
     let (mut merged, mut bytes, mut names): (Option<History>, _, _) = (None, 0, Vec::new());
     for file in small_files {
         let Some(mut history) = read_if_intact(bucket, &file.name).await? else {
@@ -321,6 +329,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         // A file that begins before `start` may fill a gap between merged files, so it is kept
         // until it expires.
         let is_covered = history.base.revision >= start;
+
         if history.last_revision() > end {
             if history.base.revision > end {
                 start = history.base.revision;
@@ -341,6 +350,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         }
         names.extend(is_covered.then(|| file.name.clone()));
     }
+
     replace_small_files(timeline, merged, names).await
 }
 
@@ -411,6 +421,7 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             snapshots,
             ..
         } = timeline;
+
         let supersedes =
             |later: &Timeline| later.start.time_ms <= cutoff_ms && !later.snapshots.is_empty();
         // If a snapshot has an expired timestamp but a higher revision than an unexpired snapshot,
@@ -423,6 +434,7 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
         let base = (0..first_unexpired.unwrap_or(snapshots.len()))
             .filter(|index| snapshots[*index].time_ms <= cutoff_ms)
             .max_by_key(|index| snapshots[*index].time_ms);
+
         let (old_snapshots, old_changes) = match base {
             _ if is_expired => (snapshots.len(), changes.len()),
             // The retained change files must begin with a merged file. A small file may duplicate
@@ -444,6 +456,7 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             }
             None => (0, 0),
         };
+
         batches.push(
             snapshots[..old_snapshots]
                 .iter()

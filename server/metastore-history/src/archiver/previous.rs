@@ -156,6 +156,7 @@ async fn scan(
         (keys, bytes) = (keys + 1, bytes + memory_bytes(&pair));
         bytes <= bytes_max
     };
+
     let request = |key: &Bytes, end: &Bytes, limit: usize| RangeRequest {
         key: key.clone(),
         range_end: end.clone(),
@@ -171,6 +172,7 @@ async fn scan(
             collect,
         )
         .await?;
+
     let mut fits = bytes <= bytes_max;
     boundaries.push(nul);
     for range in boundaries.windows(2) {
@@ -187,6 +189,7 @@ async fn scan(
             .paginate(request(&range[0], &range[1], page_keys), add)
             .await?;
     }
+
     cache.lock().tombstones = None;
     let revision = cluster.header(&KeyRange::all()).await?.revision;
     Ok(if fits {
@@ -309,6 +312,7 @@ impl<'a> PrevKvWatch<'a> {
                     self.task = Some(receive(watch, self.revision).boxed());
                     return Ok(Vec::new());
                 }
+
                 self.watch = *watch;
                 if self.watch.has_prev_kv {
                     self.cache = None;

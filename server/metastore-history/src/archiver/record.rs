@@ -224,6 +224,7 @@ async fn fetch_leases(
         .map(|event| event.pair.lease)
         .filter(|id| *id != 0)
         .collect();
+
     // Evict the TTLs of leases that may have expired, because a client can reuse their ids with
     // another TTL.
     let now = now_ms();
@@ -232,6 +233,7 @@ async fn fetch_leases(
     if ttls.len() > LEASES_MAX {
         ttls.clear();
     }
+
     let uncached_ids: Vec<i64> = ids
         .iter()
         .copied()
@@ -247,6 +249,7 @@ async fn fetch_leases(
     while let Some((id, ttl)) = responses.next().await {
         ttls.extend(ttl.map(|ttl| (id, (ttl.unwrap_or(0), now))));
     }
+
     ids.into_iter()
         .filter_map(|id| {
             Some(Lease {

@@ -40,6 +40,7 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             .call(&rpc::MEMBER_LIST, &MemberListRequest::default())
             .await
             .ok()?;
+
         // Without TLS, credentials must not go to a member's `localhost` URL, which may be another
         // server on this machine. If the user chose TLS, plain-text URLs are skipped.
         let has_tls = options.tls.is_some()
@@ -55,6 +56,7 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             url.starts_with("https://")
                 || !has_tls && (options.credentials.is_none() || !is_local(url))
         };
+
         let urls = list
             .members
             .into_iter()
@@ -64,11 +66,13 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
                 .collect::<BTreeSet<_>>(),
         )
     };
+
     loop {
         let Some(known_urls) = member_urls().await else {
             sleep(REPORT_INTERVAL).await;
             continue;
         };
+
         let members_changed = async {
             sleep(MEMBER_REFRESH_INTERVAL).await;
             while member_urls()
@@ -78,6 +82,7 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
                 sleep(MEMBER_REFRESH_INTERVAL).await;
             }
         };
+
         let serve_all = join_all(known_urls.iter().map(async |endpoint| {
             while let Ok(member) =
                 metastore_client::Cluster::new(std::slice::from_ref(endpoint), options.clone())
@@ -102,6 +107,7 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             }
             std::future::pending::<()>().await;
         }));
+
         tokio::select! {
             () = members_changed => {}
             _ = serve_all => {}
@@ -125,6 +131,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         })
         .await
     };
+
     // Check that the member belongs to the archived cluster, so that other clusters' clients cannot
     // read the archive.
     let (_, end) = archiver
@@ -137,12 +144,14 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         "the member's history does not include the last archived revision"
     );
     report_status().await?;
+
     let report_periodically = async {
         loop {
             sleep(REPORT_INTERVAL.min(archiver.interval * 10)).await;
             report_status().await?;
         }
     };
+
     let serve_lookups = async {
         let mut lookups = ArchiverClient::new(member.0.clone())
             .lookups(LookupsRequest {})
@@ -164,6 +173,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
             .await?;
         }
     };
+
     tokio::select! {
         result = report_periodically => result,
         result = serve_lookups => result,
@@ -188,6 +198,7 @@ async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<Repo
         } else if lookup.before_revision > 0 {
             return collect_versions(&timeline, lookup, &mut report.versions).await;
         }
+
         let selection = Selection::parse(
             &[b"key=", &lookup.key[..]].concat(),
             None,
@@ -202,6 +213,7 @@ async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<Repo
         .await?;
         Ok(())
     };
+
     let outcome = timeout(LOOKUP_TIMEOUT, search)
         .await
         .context("the search timed out; use metastore-history log");
@@ -238,6 +250,7 @@ async fn collect_versions(
             Ok(())
         };
         timeline.read(revision - 1, revision, collect).await?;
+
         let Some(previous) = previous else { break };
         (revision, bytes) = (previous.mod_revision, bytes + previous.value.len());
         if versions.len() == VERSIONS_MAX || bytes > VERSIONS_BYTES_MAX && !versions.is_empty() {

@@ -50,6 +50,7 @@ impl Spool {
             .mode(0o700)
             .create(directory)
             .with_context(error_context)?;
+
         let path = directory.join("lock");
         let lock = File::options()
             .create(true)
@@ -59,10 +60,12 @@ impl Spool {
         lock.try_lock()
             .context("another archiver is using it")
             .with_context(error_context)?;
+
         let id = fs::read_to_string(&path)?
             .parse()
             .unwrap_or_else(|_| rand::random::<u32>());
         fs::write(&path, id.to_string()).with_context(error_context)?;
+
         let mut files = Vec::new();
         for entry in fs::read_dir(directory).with_context(error_context)? {
             let entry = entry?;
@@ -80,6 +83,7 @@ impl Spool {
         }
         files.sort_by_key(|file| file.number);
         let files = Mutex::new(files.into());
+
         Ok(Self {
             directory: directory.to_owned(),
             id,

@@ -106,6 +106,7 @@ impl<'a> Uploader<'a> {
                 break (number, timeline);
             }
         };
+
         let end = match (bucket.timeline_start(number).await?, timeline) {
             (Some(_), Some(timeline)) => match timeline.end().await? {
                 // A damaged file cannot be replaced, because its name is taken. A missing file can
@@ -116,6 +117,7 @@ impl<'a> Uploader<'a> {
             _ if number == 0 => Err(StartReason::EmptyArchive),
             _ => Err(StartReason::NoStartFile(number)),
         };
+
         self.cached_file = None;
         Ok(self.newest.insert(NewestTimeline { number, end }).clone())
     }
@@ -131,6 +133,7 @@ impl<'a> Uploader<'a> {
             ..
         } = self.archiver;
         let mut backoff = RETRY_DELAY;
+
         loop {
             let spooled = spool.oldest().await;
             self.wait_if_standby(spooled.spooled_at).await;
@@ -155,6 +158,7 @@ impl<'a> Uploader<'a> {
                 }
                 Err(error) => Err(error),
             };
+
             self.archiver.report(UPLOAD_TASK, outcome.as_ref().err());
             match outcome {
                 Ok(Some(end)) => return end,
@@ -196,6 +200,7 @@ impl<'a> Uploader<'a> {
             self.newest = None;
         }
         let mut has_fresh_listing = self.newest.is_none();
+
         loop {
             let NewestTimeline { number, end } = match self.newest.clone() {
                 Some(newest) => newest,
@@ -208,6 +213,7 @@ impl<'a> Uploader<'a> {
                 )
                 .await?;
             }
+
             let end = match end {
                 Ok(end) if self.was_restored(number, end, &file).await? => {
                     Err(StartReason::Diverged(end.position.revision))
@@ -220,6 +226,7 @@ impl<'a> Uploader<'a> {
                 let is_already_archived = !file.is_fresh_start
                     && file.last_revision() < revision
                     && self.timeline_contains(number, file.end()).await?;
+
                 if continues_timeline && file.last_revision() > revision {
                     if file.base.revision < revision {
                         file.truncate_through(revision);
@@ -236,6 +243,7 @@ impl<'a> Uploader<'a> {
                     self.wait_if_standby(spooled_at).await;
                     continue;
                 }
+
                 if continues_timeline || is_already_archived {
                     let end = TimelineEnd {
                         complete_ms: later_valid_time(end.complete_ms, file.complete_ms),
@@ -246,11 +254,13 @@ impl<'a> Uploader<'a> {
                     return Ok(None);
                 }
             }
+
             // Another archiver may have filled the gap, or begun a timeline.
             if !has_fresh_listing {
                 (self.newest, has_fresh_listing) = (None, true);
                 continue;
             }
+
             let reason = match end {
                 Ok(end) if cluster.has_position(end.position).await? => return Ok(Some(end)),
                 Ok(end) => self.gap_reason(end, &file).await?,
@@ -260,6 +270,7 @@ impl<'a> Uploader<'a> {
                 "{reason}; if that archiver is still running, give each cluster its own --to"
             );
             self.ensure_single_writer(number, &problem).await?;
+
             let time_ms = file
                 .changes
                 .first()
@@ -275,6 +286,7 @@ impl<'a> Uploader<'a> {
             } else if is_created {
                 tracing::warn!(timeline = number + 1, %reason, "starting a new timeline after a gap");
             }
+
             let mut progress = self.archiver.progress.lock();
             (progress.is_standby, progress.archived) = (!is_created, None);
             progress.timelines_started += 1;
@@ -341,6 +353,7 @@ impl<'a> Uploader<'a> {
             bucket, progress, ..
         } = self.archiver;
         let name = bucket.change_file_name(timeline, false, file.base.revision + 1);
+
         let is_standby = progress.lock().is_standby;
         let mut existing = if is_standby {
             bucket.fetch(&name).await?
@@ -355,6 +368,7 @@ impl<'a> Uploader<'a> {
                     .with_context(|| format!("{name} is being written"))?,
             );
         }
+
         // An identical file is this archiver's own: the response to its upload was lost.
         let other_archivers_file = existing
             .filter(|existing| *existing != encoded)
@@ -367,6 +381,7 @@ impl<'a> Uploader<'a> {
             (true, None) => tracing::info!("this archiver is now active"),
             _ => {}
         }
+
         let mut progress = progress.lock();
         progress.is_standby = other_archivers_file.is_some();
         progress.uploaded_bytes += encoded.len() as u64;
@@ -375,6 +390,7 @@ impl<'a> Uploader<'a> {
             stored_file.last_revision() > file.base.revision,
             "{name} contains revisions that do not match its name"
         );
+
         let end = TimelineEnd {
             position: stored_file.end(),
             complete_ms: stored_file.complete_ms,
@@ -398,6 +414,7 @@ impl<'a> Uploader<'a> {
                 is_newest,
                 "timeline {timeline} is missing, or another archiver has started the next one"
             );
+
             // An archiver that uploads old files must not move the heartbeat's revision and time
             // backwards.
             let is_newer = |heartbeat: &Heartbeat| {
@@ -408,6 +425,7 @@ impl<'a> Uploader<'a> {
                 .map_or((end.position.revision, end.complete_ms), |newer| {
                     (newer.revision, newer.time_ms)
                 });
+
             let expires_ms = now_ms() + self.intervals_ms(HEARTBEAT_TTL_INTERVALS);
             bucket
                 .write_heartbeat(
@@ -422,6 +440,7 @@ impl<'a> Uploader<'a> {
                 .await?;
             self.heartbeat_ms = now_ms();
         }
+
         self.newest = Some(NewestTimeline {
             number: timeline,
             end: Ok(end),

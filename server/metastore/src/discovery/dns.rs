@@ -19,6 +19,7 @@ pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryErro
     let local_urls = advertised_addresses(&config.initial_advertise_peer_urls).await?;
     let mut members = Vec::new();
     let mut errors = Vec::new();
+
     for (scheme, base) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
         let service = service(base, &config.discovery_srv_name);
         let discovered = lookup(&service, domain).await.map_err(|error| {
@@ -30,6 +31,7 @@ pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryErro
             Ok(targets) => name_members(&config.name, scheme, &resolve(targets).await, &local_urls),
             Err(error) => Err(error),
         };
+
         let error = discovered
             .as_ref()
             .err()
@@ -46,11 +48,13 @@ pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryErro
             error,
             "get cluster for {service} SRV"
         );
+
         members.extend(discovered);
         if !error.is_empty() {
             errors.push(error);
         }
     }
+
     if members.is_empty() {
         return Err(DiscoveryError::Dns(errors.join("\n")));
     }
@@ -108,6 +112,7 @@ fn name_members(
     let mut members = Vec::new();
     let mut mismatch = None;
     let mut next_number = 0;
+
     for (target, address) in targets {
         let url = format!("{scheme}://{target}");
         let name = match local_urls.get(address) {
@@ -125,6 +130,7 @@ fn name_members(
         };
         members.push(format!("{name}={url}"));
     }
+
     match mismatch {
         Some(mismatch) if members.is_empty() => Err(DiscoveryError::Dns(mismatch)),
         _ => Ok(members),

@@ -222,6 +222,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
         &context,
         "user add needs one argument: the name, or name:password",
     )?;
+
     let no_password = context.arguments.boolean("no-password");
     let flag_password = context.arguments.text("new-user-password");
     let interactive = context.arguments.boolean("interactive");
@@ -238,6 +239,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
             None => (argument, new_password(argument, interactive).await?),
         }
     };
+
     let client = context.client().await?;
     let request = pb::AuthUserAddRequest {
         name: name.into(),

@@ -163,6 +163,7 @@ async fn write_all(clients: &[Client], value_bytes: usize, queue: mpsc::Receiver
     let report = Arc::new(Mutex::new(Report::default()));
     let queue = Arc::new(tokio::sync::Mutex::new(queue));
     let value = Bytes::from(vec![0; value_bytes]);
+
     let writers: Vec<_> = clients
         .iter()
         .map(|client| {
@@ -190,6 +191,7 @@ async fn write_all(clients: &[Client], value_bytes: usize, queue: mpsc::Receiver
             })
         })
         .collect();
+
     for writer in writers {
         // This only fails if the task panicked, and the panic hook has already printed the message.
         let _ = writer.await;
@@ -204,6 +206,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
+
     let (key_sender, queue) = mpsc::channel(client_count);
     let producer = tokio::spawn({
         let prefix = prefix.clone();
@@ -218,6 +221,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
             }
         }
     });
+
     let started = Instant::now();
     let report = tokio::select! {
         report = write_all(&clients, 1024, queue) => report,
@@ -228,6 +232,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
     };
     let rate = report.latencies.len() as f64 / started.elapsed().as_secs_f64();
     producer.abort();
+
     clean_up(&context, &clients[0], &prefix).await?;
     evaluate(&report, rate, f64::from(target_rate))
 }
@@ -238,24 +243,28 @@ fn evaluate(report: &Report, rate: f64, target_rate: f64) -> Result<(), Failure>
         print_line(if is_ok { pass } else { fail });
         passed &= is_ok;
     };
+
     let throughput = rate as u64 + 1;
     check(
         rate / target_rate > THROUGHPUT_RATIO_MIN,
         format!("PASS: Throughput is {throughput} writes/s"),
         format!("FAIL: Throughput too low: {throughput} writes/s"),
     );
+
     let slowest = report.slowest();
     check(
         slowest <= LATENCY_SECONDS_MAX,
         format!("PASS: Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
     );
+
     let stddev = report.stddev();
     check(
         stddev <= STDDEV_SECONDS_MAX,
         format!("PASS: Stddev is {stddev:.6}s"),
         format!("Stddev too high: {stddev:.6}s"),
     );
+
     print_line(if passed { "PASS" } else { "FAIL" });
     if passed {
         Ok(())
@@ -273,6 +282,7 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
         range_end: prefix_end(prefix),
         ..Default::default()
     };
+
     let response = match client.with_timeout(client.kv().delete_range(request)).await {
         Ok(response) => response,
         Err(failure) => {
@@ -283,6 +293,7 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
             return Ok(());
         }
     };
+
     if context.arguments.boolean("auto-compact") {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         print_line(format!("Compacting with revision {revision}"));
@@ -293,6 +304,7 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
         client.with_timeout(client.kv().compact(request)).await?;
         print_line(format!("Compacted with revision {revision}"));
     }
+
     if context.arguments.boolean("auto-defrag") {
         for endpoint in &context.options.endpoints {
             print_line(format!("Defragmenting {}", quote(endpoint.as_bytes())));
@@ -322,14 +334,17 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     ];
     const PAIR_BYTES: usize = 1024;
     const HALF_PAIR_BYTES: usize = 512;
+
     let (key_count, client_count) = LOADS[workload_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
+
     let before = resident_bytes(&context.options, "before").await?;
     print_line(format!(
         "Start data scale check for work load [{key_count} key-value pairs, {PAIR_BYTES} bytes per key-value, {client_count} concurrent clients]."
     ));
+
     let (key_sender, queue) = mpsc::channel(client_count);
     let key_prefix = prefix.clone();
     tokio::spawn(async move {
@@ -343,10 +358,12 @@ async fn datascale(context: Context) -> Result<(), Failure> {
             }
         }
     });
+
     let report = write_all(&clients, HALF_PAIR_BYTES, queue).await;
     let after = resident_bytes(&context.options, "after").await;
     clean_up(&context, &clients[0], &prefix).await?;
     let after = after?;
+
     if report.print_errors() {
         return Err(Failure::silent(1));
     }

@@ -143,6 +143,7 @@ async fn enqueue(
     let operation = |request| pb::RequestOp {
         request: Some(request),
     };
+
     let value = Bytes::copy_from_slice(value);
     let put = pb::PutRequest {
         key: key.clone(),
@@ -155,11 +156,13 @@ async fn enqueue(
         ..Default::default()
     };
     let get_owner = operation(Request::RequestRange(oldest_key_request(prefix)));
+
     let request = pb::TxnRequest {
         compare: vec![compare_create_revision(&key, 0)],
         success: vec![operation(Request::RequestPut(put)), get_owner.clone()],
         failure: vec![operation(Request::RequestRange(get)), get_owner],
     };
+
     let response = client.kv().txn(request).await?.into_inner();
     let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
     let create_revision = match response
@@ -346,6 +349,7 @@ async fn run_locked(
         .stdin(Stdio::null())
         .spawn()
         .map_err(|error| Failure::error(format!("exec: {program:?}: {error}")))?;
+
     let outcome = session
         .run_while_alive(async { Ok(child.wait().await?) })
         .await;
@@ -359,6 +363,7 @@ async fn run_locked(
             return Err(failure);
         }
     };
+
     match status.code() {
         Some(0) => Ok(()),
         Some(code) => Err(Failure {
@@ -409,6 +414,7 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
             wait_for_event(watch, EventType::Put).await?;
             continue;
         };
+
         context.printer.range(&response)?;
         let mut changes = watch_key(&client, leader.key.clone(), Bytes::new(), revision + 1);
         'same_leader: while let Some(response) = changes.next().await? {

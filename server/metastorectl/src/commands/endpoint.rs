@@ -108,6 +108,7 @@ async fn probe(options: &ClientOptions, took: &mut String) -> Result<(), Failure
     };
     let read = client.with_timeout(client.kv().range(request)).await;
     *took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
+
     match read {
         Ok(_) => {}
         // As in etcdctl, a permission error still counts as healthy, because the member processed
@@ -115,12 +116,14 @@ async fn probe(options: &ClientOptions, took: &mut String) -> Result<(), Failure
         Err(failure) if failure.is(EtcdError::PermissionDenied) => {}
         Err(failure) => return Err(failure),
     }
+
     let alarms = client
         .with_timeout(client.maintenance().alarm(pb::AlarmRequest::default()))
         .await;
     let alarms = alarms
         .map_err(|_| Failure::error("Unable to fetch the alarm list"))?
         .alarms;
+
     if alarms.is_empty() {
         return Ok(());
     }

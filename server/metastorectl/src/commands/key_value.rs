@@ -143,13 +143,16 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
             "--keys-only and --count-only are mutually exclusive",
         ));
     }
+
     let serializable = is_serializable(arguments.text("consistency"))?;
     let end = arguments.positional.get(1);
     if end.is_some() && (prefix || from_key) {
         return Err(Failure::bad_args(UNEXPECTED_RANGE_END_ERROR));
     }
+
     let (key, range_end) = keys::range(key.as_bytes(), end, prefix, from_key);
     let (sort_target, sort_order) = parse_sort(arguments.text("sort-by"), arguments.text("order"))?;
+
     let revision_flag = |name: &str| arguments.number(name).max(0);
     for (low, high) in [
         ("min-create-rev", "max-create-rev"),
@@ -166,6 +169,7 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
             ));
         }
     }
+
     Ok(pb::RangeRequest {
         key,
         range_end,
@@ -185,6 +189,7 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
 
 fn parse_sort(target: &str, order: &str) -> Result<(i32, i32), Failure> {
     use pb::range_request::{SortOrder, SortTarget};
+
     let mut sort_order = match order.to_uppercase().as_str() {
         "" => SortOrder::None,
         "ASCEND" => SortOrder::Ascend,
@@ -196,6 +201,7 @@ fn parse_sort(target: &str, order: &str) -> Result<(i32, i32), Failure> {
             ));
         }
     };
+
     let sort_target = match target.to_uppercase().as_str() {
         "" | "KEY" => SortTarget::Key,
         "CREATE" => SortTarget::Create,
@@ -209,6 +215,7 @@ fn parse_sort(target: &str, order: &str) -> Result<(i32, i32), Failure> {
             ));
         }
     };
+
     // The server returns keys in ascending order by default, so, like clientv3, do not request a
     // sort.
     if sort_target == SortTarget::Key && sort_order == SortOrder::Ascend {

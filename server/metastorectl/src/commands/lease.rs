@@ -171,12 +171,14 @@ pub(super) async fn renew_until_expired(
                 }
             }
         };
+
         let Ok((sent_at, response)) = timeout_at(deadline, renewal).await else {
             return Ok(());
         };
         if response.ttl <= 0 {
             return Ok(());
         }
+
         ttl = Duration::from_secs(response.ttl.unsigned_abs());
         deadline = sent_at + ttl;
         on_renewal(&response)?;

@@ -102,6 +102,7 @@ async fn alarms(context: Context, action: AlarmAction) -> Result<(), Failure> {
             "alarm {name} takes no arguments"
         )));
     }
+
     let client = context.client().await?;
     let call = async |action: AlarmAction, member_id, alarm| {
         let request = pb::AlarmRequest {
@@ -113,10 +114,12 @@ async fn alarms(context: Context, action: AlarmAction) -> Result<(), Failure> {
             .with_timeout(client.maintenance().alarm(request))
             .await
     };
+
     let list_response = call(AlarmAction::Get, 0, 0).await?;
     if action == AlarmAction::Get {
         return context.printer.alarms(&list_response);
     }
+
     // Like clientv3, disarm each alarm separately and merge the responses.
     let mut merged_response = pb::AlarmResponse::default();
     for alarm in list_response.alarms {
@@ -143,6 +146,7 @@ async fn defrag(context: Context) -> Result<(), Failure> {
         };
         let response = defragment.await;
         let took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
+
         match response {
             Ok(_) => print_line(format!(
                 "Finished defragmenting etcd member[{endpoint}]. took {took}"
@@ -156,6 +160,7 @@ async fn defrag(context: Context) -> Result<(), Failure> {
             }
         }
     }
+
     if failed {
         Err(Failure::silent(1))
     } else {
@@ -283,11 +288,13 @@ async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
         )
     };
     let mut file = open_private(&part.path).map_err(open_error)?;
+
     let mut blobs = client
         .maintenance()
         .snapshot(pb::SnapshotRequest {})
         .await?
         .into_inner();
+
     let mut version = String::new();
     let progress = progress::bytes();
     let mut bytes = 0;
@@ -299,11 +306,13 @@ async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
         progress.set_position(bytes);
         version = blob.version;
     }
+
     if bytes % ALIGNMENT_BYTES != CHECKSUM_BYTES {
         return Err(Failure::error(format!(
             "sha256 checksum not found [bytes: {bytes}]"
         )));
     }
+
     file.sync_all()?;
     std::fs::rename(&part.path, path)?;
     part.is_persisted = true;

@@ -92,6 +92,7 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
             "--dest-prefix and --no-dest-prefix are mutually exclusive",
         ));
     }
+
     let options = context
         .options
         .destination(destination, &context.arguments)?;
@@ -110,6 +111,7 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
             .max(1),
         copied_key_count: Arc::default(),
     };
+
     let copied_key_count = Arc::clone(&mirror.copied_key_count);
     tokio::spawn(async move {
         loop {
@@ -117,6 +119,7 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
             print_line(copied_key_count.load(Ordering::Relaxed).to_string());
         }
     });
+
     let start = match context.arguments.number("rev") {
         // An explicit start revision means that the keys have already been copied.
         revision if revision > 1 => revision,
@@ -186,11 +189,13 @@ impl Mirror {
             start_revision,
             ..Default::default()
         };
+
         let mut responses = Watch::new(source, create);
         while let Some(response) = responses.next().await? {
             if response.compact_revision != 0 {
                 return Err(Failure::error(EtcdError::Compacted.text()));
             }
+
             let mut operations = Vec::new();
             let mut last_revision = 0;
             for event in &response.events {
@@ -200,6 +205,7 @@ impl Mirror {
                     self.commit(&mut operations).await?;
                 }
                 last_revision = pair.mod_revision;
+
                 let key = self.destination_key(&pair.key);
                 let request = match event.r#type {
                     0 => Request::RequestPut(pb::PutRequest {

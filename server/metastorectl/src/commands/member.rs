@@ -92,6 +92,7 @@ async fn add(context: Context) -> Result<(), Failure> {
         }
     };
     let peer_ur_ls = peer_urls(&context)?;
+
     let client = context.client().await?;
     let request = pb::MemberAddRequest {
         peer_ur_ls,
@@ -100,6 +101,7 @@ async fn add(context: Context) -> Result<(), Failure> {
     let response = client
         .with_timeout(client.cluster().member_add(request))
         .await?;
+
     let new_member = response.member.clone().unwrap_or_default();
     let role = if new_member.is_learner {
         " as learner "
@@ -118,6 +120,7 @@ async fn add(context: Context) -> Result<(), Failure> {
         context.printer.hex,
     );
     context.printer.summary_or_json(&summary, &response, json)?;
+
     if context.printer.format == Format::Simple {
         let cluster: Vec<_> = response
             .members
@@ -134,6 +137,7 @@ async fn add(context: Context) -> Result<(), Failure> {
                     .map(move |url| format!("{name}={url}"))
             })
             .collect();
+
         let quoted = |text: &str| quote(text.as_bytes());
         print_line(format!("\nETCD_NAME={}", quoted(name)));
         print_line(format!(

@@ -183,6 +183,7 @@ fn describe_source(status: &MirrorStatusResponse) -> String {
 async fn cutover(context: Context) -> Result<(), Failure> {
     let client = connect_to_leader(&context).await?;
     let accept_direct_writers = context.arguments.boolean("accept-direct-writers");
+
     if context.arguments.boolean("dry-run") {
         // `--command-timeout` does not apply, because comparing the two clusters' key histories can
         // take a long time.
@@ -199,12 +200,14 @@ async fn cutover(context: Context) -> Result<(), Failure> {
             .printer
             .summary_or_json("ready to cut over", &response, json);
     }
+
     let request = CutoverRequest {
         max_pause_milliseconds: max_pause_milliseconds(&context),
         accept_data_loss: context.arguments.boolean("accept-data-loss"),
         accept_direct_writers,
     };
     let response = client.mirror().cutover(request).await?.into_inner();
+
     let pause = format_pause(response.pause_microseconds);
     let json = json::response(response.header.as_ref())
         .number("lastRevision", response.last_revision)
@@ -276,6 +279,7 @@ async fn wait_for_rollback_target(
         if response.source_revision > 0 {
             return Ok(response);
         }
+
         // Of the problems that block a cutover, only `NO_MIRROR_SOURCE` also blocks a rollback.
         if let Some(problem) = response
             .blockers
@@ -284,6 +288,7 @@ async fn wait_for_rollback_target(
         {
             return Err(Failure::error(format!("{name}: {problem}")));
         }
+
         if !std::mem::replace(&mut has_warned, true) {
             eprintln!(
                 "{name} cannot read from {}: {}. Start that cluster now. If it is running, check \

@@ -283,18 +283,21 @@ pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
             return Ok(());
         }
     };
+
     let flags: Vec<&FlagSpec> = command.flags.iter().chain(GLOBAL_FLAGS).collect();
     let mut arguments = Arguments::parse(&rest, &flags)?;
     if arguments.boolean("help") {
         write_stdout(command_help(command).as_bytes());
         return Ok(());
     }
+
     read_environment(&mut arguments, command.is_offline())?;
     let mut context = Context {
         printer: Printer::new(arguments.text("write-out"), arguments.boolean("hex"))?,
         options: ClientOptions::from_flags(&arguments)?,
         arguments,
     };
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -349,6 +352,7 @@ fn find_command(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
                 None => Ok(ParsedCommand::Help(path, rest)),
             };
         }
+
         // The lossy UTF-8 conversion is only used to match names. The command receives the original
         // bytes.
         let text = argument.to_string_lossy();
@@ -361,6 +365,7 @@ fn find_command(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
             }
             continue;
         }
+
         if argument == "help" && path.is_empty() {
             let topics: Vec<_> = remaining.cloned().collect();
             return match find_command(&topics)? {
@@ -370,6 +375,7 @@ fn find_command(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
                 help => Ok(help),
             };
         }
+
         path.push(match_subcommand(&path, &text).ok_or_else(|| unknown_command(&path, &text))?);
         let full_match = commands().find(|command| command.path == path.as_slice());
         if let Some(command) = full_match {

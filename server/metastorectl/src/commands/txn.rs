@@ -127,12 +127,14 @@ fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
     let (operator, rest) =
         split_once(rest.trim_ascii_start(), u8::is_ascii_whitespace).ok_or_else(malformed)?;
     let (value, _) = unquote(rest.trim_ascii_start()).ok_or_else(malformed)?;
+
     let parse_integer = || {
         std::str::from_utf8(&value)
             .ok()
             .and_then(|text| text.parse::<i64>().ok())
             .ok_or_else(|| invalid(format!("invalid txn compare request: {line}")))
     };
+
     let (target, union) = match target {
         b"ver" | b"version" => (
             CompareTarget::Version,
@@ -158,6 +160,7 @@ fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
             )));
         }
     };
+
     let result = match operator {
         b"=" => CompareResult::Equal,
         b"!=" => CompareResult::NotEqual,
@@ -165,6 +168,7 @@ fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
         b"<" => CompareResult::Less,
         _ => return Err(malformed()),
     };
+
     Ok(pb::Compare {
         result: result as i32,
         target: target as i32,

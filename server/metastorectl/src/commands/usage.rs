@@ -196,6 +196,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
             ));
         }
     };
+
     let format = context.printer.format;
     if matches!(format, Format::Fields | Format::Protobuf) {
         return Err(Failure::new(
@@ -203,6 +204,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
             "usage supports simple, table and json output",
         ));
     }
+
     let number = |name| usize::try_from(arguments.number(name)).unwrap_or(usize::MAX);
     let mut sample_duration = arguments.duration("sample");
     let [mut stored, mut written] = [(); 2].map(|()| Usage {
@@ -210,6 +212,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
         depth: number("depth"),
         totals_by_grouping: Default::default(),
     });
+
     let range = keys::range(prefix, None, true, false);
     let client = context.client().await?;
     scan(&client, range.clone(), &mut stored).await?;
@@ -219,6 +222,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
         eprintln!("Warning: cannot measure writes: {}", failure.message);
         sample_duration = Duration::ZERO;
     }
+
     let status = client.status().await;
     let problems = match &status {
         Ok(status) => status.errors.join(", "),
@@ -232,6 +236,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
              too low: rejected writes are not counted."
         );
     }
+
     let report = Report {
         stored,
         written,
@@ -261,6 +266,7 @@ async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Resu
             serializable: true,
             ..Default::default()
         };
+
         let mut kv = client.kv();
         if limit > 1 {
             kv = kv.max_decoding_message_size(PAGE_BYTES_MAX);
@@ -277,12 +283,14 @@ async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Resu
             limit = 1;
             continue;
         };
+
         for pair in &page.kvs {
             usage.add(&decode_pair(pair));
         }
         let Some(last) = page.kvs.last().filter(|_| page.more) else {
             return Ok(());
         };
+
         key = [&decode_pair(last).key[..], b"\0"].concat().into();
         let bytes: usize = page.kvs.iter().map(|pair| pair.0.len()).sum();
         limit = (PAGE_BYTES * page.kvs.len() / bytes.max(1)).clamp(1, PAGE_KEYS_MAX.min(2 * limit));
@@ -313,6 +321,7 @@ async fn sample_writes(
         ..Default::default()
     };
     let mut watch = Watch::new(client, request);
+
     let mut receive = async || -> Result<(), Failure> {
         let response = watch.next().await?.unwrap_or_default();
         if response.canceled {
@@ -326,9 +335,11 @@ async fn sample_writes(
         }
         Ok(())
     };
+
     // The first response confirms that the watch is created.
     let created = tokio::time::timeout(client.command_timeout, receive()).await;
     created.map_err(|_| Failure::error("context deadline exceeded"))??;
+
     let end = tokio::time::Instant::now() + duration;
     while tokio::time::Instant::now() < end
         && let Ok(received) = tokio::time::timeout_at(end, receive()).await
@@ -406,6 +417,7 @@ impl Report {
                 .optional("writtenBytesPerSecond", rate(row.written.bytes))
                 .end()
         };
+
         let status = self.status.as_ref();
         let mut json = Object::new()
             .number(
@@ -438,12 +450,14 @@ impl Report {
                 "The store uses {used}{quota}, including history. Sizes below count only current values."
             ));
         }
+
         for (grouping, title) in GROUPINGS.into_iter().enumerate() {
             let mut rows = self.rows(grouping);
             rows.extend((grouping == 0).then(|| self.total()));
             if rows.is_empty() {
                 continue;
             }
+
             let header = ["size", "keys", "writes/s", "written/s", title];
             let rows: Vec<_> = rows.into_iter().map(|row| self.cells(row)).collect();
             print_line("");
@@ -459,6 +473,7 @@ impl Report {
                 ));
             }
         }
+
         if self.is_approximate() {
             print_line(format!(
                 "\nThere are more than {GROUPS_MAX} groups, so figures other than the total may be too low."

@@ -71,6 +71,7 @@ fn parse(arguments: &Arguments, environment_range: &[OsString]) -> Result<WatchA
     if arguments.separator.is_some() && exec.is_empty() {
         return Err(Failure::bad_args("a command is missing after --"));
     }
+
     let key_range = match (key_range, environment_range) {
         (key_range, []) => key_range,
         ([], environment_range) => environment_range,
@@ -80,6 +81,7 @@ fn parse(arguments: &Arguments, environment_range: &[OsString]) -> Result<WatchA
             ));
         }
     };
+
     let (key, end) = match key_range {
         [] => return Err(Failure::bad_args(BAD_ARGUMENT_COUNT)),
         [key, end] => (key, Some(end)),
@@ -89,6 +91,7 @@ fn parse(arguments: &Arguments, environment_range: &[OsString]) -> Result<WatchA
     if prefix && end.is_some() {
         return Err(Failure::bad_args("--prefix takes one key and no range end"));
     }
+
     let (key, range_end) = keys::range(key.as_bytes(), end, prefix, false);
     Ok(WatchArguments {
         create: pb::WatchCreateRequest {
@@ -187,12 +190,14 @@ async fn run_interactive(
             }
             line = lines.next_segment(), if pending_request.is_none() => line,
         };
+
         let Ok(Some(line)) = line else {
             return Err(Failure::new(
                 ExitCode::InvalidInput,
                 "error reading watch request line: EOF",
             ));
         };
+
         match parse_input(&line, environment_range)? {
             WatchInput::Watch(spec) => {
                 exec_by_watch_id.push(spec.exec);
@@ -242,6 +247,7 @@ async fn handle_response(
         // Like etcdctl, do not print the `created` response.
         return Ok(());
     }
+
     if response.canceled {
         let reason = match (response.compact_revision, response.cancel_reason.as_str()) {
             (0, "") => "etcdserver: mvcc: required revision is a future revision",
@@ -254,6 +260,7 @@ async fn handle_response(
         print_line(format!("progress notify: {revision}"));
     }
     printer.watch(response)?;
+
     // The server assigns watch IDs in request order, starting at 0.
     let exec = usize::try_from(response.watch_id)
         .ok()

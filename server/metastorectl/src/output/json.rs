@@ -270,6 +270,7 @@ pub fn members(
             .list("members", encoded.into_iter())
             .end();
     }
+
     let header = header.map_or_else(
         || "null".to_owned(),
         |header| {
@@ -281,6 +282,7 @@ pub fn members(
                 .end()
         },
     );
+
     Object::new()
         .raw("header", &header)
         .optional("member", added)

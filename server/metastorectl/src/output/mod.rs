@@ -341,6 +341,7 @@ impl Printer {
             }
             return Ok(());
         }
+
         let objects: Vec<_> = endpoints
             .iter()
             .map(|health| {
@@ -352,6 +353,7 @@ impl Printer {
                     .end()
             })
             .collect();
+
         self.print_rows(
             &["endpoint", "health", "took", "error"],
             endpoints.iter().map(

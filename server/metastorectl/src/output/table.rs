@@ -7,6 +7,7 @@ pub fn print(header: &[&str], rows: impl Iterator<Item = Vec<String>>) {
     let rows: Vec<_> = rows.collect();
     let header: Vec<String> = header.iter().map(|title| title.to_uppercase()).collect();
     let width = |text: &str| text.chars().count();
+
     let widths: Vec<usize> = header
         .iter()
         .enumerate()
@@ -18,11 +19,13 @@ pub fn print(header: &[&str], rows: impl Iterator<Item = Vec<String>>) {
                 .unwrap_or(0)
         })
         .collect();
+
     let border = |left: char, middle: char, right: char| {
         let parts: Vec<_> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
         format!("{left}{}{right}\n", parts.join(&middle.to_string()))
     };
     let row = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
+
     let mut text = border('┌', '┬', '┐');
     let titles = header
         .iter()
@@ -32,6 +35,7 @@ pub fn print(header: &[&str], rows: impl Iterator<Item = Vec<String>>) {
     if !rows.is_empty() {
         text.push_str(&border('├', '┼', '┤'));
     }
+
     for cells in rows {
         let cells = cells
             .iter()
@@ -39,6 +43,7 @@ pub fn print(header: &[&str], rows: impl Iterator<Item = Vec<String>>) {
             .map(|(cell, &width)| format!(" {cell:>width$} "));
         text.push_str(&row(cells.collect()));
     }
+
     text.push_str(&border('└', '┴', '┘'));
     write_stdout(text.as_bytes());
 }

@@ -34,6 +34,7 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
         deletion_bytes_max: [0, 3000, 32 << 20][(seed % 3) as usize],
         ..StoreOptions::default()
     };
+
     let (applier, reader) = open(engine.clone(), options.clone()).expect("the engine is empty");
     let mut run = DifferentialTest {
         random,
@@ -42,6 +43,7 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
         reader,
         preload_prev_kv: false,
     };
+
     for step in 0..steps {
         run.step();
         if step % 8 == 0 {
@@ -57,6 +59,7 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
             run.reader.set_preload_prev_kv(run.preload_prev_kv);
         }
     }
+
     run.check_after_gc();
 }
 
@@ -197,6 +200,7 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
         open(engine.clone(), StoreOptions::default()).expect("an empty store opens");
     // The key's mod revision at each revision, or 0 if it does not exist.
     let mut mod_revisions = vec![0, 0];
+
     for round in 1..=4 {
         for _ in 0..2000 {
             let old_revision = *mod_revisions.last().expect("never empty");
@@ -221,6 +225,7 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
                 applier.commit().expect("the engine works");
             }
         }
+
         let compaction = CompactionRequest {
             revision: applier.revision() - 3000 / round,
             physical: false,
@@ -231,6 +236,7 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
         applier.commit().expect("the engine works");
         while reader.collect_garbage_step(300).expect("the engine works") {}
         check_history_index(&reader);
+
         for revision in reader.compact_revision().max(1)..=reader.revision() {
             let request = RangeRequest {
                 key: "k".into(),
@@ -270,12 +276,14 @@ fn check_history_index(reader: &Reader) {
         })
         .expect("the engine works");
     expected.sort();
+
     let mut actual = Vec::new();
     for table in [Table::Versions, Table::DeletedKeys] {
         let rows = reader.scan_rows(table, b"").expect("the engine works");
         actual.extend(rows.into_iter().map(|(row, _)| (table, row)));
     }
     assert_eq!(actual, expected);
+
     let mut rows = 0;
     engine
         .scan_latest(
@@ -392,6 +400,7 @@ impl DifferentialTest {
                 .prefetch(commands.iter())
                 .expect("the engine works");
         }
+
         for command in &commands {
             let expected = self.model.execute(command, TERM);
             let result = self
@@ -403,11 +412,13 @@ impl DifferentialTest {
             // Readers see nothing yet.
             assert_eq!(self.reader.revision(), old_revision);
         }
+
         let is_watched = !self.preload_prev_kv && self.random.one_in(2);
         self.applier
             .load_omitted_events(|_| is_watched)
             .expect("the engine works");
         let changes = self.applier.write().expect("the engine works");
+
         // Readers run concurrently with the apply thread, and must not see the batch until it is
         // published.
         let new_model = std::mem::replace(&mut self.model, old_model);
@@ -421,6 +432,7 @@ impl DifferentialTest {
             _ => {}
         }
         self.model = new_model;
+
         let committed = self.applier.publish(changes).expect("the engine works");
         assert_eq!(self.reader.revision(), self.model.revision);
         assert_eq!(self.reader.compact_revision(), self.model.compact_revision);
@@ -475,6 +487,7 @@ impl DifferentialTest {
                 let mut event_pair = record.pair.clone();
                 event_pair.mod_revision = main;
                 assert_eq!(event.key_value, EncodedKeyValue::from(&event_pair));
+
                 let previous = if event.created {
                     None
                 } else {
@@ -519,6 +532,7 @@ impl DifferentialTest {
             ..RangeRequest::default()
         };
         let expected = self.model.range(&request);
+
         let mut cursor = match client_result(self.reader.range_stream_start(&request)) {
             Ok(cursor) => cursor,
             Err(error) => {
@@ -527,6 +541,7 @@ impl DifferentialTest {
             }
         };
         let expected = expected.expect("the stream began");
+
         let mut kvs = Vec::new();
         loop {
             let limit = 1 + self.random.below(5) as usize;
@@ -651,6 +666,7 @@ impl DifferentialTest {
             self.reader.finished_compact_revision(),
             self.model.compact_revision
         );
+
         let mut remaining = Vec::new();
         let leases = self.reader.leases().expect("the engine works").len() as u64;
         let mut logical_bytes = leases * crate::lease_rows::LEASE_BYTES as u64;
@@ -663,12 +679,14 @@ impl DifferentialTest {
                 ControlFlow::Continue(())
             })
             .expect("the engine works");
+
         let expected: Vec<_> = self
             .model
             .records_from(0)
             .map(|record| (record.revision, record.tombstone))
             .collect();
         assert_eq!(remaining, expected);
+
         check_history_index(&self.reader);
         assert_eq!(self.reader.logical_bytes(), logical_bytes);
         self.check_hash();

@@ -83,6 +83,7 @@ impl RandomCommands {
             (KeyDistribution::Wide, 40..50) => return Request::DeleteRange(self.delete()),
             _ => {}
         }
+
         match kind {
             0..35 => Request::Put(self.put()),
             35..52 => Request::DeleteRange(self.delete()),
@@ -224,6 +225,7 @@ impl RandomCommands {
             range_end,
             ..RangeRequest::default()
         };
+
         if self.one_in(2) {
             request.limit = match self.distribution {
                 KeyDistribution::Narrow => self.below(8) as i64 - 1,
@@ -237,6 +239,7 @@ impl RandomCommands {
             request.sort_order = self.below(3) as i32;
             request.sort_target = self.below(5) as i32;
         }
+
         request.keys_only = self.one_in(4);
         request.count_only = self.one_in(6);
         if self.one_in(4) {

@@ -102,6 +102,7 @@ impl Store {
                     remaining_ttl: number(2),
                 }],
             }),
+
             "get" => return show_read(self.reader.range(&get(&words)), |r| show_range(&r, &words)),
             "read" => {
                 let request = txn(statement);
@@ -158,6 +159,7 @@ impl Store {
             }
             other => panic!("unknown statement {other}"),
         };
+
         self.execute(request)
     }
 

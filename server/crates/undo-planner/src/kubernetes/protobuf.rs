@@ -133,6 +133,7 @@ fn add_fields(
             .as_array_mut()
             .map(|list| list.push(value))
     };
+
     for (number, raw) in fields(bytes).filter(|_| depth < DEPTH_MAX)? {
         let Some(field) = MESSAGES.get(message).and_then(|fields| fields.get(&number)) else {
             push(object, &number.to_string(), convert(raw, "!", depth)?)?;
@@ -178,6 +179,7 @@ fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
         Some((_, WireValue::Varint(number))) => Some(number as i64),
         _ => Some(0),
     };
+
     Some(match kind {
         "" => json!(String::from_utf8_lossy(bytes)),
         "!" | "#" | "?" => json!(BASE64_STANDARD.encode(bytes)),

@@ -136,6 +136,7 @@ fn run_controllers(state: &State, scales_down: bool) -> Objects {
         .cloned()
         .unwrap_or_default();
     let policy = &set["spec"]["persistentVolumeClaimRetentionPolicy"];
+
     loop {
         let exists = |uid: &Value| {
             objects
@@ -160,6 +161,7 @@ fn run_controllers(state: &State, scales_down: bool) -> Objects {
                     && policy["whenScaled"] == "Delete"
                     && ordinal.is_some_and(is_surplus)
         };
+
         let Some(path) = objects
             .iter()
             .find(is_deleted)
