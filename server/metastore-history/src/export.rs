@@ -73,23 +73,7 @@ pub async fn run(
     bucket: &Bucket,
     scratch_dir: &Path,
 ) -> anyhow::Result<ExportSummary> {
-    // The output is renamed into place, which would destroy a symlink or a device node at that
-    // path.
-    ensure!(
-        flags
-            .file
-            .symlink_metadata()
-            .map_or(true, |metadata| metadata.is_file()),
-        "{} is not a regular file; use another name",
-        flags.file.display()
-    );
-
-    let directory = flags
-        .file
-        .parent()
-        .filter(|directory| !directory.as_os_str().is_empty());
-    let output = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")));
-    let mut output = output.with_context(|| format!("cannot write {}", flags.file.display()))?;
+    let mut output = create_output(&flags.file)?;
 
     let step = Arc::new(Mutex::new("Listing the archive".to_owned()));
     let set_step = |text: String| *step.lock() = text;
@@ -98,19 +82,7 @@ pub async fn run(
         move || step.lock().clone()
     });
 
-    let mut timelines = Timeline::open_selected(bucket, flags.timeline).await?;
-    // Skip new timelines that have no snapshot: the cluster may have been lost before the archiver
-    // could take one.
-    while flags.at.is_none()
-        && timelines.len() > 1
-        && let Some(last) = timelines.pop_if(|last| last.snapshots.is_empty())
-    {
-        eprintln!(
-            "timeline {} has no snapshot yet, so the newest restore point is in an earlier timeline",
-            last.number
-        );
-    }
-
+    let timelines = open_timelines(&flags, bucket).await?;
     let (timeline, revision) = locate(&timelines, flags.at).await?;
     let time_ms = if let Some(RestorePoint::TimeMs(time_ms)) = flags.at {
         Some(time_ms)
@@ -204,6 +176,42 @@ pub async fn run(
         bytes,
         text,
     })
+}
+
+/// Creates the temporary file that will replace `path`.
+fn create_output(path: &Path) -> anyhow::Result<tempfile::NamedTempFile> {
+    // The output is renamed into place, which would destroy a symlink or a device node at that
+    // path.
+    ensure!(
+        path.symlink_metadata()
+            .map_or(true, |metadata| metadata.is_file()),
+        "{} is not a regular file; use another name",
+        path.display()
+    );
+
+    let directory = path
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty());
+    let output = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")));
+    output.with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Opens the timelines in which to look for the restore point.
+async fn open_timelines(flags: &Flags, bucket: &Bucket) -> anyhow::Result<Vec<Timeline>> {
+    let mut timelines = Timeline::open_selected(bucket, flags.timeline).await?;
+    // Skip new timelines that have no snapshot: the cluster may have been lost before the archiver
+    // could take one.
+    while flags.at.is_none()
+        && timelines.len() > 1
+        && let Some(last) = timelines.pop_if(|last| last.snapshots.is_empty())
+    {
+        eprintln!(
+            "timeline {} has no snapshot yet, so the newest restore point is in an earlier timeline",
+            last.number
+        );
+    }
+
+    Ok(timelines)
 }
 
 /// Appends a change file's events as bbolt rows: the encoded revision and the key-value pair, both

@@ -42,6 +42,43 @@ struct Line {
     is_recreated: bool,
 }
 
+impl Line {
+    fn new(incident: Incident, selection: &Selection, audit: &AuditLog) -> Self {
+        let Incident { first, last, .. } = incident;
+        let first_change = incident
+            .non_routine_changes()
+            .find(|(_, change)| change.when.revision == first.revision);
+        let user = first_change.and_then(|(key, _)| {
+            audit.user(
+                selection.registry.parse_key(key)?,
+                !incident.is_edit,
+                first.time_ms?,
+            )
+        });
+        let by: Vec<_> = incident.by.iter().cloned().collect();
+        let is_recreated = incident
+            .non_routine_changes()
+            .all(|(_, change)| change.is_recreated);
+
+        Self {
+            id: incident.id(),
+            last_revision: last.revision,
+            time: first
+                .time_ms
+                .map(|time_ms| text::format_time(time_ms - time_ms % SECOND_MS)),
+            is_time_estimated: first.is_estimate,
+            seconds: first
+                .time_ms
+                .zip(last.time_ms)
+                .map(|(first, last)| (last - first).max(0) / SECOND_MS + 1),
+            keys: incident.non_routine_changes().count(),
+            what: incident.describe(&selection.registry, |_| true),
+            by: user.map_or_else(|| by.join(", "), |user| printable(user.as_bytes())),
+            is_recreated,
+        }
+    }
+}
+
 pub async fn run(
     flags: &Flags,
     reader: &Reader<'_>,
@@ -83,46 +120,12 @@ pub async fn run(
                 .any(|(key, _)| selection.contains(key))
     };
 
-    let line = |(incident, _): (Incident, bool)| {
-        let Incident { first, last, .. } = incident;
-        let first_change = incident
-            .non_routine_changes()
-            .find(|(_, change)| change.when.revision == first.revision);
-        let user = first_change.and_then(|(key, _)| {
-            audit.user(
-                selection.registry.parse_key(key)?,
-                !incident.is_edit,
-                first.time_ms?,
-            )
-        });
-        let by: Vec<_> = incident.by.iter().cloned().collect();
-        let is_recreated = incident
-            .non_routine_changes()
-            .all(|(_, change)| change.is_recreated);
-        Line {
-            id: incident.id(),
-            last_revision: last.revision,
-            time: first
-                .time_ms
-                .map(|time_ms| text::format_time(time_ms - time_ms % SECOND_MS)),
-            is_time_estimated: first.is_estimate,
-            seconds: first
-                .time_ms
-                .zip(last.time_ms)
-                .map(|(first, last)| (last - first).max(0) / SECOND_MS + 1),
-            keys: incident.non_routine_changes().count(),
-            what: incident.describe(&selection.registry, |_| true),
-            by: user.map_or_else(|| by.join(", "), |user| printable(user.as_bytes())),
-            is_recreated,
-        }
-    };
-
     let mut lines: Vec<_> = detector
         .incidents()
         .into_iter()
         .rev()
         .filter(is_shown)
-        .map(line)
+        .map(|(incident, _)| Line::new(incident, selection, &audit))
         .collect();
     lines.sort_by_key(|line| std::cmp::Reverse(line.last_revision));
 

@@ -42,6 +42,23 @@ struct Line {
     by: Option<String>,
 }
 
+impl Line {
+    fn into_text(self) -> String {
+        format!(
+            "{:>9}  {:<25}  {:<9}  {:>7}  {}{}",
+            self.revision,
+            self.time.as_deref().unwrap_or("-"),
+            self.change,
+            self.bytes
+                .map_or("-".to_owned(), |bytes| metastore_proto::human_bytes(
+                    bytes as u64
+                )),
+            self.key,
+            self.by.map(|by| format!("  by {by}")).unwrap_or_default()
+        )
+    }
+}
+
 struct Printer<'a> {
     selection: &'a Selection,
     audit: AuditLog,
@@ -304,20 +321,8 @@ impl Printer<'_> {
         let text = if self.json_output {
             serde_json::to_string(&line).unwrap_or_default()
         } else {
-            format!(
-                "{:>9}  {:<25}  {:<9}  {:>7}  {}{}",
-                line.revision,
-                line.time.as_deref().unwrap_or("-"),
-                line.change,
-                line.bytes
-                    .map_or("-".to_owned(), |bytes| metastore_proto::human_bytes(
-                        bytes as u64
-                    )),
-                line.key,
-                line.by.map(|by| format!("  by {by}")).unwrap_or_default()
-            )
+            line.into_text()
         };
-
         self.lines += 1;
         if !text::print(&text) {
             std::process::exit(0);

@@ -108,6 +108,43 @@ struct Flags {
     connection: Connection,
 }
 
+impl Flags {
+    /// Returns the flags for the revert command that `undo` prints. Omits the password, and the
+    /// user if ETCDCTL_USER sets it.
+    fn revert_flags(&self) -> Vec<String> {
+        let Connection {
+            endpoints,
+            cacert,
+            cert,
+            key: tls_key,
+            user,
+            ..
+        } = &self.connection;
+        let files = [
+            ("cacert", cacert),
+            ("cert", cert),
+            ("key", tls_key),
+            ("age-key-file", &self.age_key_file),
+        ];
+        let file_flags = files
+            .into_iter()
+            .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
+
+        let user = user
+            .as_ref()
+            .filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
+        let user = user
+            .and_then(|user| user.split(':').next())
+            .map(|name| format!("--user={name}"));
+
+        [format!("--endpoints={}", endpoints.join(","))]
+            .into_iter()
+            .chain(user)
+            .chain(file_flags)
+            .collect()
+    }
+}
+
 #[derive(Subcommand)]
 enum Command {
     /// Lists the recent deletions and bulk edits, newest first
@@ -293,6 +330,7 @@ fn print(json_output: bool, result: &impl serde::Serialize, text: &str) -> anyho
 }
 
 async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
+    let revert_flags = flags.revert_flags();
     let read = |path: &PathBuf| {
         std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
     };
@@ -306,39 +344,9 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         })
     };
 
-    let Connection {
-        endpoints,
-        cacert,
-        cert,
-        key: tls_key,
-        user,
-        ..
-    } = &flags.connection;
-    let files = [
-        ("cacert", cacert),
-        ("cert", cert),
-        ("key", tls_key),
-        ("age-key-file", &flags.age_key_file),
-    ];
-    let file_flags = files
-        .into_iter()
-        .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
-    // Flags for the revert command that `undo` prints. Omit the password; omit the user if
-    // ETCDCTL_USER sets it.
-    let user = user
-        .as_ref()
-        .filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
-    let user = user
-        .and_then(|user| user.split(':').next())
-        .map(|name| format!("--user={name}"));
-    let revert_flags = [format!("--endpoints={}", endpoints.join(","))]
-        .into_iter()
-        .chain(user)
-        .chain(file_flags)
-        .collect();
-
-    let endpoints = endpoints.clone();
+    let endpoints = flags.connection.endpoints.clone();
     let options = flags.connection.options();
+
     match flags.command {
         Command::Incidents { keys, flags } => {
             let (selection, cluster) = (
@@ -397,23 +405,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
                 age_key: age_key.as_deref(),
             };
 
-            let progress = ProgressReporter::with_message("Searching the history");
-            let past = search.past_state(at).await?;
-            drop(progress);
-
-            let pairs: Vec<_> = past
-                .state
-                .values()
-                .filter(|pair| selection.contains(&pair.key))
-                .collect();
-            anyhow::ensure!(
-                !pairs.is_empty(),
-                "{} had no keys at revision {}",
-                selection.text,
-                past.revision
-            );
-            eprintln!("{} at revision {}:", selection.text, past.revision);
-            diff::show(&selection.registry, &pairs, show_secrets)
+            show_past_values(&search, at, show_secrets).await
         }
         Command::Log { keys, flags } => {
             let selection = keys.plain_selection()?;
@@ -461,6 +453,32 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
     }?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the values that the selected keys had at the restore point.
+async fn show_past_values(
+    search: &past::RestorePointSearch<'_>,
+    at: Option<RestorePoint>,
+    show_secrets: bool,
+) -> anyhow::Result<()> {
+    let selection = search.selection;
+    let progress = ProgressReporter::with_message("Searching the history");
+    let past = search.past_state(at).await?;
+    drop(progress);
+
+    let pairs: Vec<_> = past
+        .state
+        .values()
+        .filter(|pair| selection.contains(&pair.key))
+        .collect();
+    anyhow::ensure!(
+        !pairs.is_empty(),
+        "{} had no keys at revision {}",
+        selection.text,
+        past.revision
+    );
+    eprintln!("{} at revision {}:", selection.text, past.revision);
+    diff::show(&selection.registry, &pairs, show_secrets)
 }
 
 fn main() -> ExitCode {

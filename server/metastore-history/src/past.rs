@@ -566,44 +566,7 @@ impl RestorePointSearch<'_> {
         } = *self;
         let registry = &selection.registry;
 
-        let mut keys: BTreeSet<_> = incident
-            .changes
-            .keys()
-            .filter(|key| selection.contains(key))
-            .cloned()
-            .collect();
-        ensure!(
-            !keys.is_empty(),
-            "{} has changed nothing in that namespace",
-            selection.text
-        );
-        let is_range = matches!(selection.subject, Subject::Range(_));
-        if !is_range {
-            keys = incident.with_cascade(keys);
-        }
-
-        let mut undo_selection = selection.narrowed(keys);
-        if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
-            (undo_selection.includes_subject, undo_selection.roots) =
-                (true, selection.roots.clone());
-        }
-
-        // A deletion that is still in progress will delete more objects.
-        let is_namespace_or_crd = |key: &&Bytes| {
-            !is_range
-                && !incident.is_edit
-                && registry
-                    .parse_key(key)
-                    .is_some_and(|name| name.is_namespace_or_crd())
-        };
-        undo_selection.roots.extend(
-            undo_selection
-                .keys
-                .iter()
-                .filter(is_namespace_or_crd)
-                .cloned(),
-        );
-
+        let undo_selection = self.undo_selection(incident)?;
         let cause = self.summary(incident);
         let mut past = self
             .read_at(undo_selection, RestorePoint::Revision(incident.id() - 1))
@@ -677,6 +640,63 @@ impl RestorePointSearch<'_> {
             );
         }
 
+        self.add_warnings(&mut past, incident, coverage);
+        Ok(PastState {
+            cause: Some(cause),
+            time_ms: incident.first.time_ms,
+            ..past
+        })
+    }
+
+    /// Narrows the user's selection to the keys that `incident` changed.
+    fn undo_selection(&self, incident: &Incident) -> anyhow::Result<Selection> {
+        let selection = self.selection;
+        let registry = &selection.registry;
+
+        let mut keys: BTreeSet<_> = incident
+            .changes
+            .keys()
+            .filter(|key| selection.contains(key))
+            .cloned()
+            .collect();
+        ensure!(
+            !keys.is_empty(),
+            "{} has changed nothing in that namespace",
+            selection.text
+        );
+        let is_range = matches!(selection.subject, Subject::Range(_));
+        if !is_range {
+            keys = incident.with_cascade(keys);
+        }
+
+        let mut undo_selection = selection.narrowed(keys);
+        if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
+            (undo_selection.includes_subject, undo_selection.roots) =
+                (true, selection.roots.clone());
+        }
+
+        // A deletion that is still in progress will delete more objects.
+        let is_namespace_or_crd = |key: &&Bytes| {
+            !is_range
+                && !incident.is_edit
+                && registry
+                    .parse_key(key)
+                    .is_some_and(|name| name.is_namespace_or_crd())
+        };
+        undo_selection.roots.extend(
+            undo_selection
+                .keys
+                .iter()
+                .filter(is_namespace_or_crd)
+                .cloned(),
+        );
+
+        Ok(undo_selection)
+    }
+
+    /// Warns about what an undo of `incident` may miss, or may include by mistake.
+    fn add_warnings(&self, past: &mut PastState, incident: &Incident, coverage: Coverage) {
+        let registry = &self.selection.registry;
         if incident
             .non_routine_changes()
             .any(|(key, change)| !past.selection.contains(key) && !change.is_recreated)
@@ -722,11 +742,6 @@ impl RestorePointSearch<'_> {
         }
 
         past.warnings.extend(coverage.gaps);
-        Ok(PastState {
-            cause: Some(cause),
-            time_ms: incident.first.time_ms,
-            ..past
-        })
     }
 
     /// Reads the values that an undo has overwritten. `undo_ref` is that undo's saved file, or a

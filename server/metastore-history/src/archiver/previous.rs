@@ -115,7 +115,10 @@ impl PrevKvCache {
                 } else {
                     version + 1 == event.pair.version
                 };
-                is_next_version.then(|| self.apply(event))?;
+                if !is_next_version {
+                    return None;
+                }
+                self.apply(event);
             }
         }
         Some(())
