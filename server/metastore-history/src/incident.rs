@@ -699,8 +699,7 @@ impl Detector {
             .collect();
 
         // An incident can delete an object twice, because controllers recreate objects during a
-        // deletion. In all other cases, a second change to the same key starts a new
-        // incident.
+        // deletion. In all other cases, a second change to the same key starts a new incident.
         linked.retain(|index| {
             let Ok(incident) = &mut self.incidents[*index] else {
                 return false;

@@ -264,7 +264,7 @@ async fn try_join(
 }
 
 /// Finds this member in the cluster's list, by the peer URLs that `--initial-cluster` gives for its
-/// name. As in etcd, every other member must be listed there too.
+/// name. As in etcd's `ValidateClusterAndAssignIDs`, every other member must be listed there too.
 fn find_local_member<'a>(
     name: &str,
     initial_cluster: &InitialCluster,

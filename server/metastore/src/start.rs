@@ -1,7 +1,8 @@
 //! The startup and shutdown sequence of a member.
 //!
 //! ```text
-//! prepare_process ─► BoundSockets::open ─► resolve_identity ─► MemberData::open ─► join ─► serve ─► wait_for_exit ─► drain ─► stop
+//! prepare_process ─► BoundSockets::open ─► resolve_identity ─► MemberData::open ─► join
+//!   ─► serve ─► wait_for_exit ─► drain ─► stop
 //! ```
 //!
 //! Each step returns what the next one needs, so the compiler enforces their order.
@@ -328,8 +329,8 @@ struct BoundSockets {
 impl BoundSockets {
     fn open(config: &mut Config) -> Result<Self, RunError> {
         listeners::generate_certificates(config)?;
-        // As in etcd: without a peer CA, members discovered through DNS are verified against the
-        // domain.
+        // As in etcd's `PeerURLsMapAndToken`: without a peer CA, members discovered through DNS are
+        // verified against the domain.
         let server_name = config
             .discovery_srv
             .clone()

@@ -116,7 +116,7 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         .values()
         .any(|latest| latest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
 
-    // As in etcd, the bucket name is hashed first.
+    // As in etcd's `newKVHasher`, the bucket name is hashed first.
     let mut hash = crc32c::crc32c(BUCKET.as_bytes());
     scan(file, &mut |rev, tombstone, value| {
         if rev.main > revision {

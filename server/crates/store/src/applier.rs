@@ -1141,7 +1141,8 @@ impl Applier {
 
     fn execute_lease_checkpoint(&mut self, request: &LeaseCheckpointRequest) -> CommandResult {
         for checkpoint in &request.checkpoints {
-            // As in etcd, ignore a lease that has been revoked in the meantime.
+            // As in etcd's `lessor.Checkpoint`, ignore a lease that has been revoked in the
+            // meantime.
             let Some(lease) = self.leases.get(&checkpoint.id) else {
                 continue;
             };

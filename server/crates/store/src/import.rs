@@ -180,8 +180,8 @@ impl Importer {
         Ok(keys.into_iter().zip(rows).collect())
     }
 
-    /// Moves `key` from its previous lease to `lease`. Skips attachments to missing leases, as etcd
-    /// does at startup.
+    /// Moves `key` from its previous lease to `lease`. Skips attachments to missing leases, as
+    /// etcd's `store.restore` does at startup.
     fn change_lease(
         &mut self,
         rows: &mut Vec<(Table, Bytes, Option<Bytes>)>,

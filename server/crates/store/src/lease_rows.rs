@@ -13,8 +13,8 @@ pub(crate) const UNATTACHED_ROW: Bytes = Bytes::from_static(b"store/unattached")
 /// The format version, stored as the first byte of every `lease` row.
 const FORMAT: u8 = 1;
 
-/// A lease's logical size, as etcd estimates it. If leases were not counted, they could fill the
-/// store and bypass the quota.
+/// A lease's logical size, the same as etcd's `leaseOverhead`. If leases were not counted, they
+/// could fill the store and bypass the quota.
 pub(crate) const LEASE_BYTES: i64 = 64;
 
 /// The replicated part of a lease. Only the leader knows its deadline.

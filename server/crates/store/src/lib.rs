@@ -17,7 +17,8 @@
 //!
 //! ```
 //! # use metastore_store::{MemoryEngine, StoreOptions, open};
-//! let (applier, reader) = open(std::sync::Arc::new(MemoryEngine::new()), StoreOptions::default()).unwrap();
+//! let engine = std::sync::Arc::new(MemoryEngine::new());
+//! let (applier, reader) = open(engine, StoreOptions::default()).unwrap();
 //! assert_eq!(reader.revision(), 1);
 //! ```
 

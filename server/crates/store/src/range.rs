@@ -232,8 +232,8 @@ impl<V: View> Query<'_, V> {
         Ok(result)
     }
 
-    /// Sorts the first `limit` + 1 keys by `sort_target` and truncates to `limit`. As in etcd, this
-    /// drops the last key in sort order, not in key order.
+    /// Sorts the first `limit` + 1 keys by `sort_target` and truncates to `limit`. As in etcd (see
+    /// `rangeLimit`), this drops the last key in sort order, not in key order.
     fn limit_then_sort(&self) -> Result<RangeResult, ScanError> {
         let Self {
             view,

@@ -44,7 +44,7 @@ const PREVIOUS_GROUP_EVENTS_MAX: usize = 16;
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Return this error to the client.
+    /// The request failed with one of etcd's errors.
     #[error(transparent)]
     Etcd(#[from] EtcdError),
     /// The engine failed. Fail the request; on the apply thread, the member must stop.
@@ -474,7 +474,8 @@ impl Reader {
             let compact_revision = self.compact_revision();
             let current = self.revision();
             resolve_revision(revision, current, compact_revision)?;
-            // As in etcd, only 0 means the current revision. A negative one hashes nothing.
+            // As in etcd's `hashByRev`, only 0 means the current revision. A negative one hashes
+            // nothing.
             let hash_revision = if revision == 0 { current } else { revision };
 
             let history = hash::History {

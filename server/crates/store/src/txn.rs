@@ -62,8 +62,9 @@ pub(crate) fn choose_path(
     Ok(())
 }
 
-/// Checks that a range's revision is readable. As in etcd, a transaction also compares a negative
-/// revision with the compact revision, although a plain Range treats it as the current revision.
+/// Checks that a range's revision is readable. As in etcd's `checkRange`, a transaction also
+/// compares a negative revision with the compact revision, although a plain Range treats it as the
+/// current revision.
 pub(crate) fn check_range(
     request: &RangeRequest,
     current: i64,
@@ -152,8 +153,8 @@ impl Applier {
         }
 
         Ok(TxnResponse {
-            // As in etcd, a nested response has an empty header. The outer header is set at the
-            // end.
+            // As in etcd's `newTxnResp`, a nested response has an empty header. The outer header is
+            // set at the end.
             header: Some(ResponseHeader::default()),
             succeeded,
             responses,

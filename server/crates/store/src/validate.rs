@@ -113,7 +113,7 @@ pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError> {
 }
 
 /// Whether the transaction only reads and needs no consensus: all its operations are ranges. A
-/// nested transaction is always replicated, as in etcd.
+/// nested transaction is always replicated, as in etcd's `IsTxnReadonly`.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     ranges(request).all(|range| range.is_some())
 }
@@ -218,9 +218,9 @@ impl TouchedKeys {
     }
 }
 
-/// The interval as etcd's check sees it. A `range_end` of `"\0"` is taken literally rather than as
-/// unbounded, so such a delete never overlaps a put. The store executes the delete and the put in
-/// order.
+/// The interval as etcd's `checkIntervals` sees it. A `range_end` of `"\0"` is taken literally
+/// rather than as unbounded, so such a delete never overlaps a put. The store executes the delete
+/// and the put in order.
 fn delete_interval(delete: &DeleteRangeRequest) -> (Bytes, Bytes) {
     let end = if !delete.range_end.is_empty() {
         delete.range_end.clone()

@@ -5,10 +5,15 @@
 //! record(), Notice ────────────┴─► Sink ──► one LineQueue and thread per output
 //! ```
 //!
-//! A line is `{"level":"info","ts":"2026-01-02T15:04:05.999999Z","caller":"src/main.rs:7","msg":"…"
-//! ,…}`; `--log-format=console` has the same content as text. Times are UTC. Failed writes are
-//! dropped: a closed pipe must not stop a member. An output that blocks loses lines too, once its
-//! queue is full.
+//! A line looks like this:
+//!
+//! ```text
+//! {"level":"info","ts":"2026-01-02T15:04:05.999999Z","caller":"src/main.rs:7","msg":"…",…}
+//! ```
+//!
+//! `--log-format=console` has the same content as text. Times are UTC. Failed writes are dropped: a
+//! closed pipe must not stop a member. An output that blocks loses lines too, once its queue is
+//! full.
 //!
 //! Events from third-party crates are capped at `warn`, and their `info` events only appear at
 //! level `debug`. `error` is reserved for what an administrator must fix. A third-party event that

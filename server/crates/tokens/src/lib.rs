@@ -15,7 +15,8 @@ pub use self::jwt::{JwtProvider, fingerprint};
 /// Issues and verifies tokens.
 ///
 /// ```
-/// let provider = metastore_tokens::TokenProvider::from_options("simple", Default::default()).unwrap();
+/// # use metastore_tokens::TokenProvider;
+/// let provider = TokenProvider::from_options("simple", Default::default()).unwrap();
 /// ```
 pub enum TokenProvider {
     /// Random strings, stored in a table on each member.

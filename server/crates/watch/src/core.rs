@@ -37,7 +37,7 @@ pub const REASON_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 /// The cancel reason for a watch id that is already in use on the stream.
 pub const REASON_DUPLICATE_WATCH_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
-/// The maximum number of revisions per response, as in etcd.
+/// The maximum number of revisions per response, like etcd's `watchBatchMaxRevs`.
 pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 
 /// A batch of up to this many revisions is sent as a separate response for each revision. etcd
@@ -519,9 +519,8 @@ impl Core {
 
                 if core.dispatched_revision >= number {
                     // While unlocked, the hub moved past these revisions: a snapshot was installed,
-                    // or all watchers were removed and a new watcher was
-                    // created. An error may come from the replaced history, so it is
-                    // discarded too.
+                    // or all watchers were removed and a new watcher was created. An error may come
+                    // from the replaced history, so it is discarded too.
                     core.send_requested_progress();
                     return Ok(true);
                 }

@@ -17,7 +17,7 @@ use crate::options::HubOptions;
 use crate::shared::Shared;
 use crate::stream::Stream;
 
-/// The minimum progress notification interval, as in etcd.
+/// The minimum progress notification interval, like etcd's `minWatchProgressInterval`.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Statistics for metrics.

@@ -438,8 +438,8 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
         let (old_snapshots, old_changes) = match base {
             _ if is_expired => (snapshots.len(), changes.len()),
             // The retained change files must begin with a merged file. A small file may duplicate
-            // only a part of the merged file before it, so deleting all files before a
-            // small file could lose revisions.
+            // only a part of the merged file before it, so deleting all files before a small file
+            // could lose revisions.
             Some(base) => {
                 let first_needed = snapshots[base].revision + 1;
                 let count = changes

@@ -173,8 +173,9 @@ impl Recorder<'_> {
                     self.archiver.report(WATCH_TASK, not_fenced.as_ref().err());
                 }
                 _ = ticks.tick() => {
-                    // An empty file records that nothing changed up to its timestamp. The first one is written
-                    // when the cluster becomes idle, and another one every `HEARTBEAT_INTERVALS` ticks.
+                    // An empty file records that nothing changed up to its timestamp. The first one
+                    // is written when the cluster becomes idle, and another one every
+                    // `HEARTBEAT_INTERVALS` ticks.
                     is_flush_due = self.bytes > 0 || idle_ticks % HEARTBEAT_INTERVALS == 1;
                     idle_ticks += 1;
                 }
