@@ -141,23 +141,7 @@ pub async fn run(
     let bytes = tokio::task::block_in_place(|| {
         set_step("Compacting".to_owned());
         store.compact(&ttls)?;
-        let layout = store.build(BoltBuilder::measure())?;
-        let (mut digest, mut file) = (
-            Sha256::new(),
-            BufWriter::with_capacity(BUFFER_BYTES, output.as_file_mut()),
-        );
-        let mut written = 0;
-        let sink = |pages: &[u8]| {
-            written += pages.len() as u64;
-            set_step(format!("Writing the file: {}", human_bytes(written)));
-            digest.update(pages);
-            file.write_all(pages)
-        };
-        store.build(BoltBuilder::write(layout, sink)?)?;
-        file.write_all(&digest.finalize())?;
-        file.flush()?;
-        file.get_ref().sync_all()?;
-        anyhow::Ok(file.stream_position()?)
+        store.write_to(output.as_file_mut(), set_step)
     });
 
     let path = flags.file.display();
@@ -256,6 +240,28 @@ struct Store {
 }
 
 impl Store {
+    /// Writes the database followed by its digest, and returns the size of the file.
+    fn write_to(&self, output: &mut File, set_step: impl Fn(String)) -> anyhow::Result<u64> {
+        let layout = self.build(BoltBuilder::measure())?;
+        let (mut digest, mut file) = (
+            Sha256::new(),
+            BufWriter::with_capacity(BUFFER_BYTES, output),
+        );
+        let mut written = 0;
+        let sink = |pages: &[u8]| {
+            written += pages.len() as u64;
+            set_step(format!("Writing the file: {}", human_bytes(written)));
+            digest.update(pages);
+            file.write_all(pages)
+        };
+        self.build(BoltBuilder::write(layout, sink)?)?;
+
+        file.write_all(&digest.finalize())?;
+        file.flush()?;
+        file.get_ref().sync_all()?;
+        Ok(file.stream_position()?)
+    }
+
     fn rows(&self, visit: &mut RowVisitor<'_>) -> anyhow::Result<()> {
         self.snapshot.rows(visit)?;
         let mut input = BufReader::with_capacity(BUFFER_BYTES, &self.changes);

@@ -431,15 +431,7 @@ impl Detector {
             Some(name)
                 if !is_edit && self.mark_if_automatic(&mut candidate, name, object, version) => {}
             Some(name) => link_object(&mut candidate, name, object, gap_ms),
-            None => {
-                let key = &event.pair.key;
-                let slash = key.iter().skip(1).position(|byte| *byte == b'/');
-                let prefix = key[..slash.map_or(0, |slash| slash + 1)].to_vec();
-                candidate.link(Link::TopLevelPrefix(prefix, is_batch), BURST_GAP_MS / 5);
-                if !is_batch {
-                    candidate.link(Link::Directory(parent(key).to_vec()), gap_ms);
-                }
-            }
+            None => link_plain_key(&mut candidate, &event.pair.key, is_batch, gap_ms),
         }
 
         if let Some(name) = name.filter(|_| !is_edit) {
@@ -833,6 +825,16 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
         candidate
             .lookup_links
             .push((Link::AnyObject, BURST_GAP_MS / 5));
+    }
+}
+
+/// Links a key that is not a Kubernetes object to the other keys under its prefix.
+fn link_plain_key(candidate: &mut Candidate, key: &[u8], is_batch: bool, gap_ms: i64) {
+    let slash = key.iter().skip(1).position(|byte| *byte == b'/');
+    let prefix = key[..slash.map_or(0, |slash| slash + 1)].to_vec();
+    candidate.link(Link::TopLevelPrefix(prefix, is_batch), BURST_GAP_MS / 5);
+    if !is_batch {
+        candidate.link(Link::Directory(parent(key).to_vec()), gap_ms);
     }
 }
 

@@ -102,17 +102,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     marker::check_single_store(&directory, config.wal_dir.as_deref())?;
 
     let sockets = BoundSockets::open(&mut config)?;
-    // The member keeps a file that reserves disk space. Release that space only after binding the
-    // ports, so that a duplicate process cannot release the space of a running member.
-    reserve::release_if_needed(&directory);
-    // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs
-    // stay accessible.
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    file_system::check(
-        &directory,
-        config.wal_dir.as_deref(),
-        assemble::engine_kind(&config),
-    )?;
+    prepare_file_system(&config, &directory)?;
 
     let source = crate::mirror::source(&config);
     let identity = resolve_identity(&config, &directory, &sockets, &source, &mut signals);
@@ -154,19 +144,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         Arc::clone(&running.member),
         directory.clone(),
     ));
-    let keyspace = Arc::clone(&running.member.keyspace);
-    let mirror = match &source {
-        Ok(Some(source)) => {
-            let (keyspace, source) = (Arc::clone(&keyspace), Arc::clone(source));
-            Some(Mirror::start(keyspace, source, directory))
-        }
-        Ok(None) => None,
-        Err(error) => {
-            tracing::warn!(%error, "--mirror-endpoints cannot be used");
-            None
-        }
-    };
-
+    let mirror = start_mirror(&running.member, &source, directory);
     let clients = serve(
         &config,
         &running.member,
@@ -175,6 +153,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         root_password,
     )?;
 
+    let keyspace = Arc::clone(&running.member.keyspace);
     let exit_reason = tokio::select! {
         exit_reason = wait_for_exit(&mut signals, running.events) => exit_reason,
         reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
@@ -207,6 +186,38 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         RunError::Removed => error,
         _ => restart_for_storage(&storage, Some((&log, &*state_machine)), restart, error),
     })
+}
+
+/// Makes the file system ready for the store. The ports must already be bound.
+fn prepare_file_system(config: &Config, directory: &Path) -> Result<(), RunError> {
+    // The member keeps a file that reserves disk space. Release that space only after binding the
+    // ports, so that a duplicate process cannot release the space of a running member.
+    reserve::release_if_needed(directory);
+
+    // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs
+    // stay accessible.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    file_system::check(
+        directory,
+        config.wal_dir.as_deref(),
+        assemble::engine_kind(config),
+    )?;
+    Ok(())
+}
+
+/// Starts the mirror, if a usable source is configured.
+fn start_mirror(member: &Member, source: &Source, directory: PathBuf) -> Option<Arc<Mirror>> {
+    match source {
+        Ok(Some(source)) => {
+            let keyspace = Arc::clone(&member.keyspace);
+            Some(Mirror::start(keyspace, Arc::clone(source), directory))
+        }
+        Ok(None) => None,
+        Err(error) => {
+            tracing::warn!(%error, "--mirror-endpoints cannot be used");
+            None
+        }
+    }
 }
 
 /// Turns a failure into a restart, if a failed read or a repair caused it.

@@ -266,32 +266,43 @@ impl<'a> Uploader<'a> {
                 Ok(end) => self.gap_reason(end, &file).await?,
                 Err(reason) => reason,
             };
-            let problem = format!(
-                "{reason}; if that archiver is still running, give each cluster its own --to"
-            );
-            self.ensure_single_writer(number, &problem).await?;
-
-            let time_ms = file
-                .changes
-                .first()
-                .map_or(file.complete_ms, |first| first.after_ms);
-            let start = TimelineStart {
-                position: file.base,
-                time_ms,
-                reason: reason.to_string(),
-            };
-            let is_created = bucket.create_timeline(number + 1, &start).await?;
-            if is_created && matches!(reason, StartReason::EmptyArchive) {
-                tracing::info!(revision = file.base.revision, "starting the archive");
-            } else if is_created {
-                tracing::warn!(timeline = number + 1, %reason, "starting a new timeline after a gap");
-            }
-
-            let mut progress = self.archiver.progress.lock();
-            (progress.is_standby, progress.archived) = (!is_created, None);
-            progress.timelines_started += 1;
-            (self.newest, self.heartbeat_ms) = (None, 0);
+            self.start_timeline(number, &file, reason).await?;
         }
+    }
+
+    /// Starts the timeline after `number` at the base of `file`, unless another archiver is first.
+    async fn start_timeline(
+        &mut self,
+        number: u32,
+        file: &History,
+        reason: StartReason,
+    ) -> anyhow::Result<()> {
+        let bucket = &self.archiver.bucket;
+        let problem =
+            format!("{reason}; if that archiver is still running, give each cluster its own --to");
+        self.ensure_single_writer(number, &problem).await?;
+
+        let time_ms = file
+            .changes
+            .first()
+            .map_or(file.complete_ms, |first| first.after_ms);
+        let start = TimelineStart {
+            position: file.base,
+            time_ms,
+            reason: reason.to_string(),
+        };
+        let is_created = bucket.create_timeline(number + 1, &start).await?;
+        if is_created && matches!(reason, StartReason::EmptyArchive) {
+            tracing::info!(revision = file.base.revision, "starting the archive");
+        } else if is_created {
+            tracing::warn!(timeline = number + 1, %reason, "starting a new timeline after a gap");
+        }
+
+        let mut progress = self.archiver.progress.lock();
+        (progress.is_standby, progress.archived) = (!is_created, None);
+        progress.timelines_started += 1;
+        (self.newest, self.heartbeat_ms) = (None, 0);
+        Ok(())
     }
 
     /// Whether the cluster was restored even though `file` begins exactly at the end of the
