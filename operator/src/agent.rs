@@ -151,6 +151,7 @@ fn open_store(store: &BackupStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
 async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let store = open_store(&settings.store)?;
     let client = connect(settings).await?;
+
     let file = settings.scratch_directory.join("snapshot.db");
     let created_at = Some(Timestamp::now());
     download_snapshot(&client, &file, SNAPSHOT_IDLE_TIMEOUT).await?;
@@ -159,12 +160,14 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
             .await
             .and_then(|output| Ok(serde_json::from_str(&output)?))
             .context("failed to read the snapshot")?;
+
     // HashKV fails if the revision has been compacted. Keep the backup anyway: it still has a
     // SHA-256 checksum.
     let hash = client.hash_kv(status.revision).await;
     let hash = hash
         .inspect_err(|error| tracing::warn!(%error, "the backup has no KV hash"))
         .ok();
+
     let file = std::fs::File::open(file)?;
     let upload = artifact::upload(
         store.clone(),
@@ -173,6 +176,7 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         file,
     );
     let (size_bytes, sha256) = upload.await.context("failed to upload the artifact")?;
+
     let report = BackupReport {
         artifact: settings.artifact.clone(),
         cluster: settings.cluster.clone(),
@@ -183,6 +187,7 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         compact_revision: hash.map(|hash| hash.compact_revision),
         created_at,
     };
+
     let manifest = Manifest {
         report,
         origin: settings.origin.clone(),
@@ -372,6 +377,7 @@ async fn restore_and_compare(
     .await
     .context("failed to restore the artifact")?;
     let restore_seconds = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
+
     // etcdutl expects the database file, whereas metastoreutl expects the data directory.
     let etcd_db_file = target.join("member").join("snap").join("db");
     let data = if etcd_db_file.is_file() {
@@ -379,6 +385,7 @@ async fn restore_and_compare(
     } else {
         &target
     };
+
     let revision = report.revision.to_string();
     let (is_compared, message) = match report.hash_kv {
         None => (
@@ -399,6 +406,7 @@ async fn restore_and_compare(
             compare_hashes(report, expected, &serde_json::from_str(&output)?)?
         }
     };
+
     let _ = std::fs::remove_dir_all(&target);
     Ok(VerifyReport {
         restore_seconds,
@@ -449,11 +457,13 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
             predecessors: Vec::new(),
         })
     };
+
     let target = &settings.data_directory;
     let is_empty = std::fs::read_dir(target).map_or(true, |mut entries| entries.next().is_none());
     if !is_empty {
         return nothing_restored("the volume already has data, so nothing is restored".into());
     }
+
     let config = std::fs::read_to_string(&settings.config_file)?;
     let config_value = |key: &str| -> anyhow::Result<String> {
         let line = config
@@ -465,10 +475,12 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
     if config_value("initial-cluster-state")? != "new" {
         bail!("this member has lost its data and may no longer bootstrap a cluster; replace it");
     }
+
     let parent = target.parent().unwrap_or(target);
     let file = settings.scratch_directory.join("snapshot.db");
     let partial_dir = parent.join("restore.partial");
     let _ = std::fs::remove_dir_all(&partial_dir);
+
     let mut source = settings.clone();
     if settings.latest_or_empty {
         let store = open_store(&settings.store)?;
@@ -482,6 +494,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
         };
         source.artifact = artifact;
     }
+
     let manifest = download(&source, &file).await?;
     let report = &manifest.report;
     // Verify an automatically selected backup, because it may not have passed its verification.
@@ -489,6 +502,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
         let result = restore_and_compare(settings, &file, report).await;
         result.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
     }
+
     let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
     let bump = settings
         .bump_revision
@@ -501,6 +515,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
     arguments.extend(["--initial-cluster", initial_cluster.as_str()]);
     arguments.extend(["--initial-cluster-token", token.as_str()]);
     arguments.extend(["--initial-advertise-peer-urls", settings.peer_url.as_str()]);
+
     // Keep the backup's users, but give root this cluster's password, since the old one may be
     // lost.
     let password_file = settings.scratch_directory.join("password");
@@ -515,11 +530,13 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
     if bump > 0 {
         arguments.extend(["--bump-revision", &bump_text, "--mark-compacted"]);
     }
+
     let outcome = run_metastoreutl(&arguments).await;
     for file in [&file, &password_file] {
         let _ = std::fs::remove_file(file);
     }
     outcome.context("failed to restore the artifact")?;
+
     let _ = std::fs::remove_dir(target);
     std::fs::rename(&partial_dir, target)?;
     Ok(RestoreReport {

@@ -81,6 +81,7 @@ pub async fn reconcile_task_once(
     let api: Api<MetaStoreTask> = context.api(&namespace);
     let clusters: Api<MetaStoreCluster> = context.api(&namespace);
     let status = task.status.clone().unwrap_or_default();
+
     let Some(finished_at) = &status.finished_at else {
         let name = &task.spec.cluster_ref.name;
         let cluster = clusters
@@ -98,6 +99,7 @@ pub async fn reconcile_task_once(
         }
         return Ok(Requeue::requeue(Duration::from_secs(60)));
     };
+
     if task.spec.is_exempt_from_ttl() {
         return Ok(Requeue::await_change());
     }
@@ -108,6 +110,7 @@ pub async fn reconcile_task_once(
             u64::try_from(remaining_seconds).unwrap_or(1),
         )));
     }
+
     ignore_not_found(api.delete(&task.name_any(), &DeleteParams::default()).await)?;
     Ok(Requeue::await_change())
 }

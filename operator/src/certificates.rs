@@ -97,6 +97,7 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<LeafCertificate> {
     let secrets = cluster.tls_secrets();
     let issuer = cluster.spec.tls.issuer.as_ref();
     let ca = ca_spec(cluster).map(|_| names::ca_secret(cluster.name));
+
     let mut leaves = Vec::new();
     if cluster.spec.tls.client.mode.is_encrypted() {
         leaves.push(LeafCertificate {
@@ -112,6 +113,7 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<LeafCertificate> {
             ca,
         });
     }
+
     if cluster.spec.tls.peer.mode.is_encrypted() {
         leaves.push(LeafCertificate {
             secret: secrets.peer,
@@ -141,6 +143,7 @@ pub(crate) async fn observe(
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
     let renewal_horizon = now.checked_add(to_signed(renew_before(cluster)));
     let renewal_horizon = renewal_horizon.unwrap_or(Timestamp::MAX);
+
     let leaves = leaves(cluster);
     let mut ca_by_name = BTreeMap::new();
     for name in ca_secret_names(&leaves) {
@@ -148,6 +151,7 @@ pub(crate) async fn observe(
         let ca = secret.and_then(|secret| CertificateAuthority::read(&secret).ok());
         ca_by_name.extend(ca.map(|ca| (name, ca)));
     }
+
     for leaf in &leaves {
         observed.is_enabled = true;
         let secret = api.get_opt(&leaf.secret).await?;
@@ -163,6 +167,7 @@ pub(crate) async fn observe(
                 observed.due.push(leaf.secret.clone());
             }
         }
+
         let cert = secret.as_ref().and_then(IssuedCertificate::read);
         // Require at least one SAN rather than specific names: user-provided certificates may use
         // their own naming scheme for members.
@@ -187,6 +192,7 @@ pub(crate) async fn observe(
             }
         }
     }
+
     // Advance a CA rotation only after all certificates have caught up with the previous step.
     if observed.due.is_empty() {
         ca_by_name.retain(|_, ca| ca.next_step(cluster, now).is_some());
@@ -301,6 +307,7 @@ async fn reconcile_ca(
 ) -> anyhow::Result<()> {
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
     let (secret, ca) = load_or_create_ca(&api, cluster, ca_name, leaves, now).await?;
+
     if stale.iter().any(|name| name == ca_name) {
         if let Some(step) = ca.next_step(cluster, now) {
             tracing::info!(
@@ -315,12 +322,14 @@ async fn reconcile_ca(
         }
         return Ok(());
     }
+
     let issuer = ca.issuer()?;
     let duration = leaf_lifetime(cluster);
     for leaf in leaves {
         if !stale.contains(&leaf.secret) {
             continue;
         }
+
         let existing = api.get_opt(&leaf.secret).await?;
         let existing_key_pair = existing.as_ref().filter(|_| !ca.has_signing_key());
         let existing_key_pair = existing_key_pair.and_then(|existing| {
@@ -333,6 +342,7 @@ async fn reconcile_ca(
             Some(existing_key_pair) => existing_key_pair,
             None => sign(leaf, &issuer, duration)?,
         };
+
         let mut secret = secret_object(
             cluster.metadata(&leaf.secret),
             &[
@@ -345,6 +355,7 @@ async fn reconcile_ca(
         if let Some(kind) = existing.and_then(|existing| existing.type_) {
             secret.type_ = Some(kind);
         }
+
         crate::kubernetes::apply(client, &secret).await?;
         tracing::info!(
             secret = leaf.secret,
@@ -413,6 +424,7 @@ async fn load_or_create_ca(
             api.create(&PostParams::default(), &secret).await?
         }
     };
+
     let ca = CertificateAuthority::read(&secret)?;
     Ok((secret, ca))
 }
@@ -505,6 +517,7 @@ impl CertificateAuthority {
             annotations: Some(annotations),
             ..Default::default()
         };
+
         let (certificate, key) = self.current.clone();
         let mut entries = vec![("ca.crt", certificate), ("ca.key", key)];
         if let Some((certificate, key)) = self.next.clone() {
@@ -515,6 +528,7 @@ impl CertificateAuthority {
                 .clone()
                 .map(|certificate| ("previous.crt", certificate)),
         );
+
         let optional = ["next.crt", "next.key", "previous.crt"].map(|key| (key, String::new()));
         // The type of a Secret is immutable, so the patch leaves it out.
         let secret = |metadata, entries| Secret {
@@ -726,14 +740,17 @@ pub fn sign(
             std::net::Ipv4Addr::LOCALHOST.into(),
         ));
     }
+
     // With client certificate auth, the common name is the user name. Do not use `root`, or the
     // certificate would grant root access without root's password.
     parameters
         .distinguished_name
         .push(DnType::CommonName, "metastore");
+
     let now = OffsetDateTime::now_utc();
     parameters.not_before = now - CLOCK_SKEW;
     parameters.not_after = now + duration;
+
     let key = KeyPair::generate()?;
     Ok((
         parameters.signed_by(&key, issuer)?.pem(),

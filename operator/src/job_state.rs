@@ -52,6 +52,7 @@ pub(crate) async fn read_job_state(
     {
         return Ok(JobState::Running);
     }
+
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let selector = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={name}"));
     let pods = pods.list(&selector).await?.items;
@@ -61,6 +62,7 @@ pub(crate) async fn read_job_state(
         conditions.find(|condition| condition.type_ == kind && condition.status == "True")
     };
     let no_message = || format!("the Job {name} left no termination message; check its Pods");
+
     let is_complete = condition("Complete").is_some() || status.succeeded.unwrap_or(0) > 0;
     if is_complete || pods.iter().any(|pod| is_kept_running_by_sidecar(pod, true)) {
         let text = last_message(&pods, true).unwrap_or_else(no_message);
@@ -68,6 +70,7 @@ pub(crate) async fn read_job_state(
             read_report(&text).unwrap_or(JobReport::Lost(text)),
         ));
     }
+
     let failure = condition("Failed");
     if failure.is_some()
         || pods
@@ -80,6 +83,7 @@ pub(crate) async fn read_job_state(
         let text = last_message(&pods, false).or(cause);
         return Ok(JobState::Failed(text.unwrap_or_else(no_message)));
     }
+
     let newest = pods
         .iter()
         .max_by_key(|pod| pod.creation_timestamp().map(|time| time.0));

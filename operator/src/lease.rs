@@ -103,6 +103,7 @@ async fn try_acquire_or_renew(
         lease_transitions: Some(transitions),
         ..LeaseSpec::default()
     };
+
     let Some(mut lease) = api.get_opt(LEASE_NAME).await? else {
         let lease = Lease {
             metadata: ObjectMeta {
@@ -113,6 +114,7 @@ async fn try_acquire_or_renew(
         };
         return false_on_conflict(api.create(&PostParams::default(), &lease).await);
     };
+
     let old = lease.spec.take().unwrap_or_default();
     let transitions = old.lease_transitions.unwrap_or(0);
     let holder = old.holder_identity.clone().unwrap_or_default();
@@ -134,6 +136,7 @@ async fn try_acquire_or_renew(
         }
         lease.spec = Some(spec(transitions + 1));
     }
+
     // The object carries its resource version, so a concurrent update causes a conflict.
     false_on_conflict(
         api.replace(LEASE_NAME, &PostParams::default(), &lease)

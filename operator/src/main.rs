@@ -15,6 +15,7 @@ fn main() -> ExitCode {
     // Use one crypto provider for the whole process. This only fails if one is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     manager::init_logging(settings.log_format);
+
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -25,6 +26,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let outcome = runtime.block_on(async {
         match &settings.command {
             Some(Command::Agent { operation }) => agent::run(*operation).await,
@@ -39,6 +41,7 @@ fn main() -> ExitCode {
             Some(Command::Run) | None => manager::run(&settings).await,
         }
     });
+
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         // Print plain text, since this is shown by `kubectl metastore plan`.

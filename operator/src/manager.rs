@@ -144,6 +144,7 @@ pub async fn make_context(
         controller: names::FIELD_MANAGER.to_owned(),
         instance: Some(replica_name(settings)),
     };
+
     Ok(Context {
         platform: PlatformSettings {
             server_repository: settings.server_repository.clone(),
@@ -434,6 +435,7 @@ pub async fn plan(
         .get_opt(name)
         .await?
         .ok_or_else(|| anyhow!("there is no MetaStoreCluster {namespace}/{name}"))?;
+
     if let Some(change) = change {
         let change = serde_json::from_str(change).context("--spec is not valid JSON")?;
         let patch = Patch::Merge(serde_json::Map::from_iter([("spec".to_owned(), change)]));
@@ -453,10 +455,12 @@ pub async fn plan(
                 )
             })?;
     }
+
     context.nodes.load(context.client.clone()).await;
     let now = Timestamp::now();
     let (effective, mut observed) = observe_cluster(&context, &object, now).await?;
     let decision = decide(&effective.spec, &observed.observation, now);
+
     if change.is_some() {
         println!("Dry run: the plan and status below assume the new spec. Nothing was changed.");
     }
@@ -468,6 +472,7 @@ pub async fn plan(
         let next_decision = decide(&effective.spec, &observed.observation, now);
         println!("Then: {} ({}).", next_decision.action, next_decision.why);
     }
+
     println!(
         "The cluster is {:?}, with {} members ready.\n",
         decision.status.phase, decision.status.ready

@@ -163,6 +163,7 @@ impl MemberClient {
             .map_err(|error| invalid(&error))?
             .connect_timeout(PROBE_TIMEOUT)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL);
+
         let channel = match tls {
             None => endpoint.connect_lazy(),
             Some(files) => {
@@ -181,6 +182,7 @@ impl MemberClient {
                 }))
             }
         };
+
         Ok(Self {
             channel,
             token: None,

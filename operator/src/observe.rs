@@ -84,6 +84,7 @@ impl Children {
         let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
+
         // List StatefulSets before fetching the member list, so that a new member is not mistaken
         // for a removed one.
         let sets = sets.list(&selector).await?.items;
@@ -94,10 +95,12 @@ impl Children {
             maps.list(&selector),
             maps.get_opt(&name),
         )?;
+
         let unlabelled_members = match persisted {
             None => volumes::unlabelled_members(client, namespace, cluster).await?,
             Some(_) => Vec::new(),
         };
+
         Ok(Self {
             unlabelled_members,
             sets,

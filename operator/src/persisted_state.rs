@@ -119,6 +119,7 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         bad_template,
         restore,
     } = persisted;
+
     let mut data = BTreeMap::from([
         ("seed".to_owned(), seed.clone()),
         ("token".to_owned(), token.clone()),
@@ -159,6 +160,7 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
             data.insert(key.to_owned(), value);
         }
     }
+
     if !replacements.is_empty() {
         let lines: Vec<_> = replacements
             .iter()

@@ -71,6 +71,7 @@ pub async fn reconcile_once(
     let name = object.name_any();
     let namespace = object.namespace().unwrap_or_default();
     let api: Api<MetaStoreCluster> = context.api(&namespace);
+
     // The cache may be stale, so read the object from the API server.
     let latest = api.get_opt(&name).await?;
     let key = (namespace.clone(), name.clone());
@@ -78,10 +79,12 @@ pub async fn reconcile_once(
         context.forget(&key);
         return Ok(Requeue::await_change());
     };
+
     let uid = uid_of(&object);
     context.reset_if_recreated(&key, &uid);
     let now = Timestamp::now();
     let previous = object.status.clone().unwrap_or_default();
+
     let assignment = match assignment::sync(context, &namespace, &name, now).await {
         Ok(assignment) => assignment,
         Err(error) => {
@@ -103,6 +106,7 @@ pub async fn reconcile_once(
         context.telemetry.remove_cluster(&namespace, &name);
         return Ok(Requeue::requeue(ASSIGNMENT_INTERVAL));
     }
+
     let (effective, mut observed) = match observe_cluster(context, &object, now).await {
         Ok(result) => result,
         Err(error) => {
@@ -113,6 +117,7 @@ pub async fn reconcile_once(
         .as_ref()
         .and_then(|assignment| assignment.duplicate_operator(now));
     observed.observation.duplicate_operator = duplicate_operator.map(ToOwned::to_owned);
+
     observed.observation.backed_off = context.backoff.lock().next_pass(&key);
     let may_roll =
         context
@@ -120,6 +125,7 @@ pub async fn reconcile_once(
             .lock()
             .may_roll(&key, &effective.spec, &observed.observation, now);
     observed.observation.must_defer_rollout = !may_roll;
+
     let cluster = to_cluster(
         context,
         &effective,
@@ -131,6 +137,7 @@ pub async fn reconcile_once(
     if !matches!(decision.action, Action::Wait(_)) {
         tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "applying an action");
     }
+
     let is_deleting = object.metadata.deletion_timestamp.is_some();
     if decision.action.is_destructive() && !context.leadership.is_held() {
         tracing::warn!(
@@ -140,6 +147,7 @@ pub async fn reconcile_once(
         );
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
+
     let is_within_rollout_limit =
         context
             .rollouts
@@ -150,6 +158,7 @@ pub async fn reconcile_once(
         // reached. The next reconciliation reports the delay in this cluster's status.
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
+
     let applier = Applier {
         context,
         object: &object,
@@ -158,6 +167,7 @@ pub async fn reconcile_once(
         now,
     };
     let outcome = applier.apply(&decision.action).await;
+
     let action = &decision.action;
     match &outcome {
         Ok(true) => context.backoff.lock().record_success(&key, action),
@@ -169,6 +179,7 @@ pub async fn reconcile_once(
         }
         Ok(false) | Err(_) => {}
     }
+
     let in_progress = matches!(outcome, Ok(false));
     if !in_progress {
         report_action(context, &object, &decision, outcome.as_ref().err()).await;
@@ -185,12 +196,14 @@ pub async fn reconcile_once(
         )
         .await;
     }
+
     let failure = outcome.as_ref().err().map(to_reconcile_failure);
     let status = status_after_action(&decision, &previous, failure.as_ref(), now);
     let is_scraped = has_pod_monitor(&cluster, context.capabilities());
     context
         .telemetry
         .record_cluster(&namespace, &name, &status, is_scraped);
+
     // Write the status after the action. The status may differ on every reconciliation, so if it
     // were written first, an operator that crashes after each write would never reach the
     // action.
@@ -212,10 +225,12 @@ pub async fn reconcile_once(
             publish(context, &object, kind, reason, &note).await;
         }
     }
+
     if matches!(decision.action, Action::Wait(_)) {
         users::sync(&applier).await;
         poll_for_alarms(context, &key, &observed, decision.requeue_after);
     }
+
     let Err(error) = outcome else {
         return Ok(Requeue::requeue(if in_progress {
             IN_PROGRESS_INTERVAL
@@ -343,6 +358,7 @@ async fn report_action(
     context
         .telemetry
         .record_action(action_name, error.is_none());
+
     let is_routine = matches!(
         action,
         Action::Wait(_)
@@ -355,6 +371,7 @@ async fn report_action(
     if is_routine {
         return;
     }
+
     let (kind, note) = match error {
         None => (EventType::Normal, decision.why.clone()),
         Some(error) => (

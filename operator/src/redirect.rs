@@ -36,6 +36,7 @@ pub(crate) async fn redirect(
         Ok(before) => before,
         Err(reason) => return Ok((JobPhase::Failed, format!("the Service {name} {reason}"))),
     };
+
     let message = format!("{name} now routes new connections to this cluster");
     let selector = cluster.selector();
     // Detect an earlier redirect by the selector rather than by our annotation. Reapplying etcd's
@@ -43,6 +44,7 @@ pub(crate) async fn redirect(
     if before.selector == selector {
         return Ok((JobPhase::Succeeded, message));
     }
+
     let annotation = serde_json::to_string(&before).map_err(kube::Error::SerdeError)?;
     let after = ServiceTarget {
         selector,

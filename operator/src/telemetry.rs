@@ -254,6 +254,7 @@ impl Telemetry {
             // The cluster and its backups are stopped on purpose, so no alert should fire.
             return self.remove_cluster(namespace, cluster);
         }
+
         let recovery_point = status.backup.as_ref().map(|backup| &backup.recovery_point);
         for (gauge, value) in [
             (
@@ -274,6 +275,7 @@ impl Telemetry {
                 None => drop(gauge.remove_label_values(&[namespace, cluster])),
             }
         }
+
         self.record_conditions(namespace, cluster, &status.conditions);
     }
 

@@ -124,6 +124,7 @@ pub async fn sync_users(
         let created_at = user.creation_timestamp().map(|time| time.0);
         (created_at, user.name_any())
     });
+
     let mut managed_names = BTreeSet::new();
     for user in &users {
         let name = user.login_name();
@@ -143,6 +144,7 @@ pub async fn sync_users(
             return Err(error);
         }
     }
+
     // An object that cannot be decoded may be the one that names a user.
     if !are_all_known {
         return Ok(());
@@ -177,12 +179,14 @@ async fn sync_user(
         let reason = reasons::NAME_CONFLICT;
         return Err(Rejection { reason, message }.into());
     }
+
     let secret = get_or_create_secret(context, user, &name).await?;
     let Some(password) = secret_string(&secret, "password") else {
         let message = format!("the Secret {} has no `password` key", secret.name_any());
         let reason = reasons::SECRET_NOT_FOUND;
         return Err(Rejection { reason, message }.into());
     };
+
     let desired = AppliedPassword {
         secret_version: secret.metadata.resource_version.unwrap_or_default(),
         cluster_id: cluster_id.to_owned(),
@@ -191,6 +195,7 @@ async fn sync_user(
     let applied = applied.and_then(|status| status.password.as_ref());
     let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
     let is_password_current = applied == Some(&desired);
+
     for change in user_changes(
         &name,
         &permissions,

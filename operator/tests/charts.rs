@@ -100,6 +100,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
             json(r#"{"prometheusRule": true, "runbookUrl": "https://example.com/metastore"}"#),
         ),
     ];
+
     vec![
         ("metastore-operator", operator),
         (
@@ -327,6 +328,7 @@ fn every_chart_value_changes_the_rendered_output() {
     for (chart, changes) in charts() {
         helm.run(&["lint", "--strict"], chart).unwrap();
         let before = helm.render(chart, None).unwrap();
+
         let mut report = String::new();
         for (name, value) in &changes {
             let after = helm.render(chart, Some(&format!("{name}={value}")));
@@ -336,6 +338,7 @@ fn every_chart_value_changes_the_rendered_output() {
             assert!(!diff.is_empty(), "{chart}: {name}={value} changes nothing");
             report += &format!("# {name}={value}\n{}\n", truncate(&diff));
         }
+
         let mut value_paths = Vec::new();
         collect_paths(&values(chart), "", false, &mut value_paths);
         let is_covered = |path: &String| {
@@ -349,6 +352,7 @@ fn every_chart_value_changes_the_rendered_output() {
             .filter(|path| !is_covered(path))
             .collect();
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");
+
         insta::assert_snapshot!(format!("{chart}"), before);
         insta::assert_snapshot!(format!("{chart}, changed"), report);
     }
@@ -544,6 +548,7 @@ fn charts_fail_to_render_without_their_files() {
     let Some(helm) = Helm::find() else {
         return;
     };
+
     for (file, change, expected) in [
         ("crds", None, "has no CRDs"),
         (
@@ -571,6 +576,7 @@ fn charts_fail_to_render_without_their_files() {
                 .unwrap()
                 .success()
         );
+
         fs::rename(copy.join("files").join(file), directory.path().join(file)).unwrap();
         let error = helm.render(copy.to_str().unwrap(), change).unwrap_err();
         assert!(error.contains(expected), "{error}");
@@ -608,6 +614,7 @@ fn alerts_link_to_existing_runbooks() {
     let Some(helm) = Helm::find() else {
         return;
     };
+
     let rules = helm
         .render("metastore-operator", Some("monitoring.prometheusRule=true"))
         .unwrap();
@@ -624,6 +631,7 @@ fn alerts_link_to_existing_runbooks() {
                 .replace(' ', "-")
         })
         .collect();
+
     let runbooks: Vec<_> = rules
         .lines()
         .filter_map(|line| line.split_once("runbook: docs/operations/runbooks.md#"))
@@ -633,6 +641,7 @@ fn alerts_link_to_existing_runbooks() {
     for runbook in runbooks {
         assert!(anchors.contains(&runbook), "no runbook {runbook}");
     }
+
     let alerts = rules
         .lines()
         .filter_map(|line| line.split_once("- alert: "));

@@ -64,6 +64,7 @@ impl Stores {
         let issuer = TestCa::new("test CA");
         let ca = issuer.write(&dir.path().join("ca.pem"));
         let server = issuer.issue(dir.path(), "server", request("server"));
+
         let builders = [Binary::Etcd, server_under_test()].map(|binary| {
             MemberBuilder::new(binary)
                 .flag(FAST_BCRYPT)
@@ -74,6 +75,7 @@ impl Stores {
                 .flag(format!("--trusted-ca-file={}", ca.display()))
         });
         let members = start_members(builders).await;
+
         let configs: HashMap<String, _> = names
             .iter()
             .map(|name| {
@@ -82,6 +84,7 @@ impl Stores {
                 ((*name).to_owned(), config)
             })
             .collect();
+
         let sessions = members.iter().map(|member| {
             let session = |name: &str| Session::tls(&member.address(), configs[name].clone());
             let mut first = session(names[0]);
@@ -437,10 +440,12 @@ async fn a_snapshot_transfers_the_users() {
     let leader = cluster.leader().await;
     let lagging = (leader + 1) % 3;
     let mut leader_session = Session::new(&cluster.members[leader].endpoint());
+
     // Create the users, then change them while one member is down, so that it gets the changes from
     // a snapshot.
     enable_auth(&mut leader_session).await;
     cluster.members[lagging].kill();
+
     leader_session.run("root: user-passwd alice new").await;
     leader_session.run("root: user-add carol carolpw").await;
     leader_session.run("root: user-grant carol role").await;
@@ -450,6 +455,7 @@ async fn a_snapshot_transfers_the_users() {
             "ok"
         );
     }
+
     cluster.members[lagging].restart().await;
     let session = Session::new(&cluster.members[lagging].endpoint());
     let mut session = eventually("the member has caught up", TIMEOUT, || {
@@ -462,6 +468,7 @@ async fn a_snapshot_transfers_the_users() {
         }
     })
     .await;
+
     assert_eq!(session.run("carol: get r1").await, "ok [r1=v] 1");
     assert_eq!(
         session.run("none: login alice alicepw").await,
@@ -478,10 +485,12 @@ async fn passwords_and_tokens_are_never_logged() {
         .await;
     let mut session = Session::new(&member.endpoint());
     enable_auth(&mut session).await;
+
     session.run("none: login alice very-wrong-pw").await;
     session.run("bad: get r1").await;
     session.run("root: user-passwd alice very-new-pw").await;
     session.run("alice: get r1").await;
+
     let log = member.log();
     let mut secrets = vec![
         "rootpw",
@@ -536,6 +545,7 @@ async fn jwts_are_interchangeable_with_etcd() {
         let flag = format!("--auth-token=jwt,sign-method={method},priv-key={key},ttl=1h");
         let mut stores = Stores::start(&[&flag]).await;
         stores.run(AUTH_SETUP).await;
+
         // Each store accepts the other's tokens.
         let tokens: Vec<_> = stores
             .sessions
@@ -545,6 +555,7 @@ async fn jwts_are_interchangeable_with_etcd() {
         for (session, tokens) in stores.sessions.iter_mut().zip(tokens.iter().rev()) {
             session.tokens.clone_from(tokens);
         }
+
         stores
             .run(
                 "
@@ -587,6 +598,7 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
     let public = dir.path().join("public");
     let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(&private).unwrap()).unwrap();
     std::fs::write(&public, key.public_key_pem()).unwrap();
+
     let verify_flag = format!(
         "--auth-token=jwt,sign-method=EdDSA,pub-key={}",
         public.display()
@@ -594,6 +606,7 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
     let sign_flag = format!("--auth-token=jwt,sign-method=EdDSA,priv-key={private}");
     let mut signing_stores = Stores::start(&[&sign_flag]).await;
     signing_stores.run(AUTH_SETUP).await;
+
     let mut verifying_stores = Stores::start(&[&verify_flag]).await;
     // Logins fail without a private key. Both servers must return the same error.
     verifying_stores.run(AUTH_SETUP).await;
@@ -601,6 +614,7 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
     for session in &mut verifying_stores.sessions {
         session.tokens.clone_from(&tokens);
     }
+
     verifying_stores
         .run(
             "

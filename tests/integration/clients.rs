@@ -109,6 +109,7 @@ impl Etcdctl {
             .lines()
             .filter(|line| !line.starts_with("{\"level\":"));
         let mut text: String = lines.map(|line| format!("{line}\n")).collect();
+
         for (value, name) in &self.substitutions {
             text = text.replace(value, name);
         }
@@ -117,6 +118,7 @@ impl Etcdctl {
             let decimal = i64::from_str_radix(&self.lease, 16).unwrap_or_default();
             text = text.replace(&decimal.to_string(), "LEASE");
         }
+
         // Terms, sizes, indexes and durations differ between stores.
         for field in [
             "raft_term\":",
@@ -262,6 +264,7 @@ const COMMANDS: &[(&str, &str)] = &[
 async fn assert_same_output(oracle: Member, member: Member, commands: &[(&str, &str)]) {
     let mut oracle_etcdctl = Etcdctl::new(&oracle).await;
     let mut member_etcdctl = Etcdctl::new(&member).await;
+
     let mut report = String::new();
     for (line, input) in commands {
         let (expected, actual) = (
@@ -290,6 +293,7 @@ async fn assert_same_output(oracle: Member, member: Member, commands: &[(&str, &
             );
         }
     }
+
     drop((oracle, member));
     assert!(report.is_empty(), "{report}");
 }
@@ -586,12 +590,14 @@ async fn etcdctl_changes_the_membership() {
     let endpoint = cluster.members[0].endpoint();
     let (_, id) = cluster.add_member(true).await;
     let hex_id = format!("{id:x}");
+
     let output = run_etcdctl(&endpoint, &["member", "list"]);
     assert_eq!(
         output.lines().filter(|line| line.ends_with("true")).count(),
         1,
         "{output}"
     );
+
     eventually(
         "the learner is promoted",
         Duration::from_secs(30),
@@ -605,6 +611,7 @@ async fn etcdctl_changes_the_membership() {
         },
     )
     .await;
+
     eventually("the member is removed", Duration::from_secs(30), || async {
         let output = run_etcdctl(&endpoint, &["member", "remove", &hex_id]);
         if output.contains("removed from cluster") {
@@ -617,6 +624,7 @@ async fn etcdctl_changes_the_membership() {
     cluster.members[1]
         .wait_for_exit("the member was removed", Duration::from_secs(30))
         .await;
+
     let output = run_etcdctl(&endpoint, &["put", "a", "1"]);
     assert!(output.starts_with("OK"), "{output}");
 }
@@ -665,15 +673,18 @@ async fn run_go_check(
     let mut child = process.spawn().unwrap();
     let mut out = BufReader::new(child.stdout.take().unwrap());
     let mut err = child.stderr.take().unwrap();
+
     if duration > Duration::ZERO {
         block_in_place(|| out.read_line(&mut String::new())).unwrap();
         on_ready().await;
     }
+
     let timeout = metastore_tests::scaled_timeout(CLIENT_TIMEOUT) + duration;
     let status = block_in_place(|| wait_or_kill(&mut child, timeout));
     let mut text = String::new();
     let _ = out.read_to_string(&mut text);
     let _ = err.read_to_string(&mut text);
+
     assert!(
         status.ends_with(": 0"),
         "clientv3-check {command}: {status}: {text}"

@@ -225,6 +225,7 @@ fn initial_cluster_errors_match_etcd() {
             .copied()
             .collect::<Vec<_>>()
     };
+
     let cases = [
         with_listeners(&["--name=b", "--initial-cluster=a=http://localhost:2380"]),
         with_listeners(&["--name=a", "--initial-cluster=a=http://127.0.0.1:1"]),
@@ -244,6 +245,7 @@ fn initial_cluster_errors_match_etcd() {
             "--initial-cluster=a=http://x:1",
         ]),
     ];
+
     let cases: Vec<&[&str]> = cases.iter().map(Vec::as_slice).collect();
     assert_same_rejections(&flag_cases(&cases));
 }
@@ -307,6 +309,7 @@ fn config_file_errors_match_etcd() {
         "discovery: http://127.0.0.1:1\ndiscovery-proxy: 5\nheartbeat-interval: 300\n",
         "{\"election-timeout\": 50001}\n",
     ];
+
     let cases: Vec<_> = files
         .iter()
         .map(|file| Case {

@@ -83,12 +83,14 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
     .await;
     let leader = &cluster.members[cluster.leader().await];
     let client = leader.client();
+
     let (first_term, end) = (raft_term(leader).await, Instant::now() + DURATION);
     let (puts, reads) = tokio::join!(
         measure_latencies(end, || client.put("key", "value")),
         measure_latencies(end, || client.get("key")),
     );
     let elections = raft_term(leader).await - first_term;
+
     let median = |latencies: &[Duration]| {
         latencies
             .get(latencies.len() / 2)
@@ -103,6 +105,7 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
         format!("{row}, linearizable read"),
         milliseconds(read_latency),
     );
+
     assert!(
         elections <= threshold(0, elections_max),
         "{elections} elections"
@@ -193,11 +196,13 @@ async fn short_leader_pauses_cause_no_election() {
             format!("--heartbeat-interval={}", election_timeout.as_millis() / 10),
             format!("--election-timeout={}", election_timeout.as_millis()),
         ];
+
         let mut cluster =
             Cluster::start_with_options(ClusterOptions { flags, ..options() }, 3).await;
         let leader = cluster.leader().await;
         let client = cluster.members[(leader + 1) % 3].client();
         let first_term = raft_term(&cluster.members[leader]).await;
+
         let end = Instant::now() + PAUSES * 2 * pause;
         let pauses = async {
             for _ in 0..PAUSES {
@@ -211,6 +216,7 @@ async fn short_leader_pauses_cause_no_election() {
             measure_latencies(end, || client.put("key", "value")),
             pauses
         );
+
         let elections = raft_term(&cluster.members[leader]).await - first_term;
         let row = format!("{PAUSES} leader pauses of {}", milliseconds(pause));
         report(format!("{row}, new leaders"), elections);

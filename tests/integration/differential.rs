@@ -57,6 +57,7 @@ impl Stores {
                 .chain(extra)
                 .fold(builder, |builder, flag| builder.flag(*flag))
         };
+
         let mut names = vec!["etcd"];
         let mut builders = vec![with_flags(MemberBuilder::new(Binary::Etcd), &[])];
         match binaries::server_under_test() {
@@ -72,12 +73,14 @@ impl Stores {
                 }
             }
         }
+
         let mut members: Vec<_> = builders.into_iter().map(MemberBuilder::spawn).collect();
         let mut stores = Vec::new();
         for (name, member) in names.into_iter().zip(&mut members) {
             member.ready().await;
             stores.push(Store::new(name, member.client()).await);
         }
+
         if std::env::var_os("METASTORE_TEST_MIRROR").is_some() {
             let source = with_flags(MemberBuilder::new(Binary::Etcd), &[])
                 .start()
@@ -88,6 +91,7 @@ impl Stores {
             stores.push(Store::new("mirror of etcd", mirror.client()).await);
             members.extend([source, mirror]);
         }
+
         Self {
             members,
             stores,
@@ -153,6 +157,7 @@ async fn run_table(table: &str, flags: &[&str], cases: &[(&str, &str)]) {
     if cases.is_empty() {
         return;
     }
+
     let run = async {
         let mut stores = Stores::start(flags).await;
         let mut report = String::new();
@@ -169,6 +174,7 @@ async fn run_table(table: &str, flags: &[&str], cases: &[(&str, &str)]) {
     let (report, differences) = tokio::time::timeout(scaled_timeout(TEST_TIMEOUT), run)
         .await
         .expect("timeout");
+
     assert!(
         differences == 0,
         "{differences} of {} cases of {table} differ:{report}",
@@ -269,6 +275,7 @@ async fn random_scripts_match_etcd() {
     let mut report = String::new();
     let mut runs = 0;
     let mut differences = 0;
+
     for seed in seeds(RANDOM_SCRIPTS).with_regressions(REGRESSION_SEEDS) {
         let script = script_override
             .clone()
@@ -277,6 +284,7 @@ async fn random_scripts_match_etcd() {
             .await
             .unwrap_or_else(|_| panic!("SEED={seed} hangs: {script}"));
         runs += 1;
+
         if stores.oracle_exited {
             // The oracle crashed, which was logged above, so there is nothing to compare with.
             stores = Stores::start(&[]).await;
@@ -291,6 +299,7 @@ async fn random_scripts_match_etcd() {
             break;
         }
     }
+
     // Drop the stores before failing, since their logs would only be noise.
     drop(stores);
     let _ = writeln!(

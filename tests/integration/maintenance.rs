@@ -255,6 +255,7 @@ async fn defragmentation_reclaims_space_online() {
             empty_status.db_size < 100_000,
             "an empty store is small: {empty_status:?}"
         );
+
         for number in 0..200 {
             // Incompressible values, so that the files are as large as the data.
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(50_000).collect();
@@ -262,6 +263,7 @@ async fn defragmentation_reclaims_space_online() {
         }
         let full_status = client.status().await.unwrap();
         assert!(full_status.db_size > 9_000_000, "{full_status:?}");
+
         delete(&client, "key-", "key.").await;
         let (_, revision) = client.get("key-1").await.unwrap();
         compact(&client, revision).await;
@@ -274,6 +276,7 @@ async fn defragmentation_reclaims_space_online() {
             compacted_status.db_size >= compacted_status.db_size_in_use,
             "{compacted_status:?}"
         );
+
         let writer = client.clone();
         let writes = async {
             let mut put_count = 0;
@@ -291,6 +294,7 @@ async fn defragmentation_reclaims_space_online() {
         } else {
             defragment(&client).await;
         }
+
         let defragmented_status = client.status().await.unwrap();
         assert!(
             defragmented_status.db_size < 1_000_000,
@@ -348,6 +352,7 @@ async fn defragmentation_reclaims_space_held_by_a_raft_snapshot() {
         let client = member.client();
         let snapshot_dir = member.data_dir().join("member/snapshot");
         let snapshot_bytes = || subdirectory_bytes(&snapshot_dir);
+
         eventually("a snapshot is built", TEST_TIMEOUT, || async {
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(1 << 20).collect();
             client.put("key", value).await.unwrap();
@@ -357,6 +362,7 @@ async fn defragmentation_reclaims_space_held_by_a_raft_snapshot() {
                 .ok_or(format!("{bytes} bytes"))
         })
         .await;
+
         let (_, revision) = client.get("key").await.unwrap();
         compact(&client, revision).await;
         defragment(&client).await;
@@ -422,6 +428,7 @@ async fn periodic_auto_compaction_works() {
         .await;
         let client = cluster.members[0].client();
         let first_revision = client.put("a", "0").await.unwrap();
+
         eventually("the first value is compacted", TIMEOUT, || async {
             client
                 .put("a", "more")
@@ -438,6 +445,7 @@ async fn periodic_auto_compaction_works() {
             }
         })
         .await;
+
         let leader = &cluster.members[cluster.leader().await];
         assert!(leader.log().contains("completed auto periodic compaction"));
         client.get("a").await.unwrap();
@@ -554,6 +562,7 @@ async fn a_healthy_cluster_passes_all_corruption_checks() {
         let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
         let client = cluster.members[0].client();
         let follower = (cluster.leader().await + 1) % 3;
+
         cluster.members[follower].terminate().await;
         cluster.members[follower].restart().await;
         assert!(
@@ -561,6 +570,7 @@ async fn a_healthy_cluster_passes_all_corruption_checks() {
                 .log()
                 .contains("initial corruption checking passed; no corruption")
         );
+
         eventually(
             "the hashes are compared after a compaction",
             TIMEOUT,
@@ -580,6 +590,7 @@ async fn a_healthy_cluster_passes_all_corruption_checks() {
             },
         )
         .await;
+
         assert_eq!(alarms(&client).await, []);
         cluster.assert_equal_hashes().await;
     })
@@ -624,6 +635,7 @@ async fn the_cluster_version_is_lowered_until_a_downgrade_is_cancelled() {
         let cluster = Cluster::start(server_under_test(), 3).await;
         wait_for_version(&cluster, "3.7.0").await;
         let client = cluster.members[0].client();
+
         let response = downgrade(&client, DowngradeAction::Enable, "3.6").await;
         assert_eq!(response.version, "3.7");
         wait_for_version(&cluster, "3.6.0").await;
@@ -633,6 +645,7 @@ async fn the_cluster_version_is_lowered_until_a_downgrade_is_cancelled() {
         let info = client.status().await.unwrap().downgrade_info.unwrap();
         assert!(info.enabled);
         assert_eq!(info.target_version, "3.6.0");
+
         // Snapshots carry the target version too, so that the older binary accepts them.
         let mut snapshot = client
             .maintenance
@@ -644,6 +657,7 @@ async fn the_cluster_version_is_lowered_until_a_downgrade_is_cancelled() {
         let first_chunk = snapshot.message().await.unwrap().unwrap();
         assert_eq!(first_chunk.version, "3.6.0");
         drop(snapshot);
+
         downgrade(&client, DowngradeAction::Cancel, "").await;
         wait_for_version(&cluster, "3.7.0").await;
         let info = client.status().await.unwrap().downgrade_info.unwrap();

@@ -168,6 +168,7 @@ async fn assert_in_sync(source: &Client, mirror: &Client) {
     // Pass an explicit revision, because etcd 3.5 does not report which revision it hashed.
     let revision = source.status().await.unwrap().header.unwrap().revision;
     let expected = source.hash_kv(revision).await.unwrap();
+
     eventually(
         "the mirror has the source's hash",
         MIRROR_TIMEOUT,
@@ -182,6 +183,7 @@ async fn assert_in_sync(source: &Client, mirror: &Client) {
         },
     )
     .await;
+
     eventually(
         "the mirror has the source's leases",
         MIRROR_TIMEOUT,
@@ -258,8 +260,10 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
             etcd.put("before", format!("{number}")).await.unwrap();
         }
         compact(&etcd, 15).await;
+
         let mut cluster = start_mirror(&source).await;
         cluster.add_member(false).await;
+
         for (number, client) in cluster.clients().iter().enumerate() {
             let key = format!("key{number}");
             let revision = client.put(key.clone(), "value").await.unwrap();
@@ -272,12 +276,14 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
                 revision
             );
         }
+
         // A linearizable read sees writes made directly to the source.
         let revision = etcd.put("other", "value").await.unwrap();
         for client in cluster.clients() {
             let (pair, _) = client.get("other").await.unwrap();
             assert_eq!(pair.unwrap().mod_revision, revision);
         }
+
         let client = cluster.members[1].client();
         grant(&client, 9, 5).await;
         put_with_lease(&client, "short", 9).await;
@@ -344,6 +350,7 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
     let load = Load::start(cluster.endpoints(), LoadOptions::default());
     load.wait_for_progress(100, "the load runs through the mirror")
         .await;
+
     let leader = cluster.leader().await;
     let endpoint = cluster.members[leader].endpoint();
     let cutover = spawn_ctl(endpoint, &["cutover"]);
@@ -360,11 +367,13 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
             cluster.members[leader].resume();
         }
     }
+
     let first_cutover = cutover.join().unwrap();
     eprintln!(
         "{}",
         String::from_utf8_lossy(&[first_cutover.stdout, first_cutover.stderr].concat())
     );
+
     load.wait_for_progress(100, "writes continue").await;
     cluster.restart_all().await;
     eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
@@ -376,6 +385,7 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
         )
     })
     .await;
+
     let error = source.client().put("late", "value").await.unwrap_err();
     assert!(error.message().contains("corrupt"), "{error}");
     drop(source);
@@ -422,10 +432,12 @@ async fn a_very_large_revision_is_mirrored() {
 async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
     const KEYS: usize = 200;
     const KEY_BYTES: usize = 1_400_000;
+
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
         let cluster = start_mirror(&source).await;
+
         let key_padding = "n".repeat(KEY_BYTES);
         // With keys this large, etcd can time out. The puts and the delete are idempotent, so retry
         // them.
@@ -435,6 +447,7 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
             })
             .await;
         }
+
         let delete = pb::DeleteRangeRequest {
             key: "key".into(),
             range_end: "kez".into(),
@@ -448,6 +461,7 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
                 .map_err(|error| error.to_string())
         })
         .await;
+
         let mirror = cluster.members[0].client();
         faults::assert_rejects_writes(&mirror, &etcd, "above the peer message limit").await;
     })
@@ -670,6 +684,7 @@ async fn direct_writers_block_a_cutover() {
         source.client().put("early", "value").await.unwrap();
         let mut cluster = start_mirror(&source).await;
         cluster.add_member(false).await;
+
         // Restart the source while it is idle: the mirror must notice that the source is back
         // without receiving a watch event.
         source.terminate().await;
@@ -677,12 +692,14 @@ async fn direct_writers_block_a_cutover() {
         let etcd = source.client();
         let dry_run = || metastorectl(&cluster, &["cutover", "--dry-run"]);
         retry_ctl(&cluster, &["cutover", "--dry-run"]).await;
+
         for client in cluster.clients() {
             client.put("forwarded", "value").await.unwrap();
         }
         grant(&etcd, 7, 4).await;
         put_with_lease(&cluster.members[0].client(), "short", 7).await;
         etcd.put("past", "value").await.unwrap();
+
         eventually("the direct writer is found", MIRROR_TIMEOUT, || async {
             let text = String::from_utf8_lossy(&dry_run().stderr).into_owned();
             ensure(
@@ -691,6 +708,7 @@ async fn direct_writers_block_a_cutover() {
             )
         })
         .await;
+
         // The lease has expired by now. The deletion of its key must not count as a direct write to
         // etcd.
         let text = String::from_utf8(metastorectl(&cluster, &["mirror", "status"]).stdout).unwrap();
@@ -700,6 +718,7 @@ async fn direct_writers_block_a_cutover() {
                 && text.contains("both clusters were equal up to revision "),
             "{text}"
         );
+
         assert!(!metastorectl(&cluster, &["cutover"]).status.success());
         assert_ctl_succeeds(&cluster, &["cutover", "--accept-direct-writers"]);
     })
@@ -880,34 +899,41 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         }
         put_with_lease(&client, "long", 7).await;
         put_with_lease(&client, "short", 8).await;
+
         // More keys than etcd allows in one transaction.
         grant(&client, 6, 600).await;
         for number in 0..200 {
             put_with_lease(&client, format!("event{number}"), 6).await;
         }
+
         let dir = tempfile::tempdir().unwrap();
         let source = etcd_from_snapshot(&cluster, dir.path());
         let revision = client.status().await.unwrap().header.unwrap().revision;
         let member = &mut cluster.members[0];
         let flag = format!("--mirror-endpoints=http://{}", source.client_address());
         restart_with_flag(member, &flag).await;
+
         let client = member.client();
         client.put("key", "value").await.unwrap();
         revoke(&client, 6).await;
         wait_for_expiry(&client, "short").await;
         compact(&client, revision).await;
+
         let source = roll_back(&cluster, source).await;
         let etcd = source.client();
         assert_in_sync(&etcd, &client).await;
         assert_eq!(leases(&etcd).await, [7]);
+
         // Only the authoritative cluster expires leases, and the expiry is mirrored.
         grant(&client, 9, 5).await;
         put_with_lease(&client, "short", 9).await;
         wait_for_expiry(&client, "short").await;
         assert_in_sync(&etcd, &client).await;
+
         assert_ctl_succeeds(&cluster, &["cutover"]);
         grant(&client, 10, 2).await;
         wait_for_leases("MetaStore expires leases again", &client, &[7]).await;
+
         // A rollback to the former source is rejected: its clients may have seen stale data.
         assert_ctl_fails(&cluster, &["rollback"], "has an alarm");
         client.put("still", "here").await.unwrap();
@@ -924,8 +950,10 @@ async fn all_responses_carry_the_term_of_the_source() {
             source.terminate().await;
             source.restart().await;
         }
+
         let cluster = start_mirror(&source).await;
         let client = cluster.members[0].client();
+
         let create = pb::WatchCreateRequest {
             key: "key".into(),
             ..Default::default()
@@ -937,11 +965,13 @@ async fn all_responses_carry_the_term_of_the_source() {
             .await
             .unwrap();
         let create_response = watch.into_inner().message().await.unwrap().unwrap();
+
         let put = pb::PutRequest {
             key: "key".into(),
             ..Default::default()
         };
         let put = client.kv.clone().put(put).await.unwrap().into_inner();
+
         let term = put.header.unwrap().raft_term;
         assert!(term >= 5, "{term}");
         assert_eq!(create_response.header.unwrap().raft_term, term);

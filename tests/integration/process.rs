@@ -418,6 +418,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
     with_test_timeout(async {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
+
         let requested_at = Instant::now();
         grant(&client, 5, 5).await;
         let keys = ["b", "a", "c"];
@@ -429,6 +430,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
             };
             client.kv.clone().put(put).await.unwrap();
         }
+
         let create = pb::WatchCreateRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),
@@ -438,6 +440,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
         let mut watch = start_watch(&client, create).await;
         let response = within_secs(10, "the lease expires", watch.message()).await;
         let events = response.unwrap().unwrap().events;
+
         let elapsed = requested_at.elapsed();
         assert!(elapsed >= Duration::from_secs(5), "too early: {elapsed:?}");
         let deleted: Vec<_> = events
@@ -470,9 +473,11 @@ async fn slow_watchers_use_bounded_memory() {
     const VALUE_BYTES: usize = 100_000;
     const WRITES: usize = 600;
     const WATCHERS: usize = 20;
+
     with_test_timeout(async {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
+
         // These streams are never read, so HTTP/2 flow control stops them after about 64 KiB.
         let mut streams = Vec::new();
         for _ in 0..WATCHERS {
@@ -483,6 +488,7 @@ async fn slow_watchers_use_bounded_memory() {
             };
             streams.push(start_watch(&member.client(), create).await);
         }
+
         let rss_before = resident_bytes(&member);
         for number in 0..WRITES {
             let value = vec![u8::try_from(number % 251).unwrap(); VALUE_BYTES];
@@ -494,11 +500,13 @@ async fn slow_watchers_use_bounded_memory() {
             VALUE_BYTES * WRITES / 1_000_000,
             growth / 1_000_000
         );
+
         if server_under_test() == Binary::MetaStore {
             // Unbounded queues would hold over 20 × 60 MB. Only the engine and log caches may grow,
             // and they are bounded.
             assert!(growth < 300_000_000, "grew by {growth} bytes");
         }
+
         // A slow watcher still receives every event.
         let mut watch = streams.pop().unwrap();
         let mut received = 0;

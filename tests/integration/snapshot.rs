@@ -164,6 +164,7 @@ impl StoreSummary {
         // HashKV is local, so first make the member catch up with a linearizable read.
         client.get("anything").await.unwrap();
         let hash = client.hash_kv(0).await.unwrap();
+
         let mut lease_client = client.lease.clone();
         let ids = lease_client
             .lease_leases(pb::LeaseLeasesRequest {})
@@ -185,6 +186,7 @@ impl StoreSummary {
             leases.push((lease.id, response.granted_ttl, keys));
         }
         leases.sort();
+
         Self {
             hash: hash.hash,
             revision: hash.hash_revision,
@@ -230,6 +232,7 @@ async fn backup_example_script_succeeds() {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         ours.client().put("greeting", "hello").await.unwrap();
+
         let bin_dir = metastoreutl().parent().unwrap().to_owned();
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/backup.sh");
         let output = Command::new("bash")
@@ -242,6 +245,7 @@ async fn backup_example_script_succeeds() {
             .current_dir(dir.dir.path())
             .output()
             .unwrap();
+
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(
             output.status.success(),
@@ -252,6 +256,7 @@ async fn backup_example_script_succeeds() {
             dir.path("restored.metastore/member/identity.json")
                 .is_file()
         );
+
         std::os::unix::fs::symlink(metastoreutl(), dir.path("etcdutl")).unwrap();
         let mut etcdutl = Command::new(dir.path("etcdutl"));
         etcdutl

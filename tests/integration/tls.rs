@@ -145,6 +145,7 @@ async fn http_get(address: &str, path: &str, tls: Option<Arc<rustls::ClientConfi
 
 async fn send_http(address: &str, request: &str, tls: Option<Arc<rustls::ClientConfig>>) -> String {
     use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
     async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
         mut stream: S,
         request: &str,
@@ -155,6 +156,7 @@ async fn send_http(address: &str, request: &str, tls: Option<Arc<rustls::ClientC
         let _ = stream.read_to_end(&mut response).await;
         Ok(String::from_utf8_lossy(&response).into_owned())
     }
+
     let attempt = async {
         let stream = tokio::net::TcpStream::connect(address).await?;
         match tls {
@@ -168,6 +170,7 @@ async fn send_http(address: &str, request: &str, tls: Option<Arc<rustls::ClientC
             }
         }
     };
+
     match tokio::time::timeout(scaled_timeout(TIMEOUT), attempt).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => format!("error: {error}"),
@@ -330,6 +333,7 @@ async fn tls_alerts_match_etcd() {
             )),
         ),
     ];
+
     let mut transcripts = Vec::new();
     for binary in [Binary::Etcd, server_under_test()] {
         let member = certificates.mtls_member().binary(binary).start().await;
@@ -340,6 +344,7 @@ async fn tls_alerts_match_etcd() {
         }
         transcripts.push(alerts);
     }
+
     assert_eq!(transcripts[1], transcripts[0], "(left: ours, right: etcd)");
     assert!(
         transcripts[0]
@@ -408,11 +413,13 @@ async fn client_cert_allowed_cn_is_enforced() {
         .flag("--client-cert-allowed-cn=alice,bob")
         .start()
         .await;
+
     let ca = Some(certificates.ca.as_path());
     for (name, is_allowed) in [("bob", true), ("carol", false), ("bobby", false)] {
         let certificate = certificates
             .issuer
             .issue(certificates.path(), name, request(name));
+
         // A client whose first write hits the closed connection never reads the TLS alert, so
         // retry.
         let was_reset = |response: &Output| {
@@ -423,6 +430,7 @@ async fn client_cert_allowed_cn_is_enforced() {
             .map(|_| etcdctl(&member.endpoint(), ca, Some(&certificate), "get a"))
             .skip_while(was_reset);
         let response = attempts.next().expect("one of ten clients reads the alert");
+
         assert_eq!(response.status.success(), is_allowed, "{name}");
         let has_alert = combined_output(&response).contains("remote error: tls: bad certificate");
         assert_ne!(
@@ -432,6 +440,7 @@ async fn client_cert_allowed_cn_is_enforced() {
             combined_output(&response)
         );
     }
+
     wait_for_log(
         &member,
         &[CLIENT_REJECTED, "client certificate authentication failed"],

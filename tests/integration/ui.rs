@@ -81,6 +81,7 @@ impl Page {
             .spawn()
             .map(KillOnDrop)
             .unwrap();
+
         let downloads = tempfile::tempdir().unwrap();
         let mut arguments = vec![
             "--headless=new",
@@ -102,6 +103,7 @@ impl Page {
             options["mobileEmulation"] =
                 json!({"deviceMetrics": {"width": 360, "height": 800, "pixelRatio": 1}});
         }
+
         let capabilities = json!({"goog:chromeOptions": options, "acceptInsecureCerts": true});
         let client = eventually("the browser starts", PAGE_TIMEOUT, || async {
             let mut builder = ClientBuilder::new(HttpConnector::new());
@@ -113,6 +115,7 @@ impl Page {
                 .map_err(|error| error.to_string())
         })
         .await;
+
         let page = Self {
             client,
             address: address.to_owned(),
@@ -494,12 +497,14 @@ async fn the_status_for_anonymous_clients_has_no_names_addresses_or_events() {
     metastore_tests::with_test_timeout(TEST_TIMEOUT, async {
         let cluster = Cluster::start(Binary::MetaStore, 2).await;
         let member = &cluster.members[0];
+
         let private_texts = ["127.0.0.1", "\"m0\"", " started"];
         let before = get_recent_json(member).to_string();
         assert!(
             private_texts.iter().all(|text| before.contains(text)),
             "{before}"
         );
+
         enable_auth(member).await;
         let recent = get_recent_json(member);
         assert!(
@@ -512,6 +517,7 @@ async fn the_status_for_anonymous_clients_has_no_names_addresses_or_events() {
             [&recent["is_anonymous"], &recent["is_admin"]],
             [true, false]
         );
+
         for other in recent["members"].as_array().unwrap() {
             assert_eq!(
                 other["recent"].is_object(),
@@ -530,6 +536,7 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
         cluster.members[1].kill();
         cluster.members[0].kill();
         cluster.members[0].respawn();
+
         let address = cluster.members[0].address();
         let send = async |request: &str| {
             let mut stream = retry("the port is open", PAGE_TIMEOUT, || {
@@ -539,11 +546,13 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
             stream.write_all(request.as_bytes()).await.unwrap();
             stream
         };
+
         let mut pending = [
             send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await,
             send("GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").await,
             send("GET /ui/../version HTTP/1.1\r\nHost: localhost\r\n\r\n").await,
         ];
+
         let mut ui = send("GET /ui/ HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
         let mut status = [0; 12];
         ui.read_exact(&mut status).await.unwrap();
@@ -553,10 +562,12 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
                 .to_string()
                 .contains("\"is_ready\":false")
         );
+
         for stream in &mut pending {
             let read = tokio::time::timeout(Duration::from_millis(100), stream.read_u8()).await;
             assert!(read.is_err(), "{read:?}");
         }
+
         cluster.members[1].restart().await;
         for stream in &mut pending {
             stream.read_u8().await.unwrap();
@@ -782,6 +793,7 @@ async fn the_overview_reports_slow_disks_and_requests() {
 async fn the_overview_reports_a_lagging_member() {
     const BYTES_PER_SECOND: u32 = 25_000;
     const CLIENTS: usize = 100;
+
     run_browser_test(TEST_TIMEOUT, async {
         let options = ClusterOptions {
             link: Some(Link::default()),
@@ -792,9 +804,11 @@ async fn the_overview_reports_a_lagging_member() {
         let leader = cluster.leader().await;
         let lagging = (leader + 1) % 3;
         cluster.relays[lagging].set(Link::with_bandwidth(BYTES_PER_SECOND));
+
         let page = Page::open(&cluster.members[leader].endpoint()).await;
         let client = cluster.members[leader].client();
         let value = "x".repeat(2000);
+
         // The warning needs a lag of 10,000 entries. The link carries about 12 entries per second,
         // and on a busy machine the lag grows slowly, so keep writing until the warning
         // appears.
@@ -1078,6 +1092,7 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
 async fn markup_in_keys_and_values_is_escaped() {
     const MARKUP: &str =
         "<img src=x onerror=\"window.injected=1\"><script>window.injected=1</script>";
+
     run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let client = member.client();
@@ -1090,12 +1105,14 @@ async fn markup_in_keys_and_values_is_escaped() {
         let secret =
             r#"{"kind": "Secret", "metadata": {"name": "broken"}, "data": {"key": "%%%"}}"#;
         client.put("hostile/secret", secret).await.unwrap();
+
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/watch?prefix=hostile").await;
         page.wait_for_text("hostile/<img").await;
         client.put(format!("hostile/new{MARKUP}"), MARKUP).await.unwrap();
         page.wait_for_text("hostile/new<img").await;
         page.assert_no_injection().await;
+
         page.navigate("#/keys?prefix=hostile/").await;
         page.wait_for_text("\\xff\\xfe\\x00\\x1b[31m").await;
         page.wait_for_text("\\xe2\\x80\\xaeback").await;
@@ -1104,12 +1121,14 @@ async fn markup_in_keys_and_values_is_escaped() {
         page.wait_for_text("ff 00 62 72 6f 6b 65 6e").await;
         page.click("Edit").await;
         page.wait_for_text("cannot be edited as text").await;
+
         page.navigate("#/keys?prefix=hostile/").await;
         page.click_list_item("hostile/\\xe2\\x80\\xaeback").await;
         page.wait_for_text("\"10\": 1.10,").await;
         page.assert_no_injection().await;
         page.navigate("#/keys?key=hostile/secret").await;
         page.wait_for_text("Secret broken").await;
+
         let deeply_nested = format!("{}{}", "[".repeat(1500), "]".repeat(1500));
         let padded = format!("{}x", "=".repeat(500_000));
         let values = [
@@ -1128,17 +1147,20 @@ async fn markup_in_keys_and_values_is_escaped() {
                 page.wait_for_text(&format!("{key}\nrevision")).await;
             }
         }
+
         // A protobuf object with 131,072 repetitions of an unknown field.
         let header = b"k8s\0\x0a\x07\x0a\x02v1\x12\x01A\x12\x80\x80\x10";
         let repeated = [header.to_vec(), b"\x08\x01".repeat(1 << 17)].concat();
         client.put("odd/repeated", repeated).await.unwrap();
         page.navigate("#/keys?key=odd/repeated").await;
         page.wait_for_text("odd/repeated\nrevision").await;
+
         client.put("odd/last", "the end").await.unwrap();
         page.navigate("#/watch?prefix=odd/").await;
         page.wait_for_text("+ last the end").await;
         page.wait_for_text("+ 0 {\"message\"").await;
         page.wait_for_result("return document.querySelector('#problem').textContent", json!("")).await;
+
         page.navigate("#/keys?prefix=hostile/%3Cimg").await;
         page.wait_for_text("img src=x").await;
         page.assert_no_injection().await;
@@ -1153,6 +1175,7 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
     run_browser_test(TEST_TIMEOUT, async {
         let mut member = start_member(&[]).await;
         member.client().put("w/1", "before").await.unwrap();
+
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/watch?prefix=w/").await;
         // Recent changes are shown immediately.
@@ -1160,6 +1183,7 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
         member.client().put("w/2", "{\"size\":1}").await.unwrap();
         member.client().put("w/2", "{\"size\":2}").await.unwrap();
         page.wait_for_text("size: 1 → 2").await;
+
         member.kill();
         member.restart().await;
         for number in 3..8 {
@@ -1172,8 +1196,10 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
         for number in 3..8 {
             page.wait_for_text(&format!("+ {number} meanwhile")).await;
         }
+
         delete(&member.client(), "w/1", "").await;
         page.wait_for_text("− 1").await;
+
         // Leaving the view cancels the watch, because browsers limit connections per host.
         page.click("Overview").await;
         eventually("the watch ends", PAGE_TIMEOUT, || async {
@@ -1268,6 +1294,7 @@ async fn the_tree_marks_sizes_that_are_estimates() {
             client.put(format!("many/{number:04}"), "1").await.unwrap();
         }
         client.put("many/last/key", "1").await.unwrap();
+
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/keys").await;
         let sizes =
@@ -1355,6 +1382,7 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
         page.wait_for_text("All 3 members are responding.").await;
+
         page.run_script("document.querySelector('.plots').focus()")
             .await;
         // The highlighted member in the table, and the index of the highlighted value in the first
@@ -1373,6 +1401,7 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
             page.wait_for_result(selection, json!([format!("m{member}"), member]))
                 .await;
         }
+
         page.press_key(Key::Left).await;
         page.wait_for_count("line.now", 5).await;
         page.press_key(Key::Escape).await;
@@ -1394,10 +1423,12 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
                 .await
                 .unwrap();
         }
+
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("All is well.").await;
         page.type_shortcut("gk").await;
         page.wait_for_count("[role=treeitem]", 2).await;
+
         let focused_id = "return document.activeElement.id";
         // Tab past the three column headers to reach the tree.
         for key in [
@@ -1415,10 +1446,12 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
             json!("true"),
         )
         .await;
+
         page.press_key(Key::Down).await;
         page.wait_for_result(focused_id, json!("b/inner/")).await;
         page.press_key(Key::Enter).await;
         page.wait_for_text("2 keys").await;
+
         page.press_key(Key::Tab).await;
         page.press_key(Key::Down).await;
         page.wait_for_result(focused_id, json!("b/inner/first"))
@@ -1647,6 +1680,7 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
         let member = start_member(&["--ui-read-only"]).await;
         member.client().put("a", "b").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
+
         page.click("Maintenance").await;
         page.click("Download …").await;
         page.submit(&[]).await;
@@ -1661,6 +1695,7 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
             }
         })
         .await;
+
         assert!(!page.text().await.contains("Defragment"));
         page.navigate("#/keys?key=a").await;
         page.wait_for_text("version 1").await;
@@ -1668,6 +1703,7 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
         for action in ["Edit", "Delete", "New key"] {
             assert!(!text.contains(action), "{text}");
         }
+
         page.visit_all_views().await;
         page.close().await;
     })
@@ -1714,6 +1750,7 @@ async fn axe_finds_no_accessibility_violations() {
         let member = start_member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
         member.client().put("/config/colour", "blue").await.unwrap();
+
         for (is_light, is_narrow) in [(false, false), (false, true), (true, false), (true, true)] {
             let appearance = Appearance {
                 is_light,

@@ -37,6 +37,7 @@ async fn upgrade_and_downgrade(engine: &str) {
         "--snapshot-count=30",
         "--snapshot-catchup-entries=5",
     ];
+
     let options = ClusterOptions {
         flags: flags.map(str::to_owned).into(),
         executable: Some(old_binary.clone()),
@@ -44,6 +45,7 @@ async fn upgrade_and_downgrade(engine: &str) {
     };
     let mut cluster = Cluster::start_with_options(options, MEMBERS).await;
     let workload = Workload::start(cluster.endpoints());
+
     for build in [new_binary, old_binary] {
         for member in 0..MEMBERS {
             println!("{engine}: member {member} switches to {}", build.display());
@@ -60,6 +62,7 @@ async fn upgrade_and_downgrade(engine: &str) {
             }
         }
     }
+
     workload.stop_and_check().await;
     cluster.assert_equal_hashes().await;
 }

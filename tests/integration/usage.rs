@@ -114,6 +114,7 @@ async fn without_a_quorum_usage_warns_but_still_reports_sizes() {
             .await
             .unwrap();
         cluster.members[1].kill();
+
         let endpoint = cluster.members[0].endpoint();
         let output = eventually("the member has no leader", TIMEOUT, || async {
             let mut command = Command::new(metastorectl());
@@ -134,6 +135,7 @@ async fn without_a_quorum_usage_warns_but_still_reports_sizes() {
             }
         })
         .await;
+
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(report["total"]["keys"], 1);
         assert!(report["total"]["writesPerSecond"].is_null());

@@ -87,6 +87,7 @@ impl Administrator {
         if members.members.is_empty() {
             return;
         }
+
         let voters: Vec<u64> = members.voters().map(|member| member.id).collect();
         let learners = members.members.len() - voters.len();
         let target = self.random.random_range(0..members.members.len());
@@ -96,6 +97,7 @@ impl Administrator {
             .nth(target)
             .expect("an index in range")
             .0;
+
         match self.random.random_range(0..10) {
             0..4 if self.last_id < MEMBER_ID_MAX - self.plan.final_additions => {
                 let learner = self.random.random_bool(0.5);

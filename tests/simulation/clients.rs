@@ -299,6 +299,7 @@ impl Client {
             }],
             failure: Vec::new(),
         };
+
         let reply = self.write(request).await.map(|response| {
             let revision = response.header.expect("responses have headers").revision;
             if response.succeeded {
@@ -393,10 +394,12 @@ pub(crate) async fn watch_member(
             watch(&member.keyspace, next_revision, sender).await;
         })
     });
+
     let endpoint = shared.endpoints[member as usize - 1].lock().clone();
     if endpoint.is_none_or(|endpoint| endpoint.send(request).is_err()) {
         return next_revision;
     }
+
     let mut record = WatchRecord {
         name: format!("member {member}"),
         prefix: String::new(),
@@ -405,6 +408,7 @@ pub(crate) async fn watch_member(
         with_prev_kv: !shared.compacts.load(Ordering::Relaxed),
         responses: Vec::new(),
     };
+
     let _ = tokio::time::timeout(duration, async {
         while let Some(output) = responses.recv().await {
             let response = output.to_response();
@@ -420,6 +424,7 @@ pub(crate) async fn watch_member(
             if response.created {
                 continue;
             }
+
             let changes: Vec<Change> = response.events.iter().map(to_change).collect();
             next_revision = changes
                 .last()
@@ -430,6 +435,7 @@ pub(crate) async fn watch_member(
         }
     })
     .await;
+
     shared.watches.lock().push(record);
     next_revision
 }
@@ -449,6 +455,7 @@ async fn watch(
         prev_kv: true,
         ..Default::default()
     });
+
     // Revision 1 has no event.
     let mut delivered_revision = (start_revision - 1).max(1);
     let mut final_revision = None;

@@ -137,6 +137,7 @@ impl Member {
 
     fn damage(&mut self, damage: Damage, random_bits: usize) {
         self.apply_last_crash();
+
         let mut segments = self.log_files();
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
         let read_segment = |path: &Path| {
@@ -149,6 +150,7 @@ impl Member {
                 bytes,
             )
         };
+
         let member_dir = self.store.directory().join("member");
         // Earlier damage may not have been repaired yet.
         let Some(newest) = segments
@@ -157,6 +159,7 @@ impl Member {
         else {
             return;
         };
+
         self.was_damaged = true;
         match damage {
             Damage::FlippedBitInLog => {
@@ -220,6 +223,7 @@ impl Member {
                 );
             }
         }
+
         self.store.mark_synced().unwrap();
         if !matches!(
             damage,

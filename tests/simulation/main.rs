@@ -228,6 +228,7 @@ impl Simulation {
             .conditions
             .unwrap_or_else(|| Conditions::sample(&mut random));
         println!("{conditions:?}");
+
         let environment = Environment {
             conditions,
             network: Network::new(seed, conditions),
@@ -244,6 +245,7 @@ impl Simulation {
             compacts: plan.stresses_storage,
             failing_applies: Arc::default(),
         };
+
         let mut members = BTreeMap::new();
         for id in 1..=MEMBER_ID_MAX {
             let directory = env::temp_dir().join(id.to_string());
@@ -257,11 +259,13 @@ impl Simulation {
             invariants,
             ..
         } = environment;
+
         let endpoints = members
             .values()
             .map(|member| member.endpoint.clone())
             .collect();
         let shared = Arc::new(Shared::new(endpoints, lease_expiries, failures.clone()));
+
         let clients = VirtualTimeRuntime::new(0);
         for id in 0..CLIENTS {
             clients.runtime.spawn(client(shared.clone(), id, seed));
@@ -274,6 +278,7 @@ impl Simulation {
                 .runtime
                 .spawn(lease_client(shared.clone(), id, seed));
         }
+
         clients
             .runtime
             .spawn(administrator(shared.clone(), plan, seed));
@@ -289,12 +294,14 @@ impl Simulation {
                 .runtime
                 .spawn(permissions::change_permissions(shared.clone(), seed));
         }
+
         let initial_members: Vec<u64> = (1..=plan.initial_members).collect();
         for id in &initial_members {
             let member = members.get_mut(id).unwrap();
             member.configure(&initial_members, true);
             member.start(0);
         }
+
         let first_fault = plan
             .has_faults
             .then(|| (FAULTS_START, vec![Event::NextFault]));
@@ -431,6 +438,7 @@ impl Simulation {
     /// snapshot transfer, and right after a vote is persisted.
     fn react_to_snapshots_and_votes(&mut self) {
         let has_faults = self.has_faults && self.tick < FAULTS_END;
+
         let receivers = std::mem::take(&mut *self.snapshots.receivers.lock());
         for member in receivers {
             self.last_snapshot_receiver = Some(member);
@@ -440,6 +448,7 @@ impl Simulation {
                 1,
                 SNAPSHOT_WATCH_DURATION,
             ));
+
             let any_member = self
                 .running()
                 .choose(&mut self.random)
@@ -457,6 +466,7 @@ impl Simulation {
             };
             self.schedule(1, 400, event);
         }
+
         let new_votes = std::mem::take(&mut *self.invariants.new_votes.lock());
         for member in new_votes {
             if has_faults && self.tick >= FAULTS_START && self.random.random_bool(0.05) {
@@ -562,6 +572,7 @@ impl Simulation {
         if up.is_empty() {
             return;
         }
+
         let id = up[self.random.random_range(0..up.len())];
         let exists = |other: &&Member| other.id != id && other.exists();
         let others: Vec<u64> = self
@@ -570,6 +581,7 @@ impl Simulation {
             .filter(exists)
             .map(|other| other.id)
             .collect();
+
         match self.random.random_range(0..10) {
             0 => {
                 self.log_event(format!("isolate {id}"));
@@ -955,6 +967,7 @@ impl Simulation {
             let (states, voters): (Vec<_>, Vec<_>) = states.into_iter().unzip();
             let voters: BTreeMap<u64, _> = running.iter().copied().zip(voters).collect();
             let states: BTreeMap<u64, _> = running.into_iter().zip(states).collect();
+
             let leaders = states
                 .iter()
                 .filter(|(id, status)| status.is_leader && voters[id] == status.voters)
@@ -974,6 +987,7 @@ impl Simulation {
                     return Ok(members);
                 }
             }
+
             if self.tick > deadline {
                 return Err(format!("members did not converge: {states:#?}"));
             }
@@ -1019,6 +1033,7 @@ impl Simulation {
             })
         })?;
         let (member_list, status) = replies.remove(0);
+
         let voters: BTreeSet<MemberId> = member_list.voters().map(MemberRecord::id).collect();
         let learners = member_list
             .members
@@ -1028,6 +1043,7 @@ impl Simulation {
         if voters != status.voters || learners != status.learners {
             return Err(format!("{member_list:?} does not match {status:?}"));
         }
+
         let was_added =
             |id| member_list.members.contains_key(&id) || member_list.removed.contains(&id);
         for change in &*self.shared.membership.acknowledged.lock() {
@@ -1086,9 +1102,11 @@ impl Simulation {
         });
         let mut events = std::mem::take(&mut *self.shared.archived_events.lock());
         events.extend(self.wait_for(newest)?);
+
         let operations = std::mem::take(&mut *self.shared.operations.lock());
         let watches = std::mem::take(&mut *self.shared.watches.lock());
         let revocations = std::mem::take(&mut *self.shared.revocations.lock());
+
         for (key, revision) in &revocations {
             if let Some(late_write) = events
                 .iter()
@@ -1099,6 +1117,7 @@ impl Simulation {
                 ));
             }
         }
+
         let summary = format!(
             "{} operations, {} changes, {} events in {} watches, {} fault and recovery events, {} membership changes, \
              {} leases expired, {} snapshots installed and {} of them forwarded, {} upgrades, {} revocations",
@@ -1118,6 +1137,7 @@ impl Simulation {
             self.upgrades,
             revocations.len(),
         );
+
         let history = History {
             operations,
             events,
@@ -1251,6 +1271,7 @@ fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
     let (follower, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     simulation.network.partition(leader, follower);
     simulation.network.partition(third, follower);
+
     let shared = &simulation.shared;
     let (value, bytes) = shared.next_value();
     shared.record(
@@ -1262,6 +1283,7 @@ fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
             revision: None,
         },
     );
+
     let put = pb::PutRequest {
         key: "forwarded".into(),
         value: bytes,
@@ -1270,11 +1292,13 @@ fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
     let response = simulation.spawn_on(follower, |member| {
         Box::pin(async move { member.keyspace.propose(put, &clients::root()).await.is_ok() })
     });
+
     simulation.step_for(20)?;
     simulation.network.reset(leader, follower);
     simulation.transfer_leadership(third);
     simulation.step_for(100)?;
     simulation.purge_log(third)?;
+
     simulation.network.heal_all();
     simulation.wait_for(response)?;
     simulation.run()
@@ -1331,6 +1355,7 @@ fn explore() {
                 .unwrap_or_else(|_| panic!("{name} is not a number")),
         )
     };
+
     let duration = variable("DURATION").map(|text| {
         let nanoseconds = metastore_proto::parse_duration(&text)
             .ok()
@@ -1342,9 +1367,11 @@ fn explore() {
         (Some(_), None, None) => (1, Duration::MAX),
         (_, count, duration) => (count.unwrap_or(u64::MAX), duration.unwrap_or(Duration::MAX)),
     };
+
     let first = number("SEED").unwrap_or_else(|| rand::random::<u64>() >> 16);
     let started = Instant::now();
     let seeds = (first..first.saturating_add(count)).take_while(|_| started.elapsed() < duration);
+
     let profile = if cfg!(debug_assertions) {
         " PROFILE=dev"
     } else {

@@ -209,16 +209,19 @@ impl Network {
         if unreachable || state.powered_off.contains(&to) {
             return None;
         }
+
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let Some(listener) = state.listeners.get(&to).cloned() else {
             return Some(Err(refused()));
         };
+
         let outbound = state.next_pipe;
         let inbound = outbound + 1;
         state.next_pipe += 2;
         state.pipes.insert(outbound, Pipe::new(from, to));
         state.pipes.insert(inbound, Pipe::new(to, from));
         drop(state);
+
         let client = Stream {
             network: self.clone(),
             read_pipe: inbound,
@@ -309,6 +312,7 @@ impl AsyncRead for Stream {
         if pipe.is_reset {
             return Poll::Ready(Err(reset_error()));
         }
+
         if !partitions.contains(&(pipe.from, pipe.to)) {
             let mut has_read = false;
             while buffer.remaining() > 0 {
@@ -327,6 +331,7 @@ impl AsyncRead for Stream {
                     pipe.chunks.pop_front();
                 }
             }
+
             if has_read {
                 if let Some(waker) = pipe.writer.take() {
                     waker.wake();
@@ -337,6 +342,7 @@ impl AsyncRead for Stream {
                 return Poll::Ready(Ok(()));
             }
         }
+
         pipe.reader = Some(context.waker().clone());
         Poll::Pending
     }
@@ -363,16 +369,19 @@ impl AsyncWrite for Stream {
         if pipe.is_reset || pipe.closed || pipe.reader_dropped {
             return Poll::Ready(Err(reset_error()));
         }
+
         let length = bytes.len().min(PIPE_BYTES_MAX - pipe.bytes);
         if length == 0 && !bytes.is_empty() {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
+
         let last_arrival = pipe.chunks.back().map_or(0, |(arrives_at, _)| *arrives_at);
         let link_free_at = link_free_at.entry(pipe.from).or_default();
         *link_free_at = link_free_at.max(*now as f64) + length as f64 / conditions.bytes_per_tick;
         let arrives_at =
             last_arrival.max(*link_free_at as u64 + conditions.latency(random, pipe.from, pipe.to));
+
         replay::record(("send", pipe.from, pipe.to, arrives_at, &bytes[..length]));
         pipe.chunks
             .push_back((arrives_at, bytes[..length].to_vec()));

@@ -49,6 +49,7 @@ pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
         shared,
         random: StdRng::seed_from_u64(seed.rotate_left(17)).into(),
     };
+
     for name in ["root", GUEST].map(str::to_owned) {
         let options = Some(UserAddOptions { no_password: true });
         let user = UserAddCommand {
@@ -73,16 +74,19 @@ pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
             .is_none_or(|r| r.is_err())
         {}
     }
+
     while workload
         .propose(Request::AuthEnable(Default::default()))
         .await
         .is_none_or(|r| r.is_err())
     {}
+
     let mut round = 0;
     while !workload.shared.membership.stop.load(Ordering::Relaxed) {
         round += 1;
         workload.round(&format!("guarded{round}")).await;
     }
+
     workload
         .shared
         .changing_permissions
@@ -92,6 +96,7 @@ pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
 impl PermissionWorkload {
     async fn round(&self, key: &str) {
         self.probe(key, Access::NotYetGranted).await;
+
         let perm = Permission {
             perm_type: permission::Type::Readwrite.into(),
             key: key.to_owned().into(),
@@ -106,6 +111,7 @@ impl PermissionWorkload {
             return;
         };
         self.probe(key, Access::Granted).await;
+
         let revoke = Request::AuthRoleRevokePermission(pb::AuthRoleRevokePermissionRequest {
             role: GUEST.into(),
             key: key.to_owned().into(),
@@ -115,6 +121,7 @@ impl PermissionWorkload {
             self.propose_until_applied(revoke, EtcdError::PermissionNotGranted),
             self.probe(key, Access::BeingRevoked)
         );
+
         self.shared
             .revocations
             .lock()
@@ -167,6 +174,7 @@ impl PermissionWorkload {
         let guest = Credentials::CommonName(GUEST.into());
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
         let call = self.shared.timestamp();
+
         let is_read = self.random.lock().random_bool(0.5);
         let (response, indeterminate_write) = if is_read {
             (read(&endpoint, key, guest).await, None)
@@ -194,6 +202,7 @@ impl PermissionWorkload {
                 }),
             )
         };
+
         let action = match response {
             Some(Ok(action)) => {
                 let is_allowed = matches!(access, Access::Granted | Access::BeingRevoked);
@@ -215,6 +224,7 @@ impl PermissionWorkload {
             }
             Some(Err(_)) | None => indeterminate_write.filter(|_| access != Access::Revoked),
         };
+
         if let Some(action) = action {
             self.shared.record(GUEST_CLIENT, call, key, action);
         }

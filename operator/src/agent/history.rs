@@ -99,6 +99,7 @@ async fn run<T: DeserializeOwned>(
         .stderr(Stdio::piped())
         .spawn()
         .context("failed to run metastore-history")?;
+
     let mut lines =
         BufReader::new(process.stderr.take().context("stderr was not captured")?).lines();
     // Log line by line, so that an interrupted undo still leaves its plan in the log.
@@ -111,6 +112,7 @@ async fn run<T: DeserializeOwned>(
         Ok(log)
     };
     let (output, log) = tokio::try_join!(process.wait_with_output(), log)?;
+
     serde_json::from_slice(&output.stdout).map_err(|_| match log.rsplit_once("Error: ") {
         Some((_, error)) => anyhow!("{}", error.trim()),
         None => anyhow!(

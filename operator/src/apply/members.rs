@@ -120,8 +120,10 @@ impl Applier<'_> {
             MemberPhase::Running => (MemberStart::Run, None),
             MemberPhase::Recovering => (MemberStart::ForceNewCluster, None),
         };
+
         let client = &self.context.client;
         apply(client, &config_map(self.cluster, name, &start)).await?;
+
         let lacks_annotation = member
             .claim
             .as_ref()
@@ -135,6 +137,7 @@ impl Applier<'_> {
             )
             .await?;
         }
+
         let replicas = member.desired_replicas;
         let set = stateful_set(self.cluster, name, member.phase.into(), replicas, restore);
         apply(client, &set).await?;

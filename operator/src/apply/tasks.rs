@@ -54,6 +54,7 @@ impl Applier<'_> {
     pub(crate) async fn run_task_step(&self, name: &str, step: &TaskStep) -> anyhow::Result<bool> {
         let api = self.api::<MetaStoreTask>();
         let task = api.get(name).await?;
+
         // Mark the task as started before its first step takes effect.
         if !task
             .annotations()
@@ -65,6 +66,7 @@ impl Applier<'_> {
         if let Some(record) = task_start_record(&task, step, self.persisted()?) {
             self.update_state(&record).await?;
         }
+
         // Identify long-running calls by the task's UID, since an earlier task may have had the
         // same name.
         let call_name = format!("task {}", uid_of(&task));
@@ -139,11 +141,13 @@ impl Applier<'_> {
             | TaskStep::FinishUndo { .. }
             | TaskStep::Finish { .. } => {}
         }
+
         let status = task_status_after(&task, step, result, &self.observed.observation, self.now);
         if let Some(record) = task_success_record(&task, step, status.phase, self.persisted()?) {
             self.update_state(&record).await?;
         }
         write_status(&api, name, &status).await?;
+
         // Delete the test restore Job only after the task status has recorded its result.
         if *step == TaskStep::SafetyBackup {
             self.clean_up_test_restore(&uid_of(&task)).await?;

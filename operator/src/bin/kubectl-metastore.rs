@@ -436,6 +436,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         connection,
         namespace,
     };
+
     match verb {
         Verb::Status {
             cluster,
@@ -638,6 +639,7 @@ impl Plugin {
             eprintln!("No MetaStoreCluster found in {scope}.");
             return Ok(());
         }
+
         let rows = clusters.into_iter().map(|cluster| {
             let (namespace, name) = (or_unknown(cluster.namespace()), cluster.name_any());
             let status = match cluster.0 {
@@ -658,6 +660,7 @@ impl Plugin {
                 or_unknown(status.leader),
             ]
         });
+
         print!(
             "{}",
             table::format(["NAMESPACE", "NAME", "PHASE", "READY", "LEADER"], rows)
@@ -674,6 +677,7 @@ impl Plugin {
             or_unknown(status.leader),
             or_unknown(status.cluster_id),
         );
+
         let mut rows = Vec::new();
         for member in status.members {
             let zone = self.node_zone(member.node.as_deref()).await;
@@ -687,6 +691,7 @@ impl Plugin {
                 member.message.unwrap_or_default(),
             ]);
         }
+
         let header = [
             "MEMBER", "ROLE", "STATE", "NODE", "ZONE", "REVISION", "MESSAGE",
         ];
@@ -736,6 +741,7 @@ impl Plugin {
         if let Some(spec) = spec {
             args.extend(["--spec", spec]);
         }
+
         if local {
             let args = ["metastore-operator"].into_iter().chain(args);
             let settings = metastore_operator::settings::Settings::try_parse_from(args)?;
@@ -749,6 +755,7 @@ impl Plugin {
             .await?;
             return Ok(ExitCode::SUCCESS);
         }
+
         let pods: Api<Pod> = match &operator_namespace {
             Some(namespace) => Api::namespaced(self.client.clone(), namespace),
             None => Api::all(self.client.clone()),
@@ -760,6 +767,7 @@ impl Plugin {
         let pod = pods.iter().find(|pod| is_running(pod)).ok_or_else(|| {
             anyhow!("no operator Pod is running; use --local to plan on this machine")
         })?;
+
         self.exec_in_container(
             pod,
             "operator",
@@ -791,6 +799,7 @@ impl Plugin {
             trust_encryption_keys: options.trust_encryption_keys,
             controllers_stopped: options.controllers_stopped,
         };
+
         // Don't compute the diff in a task: a task's status is size-limited and must not contain
         // object data.
         if options.diff {
@@ -802,6 +811,7 @@ impl Plugin {
                 return Ok(code);
             }
         }
+
         let code = |report: &UndoStatus| {
             ExitCode::from(if report.not_written > 0 {
                 EXIT_INCOMPLETE
@@ -813,6 +823,7 @@ impl Plugin {
         if options.dry_run || plan.create + plan.change + plan.delete == 0 {
             return Ok(code(&plan));
         }
+
         if !options.yes {
             eprint!("Continue? [y/N] ");
             let mut line = String::new();
@@ -821,6 +832,7 @@ impl Plugin {
                 bail!("aborted; nothing was written");
             }
         }
+
         undo.planned_at = Some(plan.planned_at).filter(|revision| *revision > 0);
         undo.dry_run = false;
         let expiry = jiff::Timestamp::now() + Duration::from_secs(3600);
@@ -862,6 +874,7 @@ impl Plugin {
         if self.cluster(name).await?.spec.history.is_none() {
             return self.shell(name, None, &args).await;
         }
+
         let labels = format!(
             "{}={name},app.kubernetes.io/component={}",
             names::CLUSTER_LABEL,
@@ -877,6 +890,7 @@ impl Plugin {
                 names::history(name)
             )
         })?;
+
         let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
         let archivers = containers.filter(|container| container.name == names::HISTORY);
         for flag in archivers.flat_map(|container| container.args.iter().flatten()) {
@@ -1284,6 +1298,7 @@ impl Plugin {
         let cluster = self.cluster(&name).await?;
         let status = cluster.status.unwrap_or_default();
         let id = status.cluster_id.unwrap_or_default();
+
         let accept_data_loss = match accept_data_loss {
             Some(confirmed_id) => confirmed_id,
             None => {
@@ -1306,6 +1321,7 @@ impl Plugin {
                 "{accept_data_loss:?} does not match the ID of {name} ({id}); nothing was changed"
             );
         }
+
         let spec = TaskSpec {
             restore_in_place: Some(RestoreInPlaceTask {
                 accept_data_loss,
@@ -1318,6 +1334,7 @@ impl Plugin {
             ..base_task_spec(&name)
         };
         let task = self.create_task("restore", spec).await?;
+
         let mut last_step = String::new();
         loop {
             let status = self
@@ -1334,6 +1351,7 @@ impl Plugin {
                 }
                 return Ok(());
             }
+
             let cluster = self.cluster(&name).await?.status.unwrap_or_default();
             let step = cluster.operation.map(|operation| operation.step);
             if let Some(step) = step.filter(|step| *step != last_step) {
@@ -1443,6 +1461,7 @@ impl Plugin {
         command: &[String],
     ) -> anyhow::Result<ExitCode> {
         let secrets = self.client_secrets(name, user).await?;
+
         let mut options: Vec<(&str, String)> = Vec::new();
         if let Some(files) = secrets.tls_files() {
             let files = files.map(|file| file.display().to_string());
@@ -1451,11 +1470,13 @@ impl Plugin {
         if let Some((user, password)) = secrets.login.clone() {
             options.extend([("USER", user), ("PASSWORD", password)]);
         }
+
         let forward = PortForward::start(self.connection.kubectl(), &self.namespace, name)?;
         options.push((
             "ENDPOINTS",
             format!("{}://localhost:{}", secrets.scheme(), forward.port),
         ));
+
         let shell = std::env::var("SHELL").unwrap_or_else(|_| "/bin/sh".into());
         let (binary, arguments) = match command.split_first() {
             Some((binary, arguments)) => (binary.as_str(), arguments),
@@ -1467,6 +1488,7 @@ impl Plugin {
                 (shell.as_str(), &[][..])
             }
         };
+
         let mut child = Command::new(binary);
         child.args(arguments);
         for (option, value) in &options {

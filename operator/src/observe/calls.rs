@@ -30,6 +30,7 @@ pub(crate) fn member_clients(
             } else {
                 address
             };
+
             // Use the URL scheme from the member's own config, which may lag behind the spec.
             // Prefer TLS if the member serves both TLS and plaintext.
             let is_encrypted =
@@ -39,6 +40,7 @@ pub(crate) fn member_clients(
             } else {
                 ("http", None)
             };
+
             let url = format!("{scheme}://{address}:{}", context.client_port);
             let client = MemberClient::new(&url, &cluster.host(&member.name), tls).ok()?;
             Some((member.name.clone(), client))
@@ -65,6 +67,7 @@ pub(crate) async fn log_in(
         applied_root,
         root_secret_version: _,
     } = passwords;
+
     // Even an empty password reveals whether authentication is enabled.
     let has_no_password = operator.is_none() && desired_root.is_none();
     let empty_password = (has_no_password && cluster.spec.auth.enabled).then(String::new);
@@ -79,6 +82,7 @@ pub(crate) async fn log_in(
         ("root", applied_root, LoginState::OnlyRoot),
         ("root", &empty_password, LoginState::Rejected),
     ];
+
     let mut is_auth_enabled = None;
     // `OnlyRoot` and `Rejected` trigger password resets, so a transient failure must not count as a
     // rejection.
@@ -111,6 +115,7 @@ pub(crate) async fn log_in(
         }
         all_rejected = false;
     }
+
     let is_locked_out = all_rejected && is_auth_enabled == Some(true);
     (
         is_auth_enabled,

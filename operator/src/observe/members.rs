@@ -43,6 +43,7 @@ pub(crate) fn member(
             .unwrap_or_default(),
         _ => Vec::new(),
     };
+
     MemberObservation {
         desired_replicas: set
             .spec
@@ -160,6 +161,7 @@ pub(crate) fn observe_pod(pod: &Pod) -> PodObservation {
                 .iter()
                 .any(|condition| condition.type_ == "Ready" && condition.status == "True")
         });
+
     PodObservation {
         is_ready,
         is_terminating: pod.metadata.deletion_timestamp.is_some(),

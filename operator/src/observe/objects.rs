@@ -60,6 +60,7 @@ pub(crate) async fn stale_objects(
     for (name, _, _) in missing_passwords(cluster, observed, passwords) {
         stale.push(format!("Secret/{name}"));
     }
+
     let (mut missing, mut foreign) = (Vec::new(), Vec::new());
     let desired = desired_objects(context, cluster, observed);
     let obsolete = obsolete_objects(context, cluster, observed);
@@ -68,6 +69,7 @@ pub(crate) async fn stale_objects(
         try_join_all(desired.iter().map(state_of)),
         try_join_all(obsolete.iter().map(state_of)),
     )?;
+
     for (object, state) in desired.iter().zip(desired_states) {
         missing.extend((state == ObjectState::Missing).then(|| kubernetes::display_name(object)));
         match state {
@@ -78,6 +80,7 @@ pub(crate) async fn stale_objects(
             }
         }
     }
+
     for (object, state) in obsolete.iter().zip(obsolete_states) {
         match state {
             ObjectState::Missing | ObjectState::Terminating | ObjectState::Foreign => {}

@@ -41,6 +41,7 @@ pub(crate) async fn observe(
             task.name_any(),
         )
     });
+
     let mut observed = Vec::new();
     for task in tasks {
         let uid = uid_of(&task);
@@ -95,6 +96,7 @@ pub(crate) async fn observe_restore(
     let Some((task, request)) = next else {
         return Ok(None);
     };
+
     let source = resolve_source(
         context,
         cluster.namespace,
@@ -105,6 +107,7 @@ pub(crate) async fn observe_restore(
     let backup = backups
         .get_opt(&safety_backup_name(cluster.name, &task.uid))
         .await?;
+
     let job = test_restore_job_name(cluster.name, &task.uid);
     let client = &context.client;
     let mut task_conditions = task.status.conditions.iter();
@@ -120,6 +123,7 @@ pub(crate) async fn observe_restore(
         )
         .await?
     };
+
     let claim = claim(cluster, &format!("{}-new", cluster.name));
     Ok(Some(RestoreObservation {
         task: task.name.clone(),

@@ -30,6 +30,7 @@ pub(crate) fn observe_claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
         .status
         .as_ref()
         .and_then(|status| status.phase.as_deref());
+
     ClaimObservation {
         requested_bytes: requested.and_then(|q| quantity_units(&q.0)).unwrap_or(0),
         capacity_bytes: capacity.and_then(|q| quantity_units(&q.0)).unwrap_or(0),
@@ -67,6 +68,7 @@ pub(crate) async fn read_node_affinity(
     if nodes.is_empty() {
         return Ok(());
     }
+
     let volumes: Api<PersistentVolume> = Api::all(client.clone());
     for member in members {
         let Some(claim) = &mut member.claim else {
@@ -80,6 +82,7 @@ pub(crate) async fn read_node_affinity(
         if !must_move && replicas > 1 {
             continue;
         }
+
         let spec = claims
             .get(&names::claim(&member.name))
             .and_then(|object| object.spec.as_ref());

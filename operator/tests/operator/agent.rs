@@ -130,10 +130,12 @@ async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, content).unwrap();
     };
+
     assert_eq!(
         bootstrap_artifact(&store, "n/c", "n/c").await.unwrap(),
         None
     );
+
     // Write the newer backup of `n/c` first. File times can be out of order after a backup store
     // has been copied.
     for (artifact, second) in [("n/c/1/a.db", 30), ("n/c/2/b.db", 20), ("n/c2/3/c.db", 40)] {
@@ -155,6 +157,7 @@ async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
             .as_deref(),
         Some("n/c/1/a.db")
     );
+
     let choose_backup =
         async |own_directory| bootstrap_artifact(&store, own_directory, "n/c2").await;
     write("n/new/history/retention.json", "");
@@ -166,6 +169,7 @@ async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
         choose_backup("n/c").await.unwrap().as_deref(),
         Some("n/c/1/a.db")
     );
+
     write("n/new/history/1/segment", "");
     assert!(
         choose_backup("n/new")
@@ -175,6 +179,7 @@ async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
             .contains("history archive")
     );
     assert!(bootstrap_artifact(&store, "n/new", "n/new").await.is_err());
+
     write("n/c/2/damaged.db.manifest.json", "{");
     assert!(bootstrap_artifact(&store, "n/c", "n/c").await.is_err());
 }

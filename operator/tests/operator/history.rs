@@ -100,6 +100,7 @@ impl Node {
             .replace("http://c.n.svc:2379", &self.member.endpoint())
             .replace("0.0.0.0:2381", &format!("127.0.0.1:{}", self.archiver_port));
         let container: Value = serde_json::from_str(&text).unwrap();
+
         let mut command = Command::new(container["command"][0].as_str().unwrap());
         command.args(
             container["args"]
@@ -112,6 +113,7 @@ impl Node {
             let value = variable["value"].as_str().unwrap_or("password");
             command.env(variable["name"].as_str().unwrap(), value);
         }
+
         command.env("PATH", server_under_test().path().parent().unwrap());
         command.env("METASTORE_TERMINATION_LOG", dir.join("message"));
         command.stdin(Stdio::null()).kill_on_drop(true);

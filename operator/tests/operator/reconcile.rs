@@ -160,6 +160,7 @@ impl Server {
         let mut after = before.clone();
         let metadata = before.as_ref().map(|object| &object["metadata"]);
         let has_finalizer = metadata.is_some_and(|metadata| metadata["finalizers"].is_array());
+
         match *method {
             Method::DELETE if has_finalizer => {
                 let terminating =
@@ -177,12 +178,14 @@ impl Server {
             Method::PATCH => merge(after.get_or_insert_with(|| json!({})), body.clone()),
             _ => after = Some(body.clone()),
         }
+
         if let (Some((webhook_path, fields)), Some(object)) = (&world.webhook, &mut after)
             && *webhook_path == path
         {
             merge(object, fields.clone());
         }
         bump_generation(before.as_ref(), after.as_mut());
+
         let call = format!("{method} {path}{}", if is_status { "/status" } else { "" });
         let has_changed = before != after;
         match &after {
@@ -190,6 +193,7 @@ impl Server {
             None => world.objects.remove(path),
         };
         self.simulate(&mut world);
+
         let after = after.or(before);
         if has_changed {
             return (after, Some(call));
@@ -224,11 +228,13 @@ impl Server {
                 && state.volumes.get(&claim) == Some(&member.id)
                 && state.members.iter().any(|listed| listed.id == member.id)
         });
+
         let pods: Vec<_> = world.all("pods").map(|(name, _)| name.to_owned()).collect();
         for pod in pods {
             if world.running.contains_key(&pod) {
                 continue;
             }
+
             let name = pod.strip_suffix("-0").unwrap();
             let claim = names::claim(name);
             let config = &world.objects.get(&format!("configmaps/{name}"));
@@ -245,6 +251,7 @@ impl Server {
             {
                 continue;
             }
+
             if let Some(id) = world.start_on_volume(name, &claim, &config) {
                 if config.contains("root-password-file") {
                     let desired = &world.object("secrets/c-root")["data"]["password"];
@@ -409,6 +416,7 @@ impl World {
             .filter(|(_, set)| set["spec"]["replicas"] == 1)
             .map(|(name, set)| (names::pod(name), set["spec"]["template"].clone()))
             .collect();
+
         let pods: Vec<_> = self
             .all("pods")
             .map(|(name, pod)| (name.to_owned(), hash(pod)))
@@ -422,6 +430,7 @@ impl World {
                 self.running.remove(&name);
             }
         }
+
         for (name, template) in desired {
             let metadata = json!({
                 "name": name,
@@ -536,6 +545,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         let metadata = json!({"name": format!("{prefix}{uid}"), "uid": uid});
         merge(&mut body["metadata"], metadata);
     }
+
     let cluster_scoped = path
         .strip_prefix("/api/v1/")
         .filter(|rest| !rest.starts_with("namespaces/"));
@@ -547,6 +557,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         return StatusCode::NOT_FOUND.into_response();
     };
     let segments: Vec<_> = rest.split('/').collect();
+
     let is_dry_run = parts
         .uri
         .query()
@@ -559,6 +570,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
             .extend(body["reason"].as_str().map(ToOwned::to_owned));
         return axum::Json(body).into_response();
     }
+
     let or_not_found = |object: Option<Value>| {
         object.map_or_else(
             || error_response(404),
@@ -573,6 +585,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         // No change is ever reported.
         std::future::pending::<()>().await;
     }
+
     if parts.method == Method::GET {
         let Some(name) = segments.get(1) else {
             let mut list = server.list(segments[0]);
@@ -591,6 +604,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         let path = format!("{}/{name}", segments[0]);
         return or_not_found(server.world.lock().objects.get(&path).cloned());
     }
+
     let name = segments
         .get(1)
         .copied()
@@ -599,6 +613,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
     if parts.method == Method::POST && server.world.lock().objects.contains_key(&path) {
         return error_response(409);
     }
+
     let (object, change) = server.write(&parts.method, &path, segments.len() > 2, &body);
     if let Some(change) = change
         && server.record_change(change)
@@ -649,6 +664,7 @@ impl Harness {
         } else {
             REQUEST_TIMEOUT
         };
+
         let client_port = {
             let mut world = server.world.lock();
             world
@@ -661,11 +677,13 @@ impl Harness {
                 .insert("metastorebackupstores/backups".to_owned(), store);
             world.addresses.port
         };
+
         let server = Arc::new(server);
         let router = axum::Router::new()
             .fallback(serve)
             .with_state(server.clone());
         let url = crate::spawn_server(router).await;
+
         let mut config = kube::Config::new(url.parse().unwrap());
         // Loading the system root CAs takes longer than a pass, and nothing here uses TLS.
         config.root_cert = Some(Vec::new());
@@ -822,6 +840,7 @@ async fn flapping_pod_status_does_not_starve_actions() {
         harness.get(&set)["metadata"]["annotations"][names::TEMPLATE_HASH_ANNOTATION].clone()
     };
     let old_hash = hash(&harness);
+
     let objects = harness.world().objects.clone();
     let flapping_server = Server {
         crash_policy: Mutex::new(CrashPolicy::AfterEachWrite),
@@ -832,6 +851,7 @@ async fn flapping_pod_status_does_not_starve_actions() {
     harness.world().objects = objects;
     harness.insert("pods/c-seed-0", pod);
     harness.spec()["config"]["logLevel"] = json!("warn");
+
     for _ in 0..MAX_PASSES {
         harness.pass().await;
         if hash(&harness) != old_hash {

@@ -208,6 +208,7 @@ fn render(spec: &ClusterSpec, store: &BackupStore) -> Value {
         platform: cluster.platform,
     };
     let target = RestoreSource::from_artifact(store.clone(), "a");
+
     json!([
         stateful_set(cluster, "m", "running", 1, None),
         config_file(cluster, "m", &MemberStart::Run),

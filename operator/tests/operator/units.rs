@@ -70,6 +70,7 @@ fn persisted_state_round_trips_through_its_config_map() {
             is_retiring_members: true,
         }),
     };
+
     let map = ConfigMap {
         data: Some(state_data(&persisted)),
         ..ConfigMap::default()
@@ -112,6 +113,7 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
         });
         serde_json::from_value(object).unwrap()
     };
+
     let backup = |schedule: &str, day: u32, is_complete: bool| -> MetaStoreBackup {
         let at = format!("2026-12-{day:02}T03:00:00Z");
         let (phase, kind, status) = if is_complete {
@@ -134,6 +136,7 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
         });
         serde_json::from_value(object).unwrap()
     };
+
     let schedules = ["near", "far"].map(schedule);
     let mut backups = vec![
         backup("far", 2, true),
@@ -141,11 +144,13 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
         backup("near", 4, true),
     ];
     let now = "2026-12-04T12:00:00Z".parse().unwrap();
+
     let summary = summarize_backups(backups.clone(), &schedules, Some("7"), now);
     assert_eq!(summary.last_failed.as_deref(), Some("far-3"));
     assert_eq!(summary.last_verified.unwrap().last_verified, "near-4");
     let due: Timestamp = "2026-12-03T03:00:00Z".parse().unwrap();
     assert_eq!(summary.next_due, Some(due));
+
     backups.push(backup("far", 4, true));
     let summary = summarize_backups(backups, &schedules, Some("7"), now);
     assert_eq!(summary.last_failed, None);
@@ -297,6 +302,7 @@ fn cluster_metrics_are_removed_on_deletion_or_hibernation() {
         behind.clone(),
         condition("StorageHealthy", "Unknown", "Unknown"),
     ]);
+
     telemetry.record_cluster("n", "c", &status, true);
     let mut expected = vec![
         "archive_behind{c} 1",
@@ -307,11 +313,14 @@ fn cluster_metrics_are_removed_on_deletion_or_hibernation() {
         "last_backup_timestamp_seconds{c} 60",
     ];
     assert_eq!(series(), expected);
+
     telemetry.record_cluster("n", "c", &status, false);
     expected.retain(|line| !line.starts_with("expected_targets"));
     assert_eq!(series(), expected);
+
     telemetry.remove_cluster("n", "c");
     assert_eq!(series(), [""; 0]);
+
     telemetry.record_cluster("n", "c", &status, true);
     let hibernated = status_with(&[condition("Available", "False", reasons::HIBERNATED), behind]);
     telemetry.record_cluster("n", "c", &hibernated, true);
@@ -333,6 +342,7 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
     telemetry.add_watch("MetaStoreCluster");
     telemetry.record_action("Wait", true);
     let metrics = telemetry.text();
+
     let names = |text: &str| -> std::collections::BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words
@@ -340,6 +350,7 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
             .map(str::to_owned)
             .collect()
     };
+
     let directory =
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/metastore-operator/files");
     for file in ["dashboard.json", "operator-rules.yaml"] {

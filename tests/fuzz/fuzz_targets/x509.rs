@@ -96,6 +96,7 @@ fn has_path(chain: &[InputCertificate]) -> bool {
         // Like Go, the verifier ignores some trailing data that the model's parser rejects.
         return true;
     };
+
     let is_valid_now = |index: usize| {
         let validity = parsed[index].validity();
         (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&NOW)
@@ -109,6 +110,7 @@ fn has_path(chain: &[InputCertificate]) -> bool {
         Ok(None) => false,
         Err(_) => true,
     };
+
     let has_signed = |issuer: usize, child: usize| {
         let key = &*parsed[issuer].public_key().subject_public_key.data;
         let is_in_seeds = |bytes: &[u8]| {
@@ -121,6 +123,7 @@ fn has_path(chain: &[InputCertificate]) -> bool {
             None => is_in_seeds(parsed[child].tbs_certificate.as_ref()) || !is_in_seeds(key),
         }
     };
+
     let mut reached = vec![(1, 0)];
     let mut next = 0;
     while let Some(&(child, depth)) = reached.get(next) {

@@ -183,6 +183,7 @@ fn build_binaries(directory: &Path) -> Result<(), String> {
                 .parent()
                 .expect("a profile is in the target directory"),
         );
+
     // Remove the variables that cargo sets for tests, because some build scripts track them and
     // would rerun.
     for (name, _) in std::env::vars_os() {
@@ -191,6 +192,7 @@ fn build_binaries(directory: &Path) -> Result<(), String> {
             command.env_remove(&name);
         }
     }
+
     let output = command
         .output()
         .map_err(|error| format!("cannot run cargo: {error}"))?;

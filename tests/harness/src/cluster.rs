@@ -186,6 +186,7 @@ impl Cluster {
         let (builder, relay) = self.options.member_builder(index);
         let name = builder.member_name().to_owned();
         self.relays.extend(relay);
+
         let client = self.members[self.leader().await].client();
         let request = pb::MemberAddRequest {
             peer_ur_ls: vec![builder.peer_url()],
@@ -200,6 +201,7 @@ impl Cluster {
         let added = response
             .member
             .expect("the response includes the new member");
+
         let peers = response
             .members
             .iter()

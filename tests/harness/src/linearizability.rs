@@ -147,6 +147,7 @@ impl History {
                 key_by_value.insert(value, &operation.key);
             }
         }
+
         let mut applied = HashMap::new();
         let mut last_revision = 0;
         for change in &self.events {
@@ -177,6 +178,7 @@ impl History {
             .filter(|change| change.value.is_none())
             .map(|change| (change.revision, change.key.as_str()))
             .collect();
+
         for operation in &self.operations {
             let contradicts_events = match operation.action {
                 Action::Put {
@@ -298,12 +300,14 @@ impl History {
         let mut matched_deletes: HashSet<_> = acknowledged_deletes.collect();
         let mut by_call: Vec<_> = self.operations.iter().collect();
         by_call.sort_by_key(|operation| operation.call);
+
         for operation in by_call {
             let changes = changes
                 .get(operation.key.as_str())
                 .map_or(&[][..], Vec::as_slice);
             let mut action = operation.action.clone();
             let mut end = operation.end;
+
             // An indeterminate write took effect at some point after its call, if at all.
             match &mut action {
                 Action::Put { value, revision } if revision.is_none() => {
@@ -337,6 +341,7 @@ impl History {
                 }
                 _ => {}
             }
+
             let resolved = RecordedOp {
                 action,
                 ..operation.clone()
@@ -354,6 +359,7 @@ impl History {
                 metadata: None,
             });
         }
+
         for (key, operations) in keys {
             let result =
                 porcupine_rs::check_operations_timeout::<KeyModel>(&operations, SEARCH_TIMEOUT);
@@ -398,6 +404,7 @@ impl History {
                 expected_events.push((change, previous_value));
             }
         }
+
         let mut expected_events = expected_events.into_iter().peekable();
         let mut last_revision = 0;
         for response in &watch.responses {
@@ -415,6 +422,7 @@ impl History {
                 last_revision = last_revision.max(response.revision);
                 continue;
             }
+
             for received in &response.changes {
                 if !received.key.starts_with(&watch.prefix) {
                     return Err(format!(
@@ -451,6 +459,7 @@ impl History {
                 }
                 last_revision = received.revision;
             }
+
             // Atomic: the next expected change must belong to a later revision.
             if let Some((missing, _)) = expected_events.peek()
                 && missing.revision == last_revision
@@ -526,6 +535,7 @@ impl Model for KeyModel {
             Action::Get { observed, .. } => (observed == state, state),
             _ => unreachable!("indeterminate writes are dropped, or matched with their event"),
         };
+
         let is_in_order = position.is_none_or(|position| position == change_count);
         (
             is_legal && is_in_order,
@@ -756,6 +766,7 @@ mod tests {
             (9, vec![]),
         ])
         .expect("valid");
+
         for (name, responses) in [
             ("not resumable", vec![(3, vec![change(3, 2)])]),
             (

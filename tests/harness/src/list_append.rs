@@ -177,6 +177,7 @@ impl Workload {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.shared.full_load.send_replace(true);
         let transactions = self.clients.join_all().await.concat();
+
         let client = Client::new(&self.endpoints[0]);
         let response = eventually("the final read succeeds", PROGRESS_TIMEOUT, || async {
             let request = pb::RangeRequest {
@@ -192,6 +193,7 @@ impl Workload {
                 .map_err(|status| status.to_string())
         })
         .await;
+
         let history = History {
             transactions,
             lists: parse_lists(response.get_ref()),
@@ -199,6 +201,7 @@ impl Workload {
         if let Err((anomaly, details)) = history.check() {
             panic!("SEED={}: {anomaly:?}: {details}", self.seed);
         }
+
         let mut summary = Summary::default();
         for transaction in history.transactions.iter().filter(|txn| txn.has_writes()) {
             match transaction.outcome {
@@ -241,6 +244,7 @@ async fn run_client(
             end: Duration::MAX,
             outcome: Outcome::Indeterminate,
         };
+
         match client.kv.clone().txn(txn_request(&transaction)).await {
             Ok(response) => {
                 transaction.end = shared.start.elapsed();
@@ -264,6 +268,7 @@ async fn run_client(
                 tokio::time::sleep(ERROR_BACKOFF).await;
             }
         }
+
         history.push(transaction);
         let _ = tokio::time::timeout(IDLE_DELAY, full_load.wait_for(|is_full| *is_full)).await;
     }
@@ -300,6 +305,7 @@ fn txn_request(transaction: &Transaction) -> pb::TxnRequest {
                 range_end: range_end.clone().into(),
                 target_union: Some(pb::compare::TargetUnion::ModRevision(revision + 1)),
             }));
+
         let operation = match operation {
             Operation::Append(_, element) => Request::RequestPut(pb::PutRequest {
                 key: format!("{key}{element}").into(),

@@ -150,6 +150,7 @@ impl Load {
         for client in self.clients {
             operations.extend(client.await.expect("a client does not panic"));
         }
+
         let client = Client::with_timeout(&self.shared.endpoints[0], CALL_TIMEOUT);
         let mut attempts = Vec::new();
         let final_revision = eventually("the last write is acknowledged", RECOVERY_TIMEOUT, || {
@@ -177,6 +178,7 @@ impl Load {
             }
         })
         .await;
+
         if let Some(last_attempt) = attempts.last_mut() {
             last_attempt.end = self.shared.now();
             if let Action::Put { revision, .. } = &mut last_attempt.action {
@@ -184,6 +186,7 @@ impl Load {
             }
         }
         operations.extend(attempts);
+
         self.shared
             .final_revision
             .store(final_revision.unsigned_abs(), Ordering::Relaxed);
@@ -195,6 +198,7 @@ impl Load {
                 .expect("a watcher does not panic");
             watches.extend(records);
         }
+
         let record = record_watch(&self.shared, &self.shared.watch_endpoints[0], 1)
             .await
             .expect("a healthy member");
@@ -243,12 +247,14 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
     let mut mod_revisions: Vec<i64> = vec![0; usize::try_from(options.keys).expect("few keys")];
     let mut recorded = Vec::new();
     let mut ticker = tokio::time::interval(options.pause);
+
     while !shared.stopped() {
         ticker.tick().await;
         let key_index = random.random_range(0..mod_revisions.len());
         let key = format!("{PREFIX}{key_index}");
         let value = shared.next_value.fetch_add(1, Ordering::Relaxed);
         let client = &clients[endpoint % clients.len()];
+
         let call = shared.now();
         let response = match random.random_range(0..20) {
             0..8 => put(client, &key, value).await,
@@ -257,6 +263,7 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
             _ => delete(client, &key).await,
         };
         let end = shared.now();
+
         let action = match response {
             Ok(action) => {
                 if !matches!(action, Action::Get { .. }) {
@@ -274,6 +281,7 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
                 }
             }
         };
+
         match action {
             Action::Get { observed, .. } => {
                 mod_revisions[key_index] = observed.map_or(0, |(_, revision)| revision)
@@ -288,6 +296,7 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
             } => mod_revisions[key_index] = revision,
             _ => {}
         }
+
         recorded.push(RecordedOp {
             client: id,
             call,
@@ -348,6 +357,7 @@ async fn compare_and_swap(client: &Client, key: &str, expected: i64, value: Valu
         }],
         failure: Vec::new(),
     };
+
     match client.kv.clone().txn(request).await {
         Ok(response) => {
             let response = response.into_inner();
@@ -430,6 +440,7 @@ async fn record_watch(
         with_prev_kv: true,
         responses: Vec::new(),
     };
+
     let mut client = Client::new(endpoint);
     let (requests, receiver) = mpsc::unbounded_channel();
     let create = pb::WatchCreateRequest {
@@ -453,6 +464,7 @@ async fn record_watch(
         Ok(responses) => responses.into_inner(),
         Err(_) => return Err(record),
     };
+
     let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
         let response = tokio::select! {
@@ -473,6 +485,7 @@ async fn record_watch(
         if response.created {
             continue;
         }
+
         let changes: Vec<_> = response.events.iter().map(to_change).collect();
         // A progress notification means that all events up to its revision have been delivered.
         let header_revision = revision(response.header);

@@ -282,6 +282,7 @@ impl MemberBuilder {
                 .collect();
             members.join(",")
         };
+
         let mut arguments = vec![
             format!("--name={}", self.name),
             format!("--data-dir={}", self.data_dir.display()),
@@ -300,6 +301,7 @@ impl MemberBuilder {
                 if self.is_joining { "existing" } else { "new" }
             ),
         ];
+
         if self.uses_discovery {
             arguments.retain(|argument| !argument.starts_with("--initial-cluster"));
         }

@@ -207,6 +207,7 @@ async fn forward(
 ) {
     let (sender, mut in_flight) = mpsc::channel::<(Instant, BytesMut)>(CHUNKS_MAX);
     let mut delivery_link = link.clone();
+
     let receive = async move {
         let mut busy_until = Instant::now();
         loop {
@@ -222,6 +223,7 @@ async fn forward(
                 let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
                 return;
             }
+
             let Direction {
                 latency,
                 bytes_per_second,
@@ -236,12 +238,14 @@ async fn forward(
                     busy_until.max(now - TIMER_SLACK) + transmission_time
                 }
             };
+
             sleep_until(busy_until).await;
             if sender.send((busy_until + latency, chunk)).await.is_err() {
                 return;
             }
         }
     };
+
     let deliver = async move {
         while let Some((arrival, chunk)) = in_flight.recv().await {
             sleep_until(arrival).await;
@@ -252,6 +256,7 @@ async fn forward(
         }
         let _ = to.shutdown().await;
     };
+
     tokio::join!(receive, deliver);
 }
 

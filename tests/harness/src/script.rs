@@ -439,6 +439,7 @@ impl<'a> Parser<'a> {
                 None => self.panic_on_unknown_word(other),
             },
         };
+
         let operand = self.word();
         let target_union = (operand != "nothing").then(|| match target {
             "create" => TargetUnion::CreateRevision(self.number(operand)),
@@ -447,6 +448,7 @@ impl<'a> Parser<'a> {
             "lease" => TargetUnion::Lease(self.number(operand)),
             _ => TargetUnion::Version(self.number(operand)),
         });
+
         let target = target.strip_prefix('t').unwrap_or(target);
         let target = self.enum_value(target, &["ver", "create", "mod", "val", "lease"]);
         pb::Compare {

@@ -510,6 +510,7 @@ impl WatchStream {
             if response.created || response.canceled || response.events.is_empty() {
                 lines.push(describe_watch_control(response));
             }
+
             for (index, event) in response.events.iter().enumerate() {
                 let pair = event.kv.as_ref().map(decode).unwrap_or_default();
                 let starts_batch = index == 0 && !*follows_fragment;
@@ -529,6 +530,7 @@ impl WatchStream {
                 *last_revision = pair.mod_revision;
                 lines.push(describe_event(event, &pair));
             }
+
             *follows_fragment = response.fragment;
             let revision = response.header.map_or(0, |header| header.revision);
             if !response.events.is_empty() && revision < *last_revision {
@@ -537,6 +539,7 @@ impl WatchStream {
                 ));
             }
         }
+
         let mut text = String::new();
         for (id, (lines, ..)) in watchers {
             for line in lines {

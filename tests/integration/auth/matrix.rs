@@ -197,6 +197,7 @@ fn lease_and_cluster_script(users: &[&str], root: &str) -> String {
             let _ = writeln!(script, "{root}: lease-grant {lease} 100");
             let _ = writeln!(script, "{root}: put-lease {key} {lease}");
         }
+
         for command in [
             format!("lease-grant {} 100", id + 4),
             format!("lease-grant {} 10000000000", id + 5),
@@ -204,6 +205,7 @@ fn lease_and_cluster_script(users: &[&str], root: &str) -> String {
         ] {
             let _ = writeln!(script, "{caller}: {command}");
         }
+
         let leases = [id + 1, id + 2, id + 3, id + 4, 404];
         for lease in leases {
             for command in [
@@ -216,10 +218,12 @@ fn lease_and_cluster_script(users: &[&str], root: &str) -> String {
                 let _ = writeln!(script, "{caller}: {command}");
             }
         }
+
         let _ = writeln!(script, "{caller}: leases");
         for lease in [leases[2], leases[1], leases[0], leases[3], leases[4]] {
             let _ = writeln!(script, "{caller}: lease-revoke {lease}");
         }
+
         for command in CLUSTER_COMMANDS {
             let _ = writeln!(script, "{caller}: {command}");
         }
@@ -260,6 +264,7 @@ fn lock_script(users: &[&str], root: &str) -> String {
                 }
             }
         }
+
         // Also send the caller's requests to elections that root has won.
         let _ = writeln!(script, "{root}: lease-grant {} 100", id + 9);
         for name in ["b", "s"] {
@@ -311,11 +316,13 @@ fn the_matrix_covers_every_rpc() {
         });
         expected.extend(calls);
     }
+
     let covered: BTreeSet<String> = RPCS.iter().map(|(call, _)| (*call).to_owned()).collect();
     assert_eq!(
         covered, expected,
         "RPCs in the matrix (left) and in the API (right)"
     );
+
     let script = [
         kv_script(&["root"]),
         lease_and_cluster_script(&["root"], "root"),

@@ -75,6 +75,7 @@ async fn leadership_transfer_matches_etcd() {
         for client in [&on_leader, &on_follower, &on_learner] {
             ids.push(client.status().await.unwrap().header.unwrap().member_id);
         }
+
         let mut responses = Vec::new();
         let move_leader = async |client: &metastore_tests::Client, target: u64| {
             let request = pb::MoveLeaderRequest {
@@ -102,6 +103,7 @@ async fn leadership_transfer_matches_etcd() {
             move_leader(&on_learner, ids[1]).await,
         ));
         responses.push(describe("to itself", move_leader(&on_leader, ids[0]).await));
+
         let promote = async |client: &metastore_tests::Client, id: u64| {
             let request = pb::MemberPromoteRequest { id };
             client
@@ -127,6 +129,7 @@ async fn leadership_transfer_matches_etcd() {
             "promote via the learner",
             promote(&on_learner, ids[2]).await,
         ));
+
         for (label, client) in [
             ("leader", &on_leader),
             ("follower", &on_follower),
@@ -152,6 +155,7 @@ async fn leadership_transfer_matches_etcd() {
                 status.downgrade_info,
             ));
         }
+
         let old_term = on_leader.status().await.unwrap().raft_term;
         responses.push(describe(
             "to the follower",
@@ -169,6 +173,7 @@ async fn leadership_transfer_matches_etcd() {
         ));
         transcripts.push(responses);
     }
+
     assert_eq!(
         transcripts[1], transcripts[0],
         "ours (left), etcd's (right)"

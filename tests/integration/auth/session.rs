@@ -263,6 +263,7 @@ impl Session {
                 check_header(call!($method, $message).header).map(|_| "ok".to_owned())
             };
         }
+
         let first = text_at(words, 0);
         let second = text_at(words, 1);
         match name {
@@ -562,6 +563,7 @@ impl Session {
                     .map(|_| "ok".to_owned())
             }};
         }
+
         let id = || number_at(words, 0).cast_unsigned();
         match name {
             "member-list" | "member-list-linearizable" => {
@@ -640,6 +642,7 @@ impl Session {
                 }
             }};
         }
+
         let name_or_key = bytes_at(words, 0);
         let lease = number_at(words, 1);
         let leader = self.leader_keys.get(&text_at(words, 0)).cloned();
@@ -657,6 +660,7 @@ impl Session {
                 "ok".to_owned()
             }
         };
+
         Ok(match name {
             "lock" => {
                 let response = call!(

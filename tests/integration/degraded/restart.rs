@@ -61,6 +61,7 @@ async fn a_rolling_restart_drops_no_requests() {
     const CLIENTS: usize = 8;
     const RESTART_INTERVAL: Duration = Duration::from_secs(1);
     const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
+
     with_test_timeout(async {
         let mut cluster = Cluster::start_with_options(options(), 3).await;
         let stop = Arc::new(AtomicBool::new(false));
@@ -71,6 +72,7 @@ async fn a_rolling_restart_drops_no_requests() {
             let puts = (0..CLIENTS).map(|_| put_loop(endpoint.clone(), Arc::clone(&stop)));
             clients.extend(puts.map(tokio::spawn));
         }
+
         let mut slowest_shutdown = Duration::ZERO;
         for index in 0..3 {
             tokio::time::sleep(RESTART_INTERVAL).await;
@@ -79,6 +81,7 @@ async fn a_rolling_restart_drops_no_requests() {
             slowest_shutdown = slowest_shutdown.max(started.elapsed());
             cluster.members[index].restart().await;
         }
+
         stop.store(true, Ordering::Relaxed);
         let (mut success_count, mut ambiguous_errors) = (0, Vec::new());
         for client in clients {
@@ -86,6 +89,7 @@ async fn a_rolling_restart_drops_no_requests() {
             success_count += count;
             ambiguous_errors.extend(statuses);
         }
+
         let ratio = format!(
             "{} of {}",
             ambiguous_errors.len(),
@@ -96,6 +100,7 @@ async fn a_rolling_restart_drops_no_requests() {
             "rolling restart, longest stop",
             milliseconds(slowest_shutdown),
         );
+
         // With etcd, some puts time out on a leader change, and shutdown waits 7 s for open
         // watches.
         if server_under_test() == Binary::MetaStore {

@@ -13,6 +13,7 @@ async fn large_put_completes_over_slow_links() {
     const BYTES_PER_SECOND: u32 = 2_000_000;
     const VALUE_BYTES: usize = 1_400_000;
     const TIMEOUT: Duration = Duration::from_secs(20);
+
     with_test_timeout(async {
         let cluster = Cluster::start_with_options(
             ClusterOptions {
@@ -23,6 +24,7 @@ async fn large_put_completes_over_slow_links() {
         )
         .await;
         let client = cluster.members[cluster.leader().await].client();
+
         let started = Instant::now();
         let put = tokio::time::timeout(
             scaled_timeout(TIMEOUT),
@@ -30,12 +32,14 @@ async fn large_put_completes_over_slow_links() {
         )
         .await;
         let duration = started.elapsed();
+
         let row = "put of 1.4 MB over links of 2 MB/s";
         match &put {
             Ok(Ok(_)) => report(row, milliseconds(duration)),
             Ok(Err(status)) => report(row, status.message()),
             Err(_) => report(row, format!("timed out after {TIMEOUT:?}")),
         }
+
         put.expect("the put completes in time").unwrap();
         let transfer_time =
             Duration::from_secs_f64(VALUE_BYTES as f64 / f64::from(BYTES_PER_SECOND));
@@ -52,6 +56,7 @@ async fn large_put_completes_over_slow_links() {
 async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write() {
     const BYTES_PER_SECOND: u32 = 1_000_000;
     const TIMEOUT: Duration = Duration::from_secs(20);
+
     with_test_timeout(async {
         let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=20"];
         let options = ClusterOptions {
@@ -66,6 +71,7 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
             let value: Vec<u8> = (0..10_000).map(|_| rand::random()).collect();
             client.put(format!("{number}"), value).await.unwrap();
         }
+
         let writer = client.clone();
         let writer_task = tokio::spawn(async move {
             let mut ticker = tokio::time::interval(Duration::from_millis(10));
@@ -74,6 +80,7 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
                 writer.put("key", "value").await.unwrap();
             }
         });
+
         let started = Instant::now();
         let (learner, _) = cluster.spawn_member(true).await;
         let learner = &cluster.members[learner];
@@ -87,6 +94,7 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
             }
         };
         let catch_up_result = tokio::time::timeout(scaled_timeout(TIMEOUT), catch_up).await;
+
         let row = "new member over 1 MB/s while clients write";
         match catch_up_result {
             Ok(()) => report(row, milliseconds(started.elapsed())),
@@ -94,6 +102,7 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
         }
         let snapshots = cluster.members[0].metric("etcd_network_snapshot_send_success");
         report(format!("{row}, snapshots"), snapshots);
+
         assert!(!writer_task.is_finished(), "the writer stopped early");
         writer_task.abort();
         catch_up_result.expect("the new member catches up");

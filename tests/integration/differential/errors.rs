@@ -118,6 +118,7 @@ fn with_metadata<T>(message: T, name: &'static str, value: AsciiMetadataValue) -
 async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
     let mut kv = client.kv.clone();
     raised.expect(E::EmptyKey, kv.put(put("")).await);
+
     let missing_key_put = pb::PutRequest {
         ignore_value: true,
         ..put("k")
@@ -134,9 +135,11 @@ async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
         ..put("k")
     };
     raised.expect(E::LeaseProvided, kv.put(with_lease).await);
+
     let puts = |count| put_txn(std::iter::repeat_n("k".to_owned(), count), 0);
     raised.expect(E::TooManyOps, kv.txn(puts(129)).await);
     raised.expect(E::DuplicateKey, kv.txn(puts(2)).await);
+
     let bad_sort = pb::RangeRequest {
         sort_order: 9,
         ..range("k")
@@ -148,11 +151,13 @@ async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
         kv.range(with_metadata(range("k"), "client-api-version", version))
             .await,
     );
+
     let large = pb::PutRequest {
         value: vec![0; 1_600_000].into(),
         ..put("k")
     };
     raised.expect(E::RequestTooLarge, kv.put(large).await);
+
     let last_revision = client.put("k", "v").await.unwrap();
     let compact = |revision| pb::CompactionRequest {
         revision,
@@ -180,12 +185,14 @@ async fn raise_maintenance_errors(client: &Client, raised: &mut RaisedErrors) {
     use pb::AlarmType::{Corrupt, Nospace};
     use pb::alarm_request::AlarmAction::{Activate, Deactivate};
     use pb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
+
     let mut maintenance = client.maintenance.clone();
     for (kind, error) in [(Nospace, E::NoSpace), (Corrupt, E::Corrupt)] {
         maintenance.alarm(alarm(Activate, kind)).await.unwrap();
         raised.expect(error, client.put("k", "v").await);
         maintenance.alarm(alarm(Deactivate, kind)).await.unwrap();
     }
+
     let transfer = pb::MoveLeaderRequest {
         target_id: 1,
         ..Default::default()
@@ -194,6 +201,7 @@ async fn raise_maintenance_errors(client: &Client, raised: &mut RaisedErrors) {
         E::BadLeaderTransferee,
         maintenance.move_leader(transfer).await,
     );
+
     let downgrade =
         |action: pb::downgrade_request::DowngradeAction, version: &str| pb::DowngradeRequest {
             action: action.into(),
@@ -207,6 +215,7 @@ async fn raise_maintenance_errors(client: &Client, raised: &mut RaisedErrors) {
         E::InvalidDowngradeTargetVersion,
         maintenance.downgrade(downgrade(Validate, "3.1.0")).await,
     );
+
     maintenance
         .downgrade(downgrade(Enable, "3.6.0"))
         .await
@@ -229,6 +238,7 @@ async fn raise_member_errors(client: &Client, own_url: &str, raised: &mut Raised
         peer_ur_ls: vec![url.to_owned()],
         is_learner,
     };
+
     raised.expect(
         E::MemberBadURLs,
         cluster.member_add(add("nonsense", false)).await,
@@ -237,6 +247,7 @@ async fn raise_member_errors(client: &Client, own_url: &str, raised: &mut Raised
         E::PeerURLExist,
         cluster.member_add(add(own_url, false)).await,
     );
+
     let remove = pb::MemberRemoveRequest { id: 9 };
     raised.expect(E::MemberNotFound, cluster.member_remove(remove).await);
     let self_id = client.members().await.unwrap()[0].id;
@@ -245,6 +256,7 @@ async fn raise_member_errors(client: &Client, own_url: &str, raised: &mut Raised
         E::MemberNotLearner,
         cluster.member_promote(promote(self_id)).await,
     );
+
     let learner = cluster.member_add(add("http://127.0.0.1:1", true)).await;
     let learner = learner.unwrap().into_inner().member.unwrap().id;
     raised.expect(
@@ -257,6 +269,7 @@ async fn raise_member_errors(client: &Client, own_url: &str, raised: &mut Raised
     );
     let remove = pb::MemberRemoveRequest { id: learner };
     cluster.member_remove(remove).await.unwrap();
+
     // Adding a second voter that never starts breaks the quorum, so a third cannot be added.
     cluster
         .member_add(add("http://127.0.0.1:3", false))

@@ -59,6 +59,7 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
     let auth = AuthClient::new(client.channel.clone());
     let locks = LockClient::new(client.channel.clone());
     let elections = ElectionClient::new(client.channel.clone());
+
     let leader_key = || {
         Some(LeaderKey {
             name: "e".into(),
@@ -98,12 +99,14 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
         value: "v".into(),
     };
     let election = || LeaderRequest { name: "e".into() };
+
     macro_rules! rpc {
         ($client:ident . $call:ident ( $request:expr )) => {{
             let mut client = $client.clone();
             async move { client.$call($request).await.map(|_| ()) }.boxed()
         }};
     }
+
     // Also waits for the first message of the response stream.
     macro_rules! streaming_rpc {
         ($client:ident . $call:ident ( $request:expr )) => {{
@@ -115,6 +118,7 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
             .boxed()
         }};
     }
+
     let calls: Vec<(&'static str, BoxFuture<'static, Result<(), Status>>)> = vec![
         ("range", rpc!(kv.range(range(false)))),
         (
@@ -331,6 +335,7 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
         ),
         ("watch", streaming_rpc!(watch.watch(create()))),
     ];
+
     let pending = calls.into_iter().map(|(name, call)| async move {
         let started = Instant::now();
         let result = tokio::time::timeout(scaled_timeout(RESPONSE_TIMEOUT), call).await;
@@ -411,17 +416,20 @@ async fn errors_without_a_leader_match_etcd() {
                 "etcd_server_slow_read_indexes_total",
                 "etcd_server_proposals_failed_total",
             );
+
             let before = [
                 read_counter(failed_reads_metric).await,
                 read_counter(slow_reads_metric).await,
                 read_counter(failed_proposals_metric).await,
             ];
+
             let responses = call_rpcs(&cluster.members[0].client()).await;
             let failed_proposals = read_counter(failed_proposals_metric).await - before[2];
             let gateway_responses = call_gateway(&address).await;
             let failed_reads = read_counter(failed_reads_metric).await - before[0];
             // The exact count depends on when the reads arrived.
             let has_slow_reads = read_counter(slow_reads_metric).await > before[1];
+
             (
                 responses,
                 failed_proposals,
@@ -431,6 +439,7 @@ async fn errors_without_a_leader_match_etcd() {
             )
         }))
         .await;
+
         let [etcd, ours] = &results[..] else {
             panic!("expected two results")
         };

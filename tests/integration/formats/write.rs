@@ -58,6 +58,7 @@ impl Fixtures {
             .fold(self.builder(engine), MemberBuilder::flag)
             .start()
             .await;
+
         for command in [
             "user add root:secret",
             "user grant-role root root",
@@ -65,6 +66,7 @@ impl Fixtures {
         ] {
             self.metastorectl(&member, command);
         }
+
         for round in 1..=2 {
             // Only the first round's archiver merges its change files, so the archive has merged
             // and unmerged files.
@@ -74,6 +76,7 @@ impl Fixtures {
             let revision = self.run_workload(&member, round);
             self.wait_for_archive(&member, has_archive).await;
             self.metastorectl(&member, &format!("compaction {revision}"));
+
             if round == 1 {
                 eventually(
                     "there is a Raft snapshot and a merged file",
@@ -93,6 +96,7 @@ impl Fixtures {
                 member.restart().await;
             }
         }
+
         self.write_expected(
             engine,
             &json!({"data": self.data(&member), "members": self.members(&member)}),
@@ -121,6 +125,7 @@ impl Fixtures {
             run_command(self.command(&substitute_round(&line)).stdin(input)).unwrap()
         };
         let second_word = |text: String| text.split_whitespace().nth(1).unwrap().to_owned();
+
         let [lease, lease_to_revoke] = [(); 2].map(|()| second_word(run("lease grant 100000#")));
         for line in [
             "put key#/kept first",
@@ -133,6 +138,7 @@ impl Fixtures {
         let revision = self.read(member, "get key")["header"]["revision"]
             .as_i64()
             .unwrap();
+
         let txn = "value(\"key#/kept\") = \"second\"\n\nput key#/txn/a 1\nput key#/txn/b 2\n\n\n";
         assert!(run_with_input("txn", txn).starts_with("SUCCESS"));
         run("user add user#:first");
@@ -140,6 +146,7 @@ impl Fixtures {
         let learner = second_word(run(
             "member add removed# --learner --peer-urls=http://127.0.0.1:#",
         ));
+
         for line in [
             format!("member remove {learner}").as_str(),
             &format!("put key#/leased value --lease={lease}"),
@@ -168,6 +175,7 @@ impl Fixtures {
         ] {
             run(line);
         }
+
         if round == 2 {
             run("member add learner --learner --peer-urls=http://127.0.0.1:3");
         }

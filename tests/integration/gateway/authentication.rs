@@ -156,6 +156,7 @@ async fn gateway_authorization_matches_etcd() {
             set_up_auth(member).await;
             stores.push((Store::new(member), identity_headers(member).await));
         }
+
         let mut differences = String::new();
         let identity_count = stores[0].1.len();
         for identity in 0..identity_count {
@@ -185,6 +186,7 @@ async fn gateway_authorization_matches_etcd() {
                 }
             }
         }
+
         assert!(differences.is_empty(), "{differences}");
     })
     .await;
@@ -204,6 +206,7 @@ async fn the_http_api_authorizes_requests() {
         let bob = login(&member, "bob").await;
         let root = format!("Bearer {}", login(&member, "root").await);
         let lease_path = "/leases/255";
+
         // Method, target, and the status for: no token, an unknown token, bob, alice, root.
         let table: &[(&str, &str, [u16; 5])] = &[
             ("GET", "/kv/r1", [401, 401, 403, 200, 200]),
@@ -229,6 +232,7 @@ async fn the_http_api_authorizes_requests() {
             ("GET", "/history.json?key=secret", [401, 401, 403, 403, 503]),
             ("GET", "/openapi.json", [200, 200, 200, 200, 200]),
         ];
+
         let mut mismatches = String::new();
         for (method, target, expected) in table {
             let tokens = [
@@ -248,6 +252,7 @@ async fn the_http_api_authorizes_requests() {
                     None => request,
                     Some(token) => request.header("Authorization", token),
                 };
+
                 let response = request.send(&address).await;
                 if response.status != expected[position] {
                     mismatches.push_str(&format!(
@@ -263,6 +268,7 @@ async fn the_http_api_authorizes_requests() {
             }
         }
         assert!(mismatches.is_empty(), "{mismatches}");
+
         // Event streams are authorized before they start.
         for (token, target, expected) in [
             (None, "/kv?prefix=r", 401),

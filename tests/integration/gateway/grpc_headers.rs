@@ -32,6 +32,7 @@ async fn send(member: &Member, method: &str, timeout: Option<&str>) -> String {
         .unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     let connection = tokio::spawn(connection);
+
     let mut request = Request::builder()
         .method(method)
         .uri(format!("http://{}{RANGE}", member.address()))
@@ -45,11 +46,13 @@ async fn send(member: &Member, method: &str, timeout: Option<&str>) -> String {
         .unwrap();
     // A rejected stream may be reset before its body is sent.
     let _ = body.send_data(Bytes::from_static(MESSAGE), true);
+
     let (head, mut body) = response.await.unwrap().into_parts();
     let mut description = format!("{} {:?}", head.status, head.headers.get("content-type"));
     if head.headers.contains_key("date") {
         description.push_str(" with a date");
     }
+
     let mut body_len = 0;
     while let Some(Ok(data)) = body.data().await {
         body_len += data.len();
@@ -62,6 +65,7 @@ async fn send(member: &Member, method: &str, timeout: Option<&str>) -> String {
     for headers in [&head.headers, &trailers] {
         description.push_str(&grpc_fields(headers));
     }
+
     connection.abort();
     description
 }

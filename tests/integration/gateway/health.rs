@@ -11,6 +11,7 @@ use super::*;
 async fn health_endpoints_match_etcd() {
     with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
+
         let mut requests = Vec::new();
         for path in [
             "/health",
@@ -39,6 +40,7 @@ async fn health_endpoints_match_etcd() {
             }
         }
         compare(&etcd, &ours, &requests).await;
+
         // etcd lists the checks in random order.
         for member in [&etcd, &ours] {
             let request = HttpRequest::new("GET", "/readyz?verbose");
@@ -68,6 +70,7 @@ async fn a_member_without_a_leader_is_live_but_not_ready() {
         for member in &mut cluster.members[1..] {
             member.kill();
         }
+
         let timeout = Duration::from_secs(30);
         eventually("the member has no leader", timeout, || async {
             let response = HttpRequest::new("GET", "/health").send(&address).await;
@@ -77,11 +80,13 @@ async fn a_member_without_a_leader_is_live_but_not_ready() {
             Err(response.text())
         })
         .await;
+
         let response = HttpRequest::new("GET", "/health").send(&address).await;
         assert_eq!(
             response.text(),
             "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"
         );
+
         for path in ["/health?serializable=true", "/livez"] {
             let response = HttpRequest::new("GET", path).send(&address).await;
             assert_eq!(response.status, 200, "{path}: {}", response.text());
@@ -91,6 +96,7 @@ async fn a_member_without_a_leader_is_live_but_not_ready() {
             HttpRequest::new("GET", path).send(&address).await.status,
             200
         );
+
         let response = HttpRequest::new("GET", "/readyz").send(&address).await;
         assert_eq!(response.status, 503);
         let text = response.text();

@@ -74,6 +74,7 @@ pub fn normalize(text: &str, address: &str) -> String {
         }
         escaped = in_string && character == '\\' && !escaped;
     }
+
     for field in VARYING_FIELDS {
         let string_prefix = format!("\"{field}\":\"");
         let prefix = format!("\"{field}\":");
@@ -351,6 +352,7 @@ async fn methods_headers_and_legacy_paths_match_etcd() {
             post("/version", ""),
             HttpRequest::new("HEAD", "/version"),
         ];
+
         for (name, value) in [
             ("Content-Type", "application/json"),
             ("Content-Type", "text/plain"),
@@ -371,9 +373,11 @@ async fn methods_headers_and_legacy_paths_match_etcd() {
         ] {
             requests.push(post("/v3/kv/put", put).header(name, value));
         }
+
         requests.push(post("/v3/kv/range", "\u{ff}"));
         requests.push(HttpRequest::new("POST", "/v3/kv/range").body(*b"{\"key\":\"\xff\"}"));
         requests.push(HttpRequest::new("POST", "/v3/kv/range").body(*b"{\"\xff\":\"YQ==\"}"));
+
         compare(&etcd, &ours, &requests).await;
     })
     .await;
@@ -405,6 +409,7 @@ async fn stream_lines(
 async fn stream_transcript(member: &Member) -> Vec<String> {
     let client = member.client();
     let mut transcript = Vec::new();
+
     let create = r#"{"create_request":{"key":"YQ==","range_end":"Yw==","prev_kv":true}}"#;
     let make_changes = async || {
         client.put("a", "1").await.unwrap();
@@ -416,25 +421,30 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
             .await;
     };
     transcript.extend(stream_lines(member, post("/v3/watch", create), 5, make_changes).await);
+
     // Watch from an earlier revision, and give enum values by name.
     let historical_watch = r#"{"createRequest":{"key":"YQ==","startRevision":"2","filters":["NODELETE"],"watch_id":"7","progress_notify":true}}"#;
     transcript
         .extend(stream_lines(member, post("/v3/watch", historical_watch), 2, async || {}).await);
+
     // Two watches in one body.
     let two_watches = format!(
         "{create}\n{}",
         r#"{"create_request":{"key":"eA==","watch_id":5}}"#
     );
     transcript.extend(stream_lines(member, post("/v3/watch", &two_watches), 2, async || {}).await);
+
     let reversed_range = r#"{"create_request":{"key":"Yg==","range_end":"YQ=="}}"#;
     transcript
         .extend(stream_lines(member, post("/v3/watch", reversed_range), 1, async || {}).await);
+
     let compacted_watch = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
     post("/v3/kv/compaction", r#"{"revision":4}"#)
         .send(&member.address())
         .await;
     transcript
         .extend(stream_lines(member, post("/v3/watch", compacted_watch), 2, async || {}).await);
+
     let election = r#"{"name":"c2VhdA=="}"#;
     post("/v3/lease/grant", r#"{"TTL":60,"ID":255}"#)
         .send(&member.address())
@@ -452,6 +462,7 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
         )
         .await,
     );
+
     // A stream that fails before its first response.
     let malformed = post("/v3/election/observe", "{\"name\":1}");
     transcript.extend(stream_lines(member, malformed, 1, async || {}).await);
@@ -489,19 +500,23 @@ async fn a_malformed_watch_is_rejected() {
 async fn oversized_bodies_are_rejected_safely() {
     with_test_timeout(async {
         let ours = Member::start(Binary::MetaStore).await;
+
         let huge = post("/v3/kv/put", &"x".repeat(100 << 20))
             .send(&ours.address())
             .await;
         assert_eq!(huge.status, 429, "{}", huge.text());
         assert!(huge.text().contains("larger than max"), "{}", huge.text());
+
         // Small enough to parse, but over the message size limit.
         let value = "QUJD".repeat(800_000);
         let body = format!(r#"{{"key":"YQ==","value":"{value}"}}"#);
         let large = post("/v3/kv/put", &body).send(&ours.address()).await;
         assert_eq!(large.status, 429, "{}", large.text());
+
         let deep = format!("{}{}", "[".repeat(200_000), "]".repeat(200_000));
         let deep = post("/v3/kv/put", &deep).send(&ours.address()).await;
         assert_eq!(deep.status, 400, "{}", deep.text());
+
         let nested = format!(
             "{}{}",
             r#"{"success":[{"request_txn":"#.repeat(3000),
@@ -509,6 +524,7 @@ async fn oversized_bodies_are_rejected_safely() {
         );
         let nested = post("/v3/kv/txn", &nested).send(&ours.address()).await;
         assert_eq!(nested.status, 400, "{}", nested.text());
+
         let put = r#"{"key":"YQ==","value":"Yg=="}"#;
         assert_eq!(
             post("/v3/kv/put", put).send(&ours.address()).await.status,
@@ -527,6 +543,7 @@ async fn origins_and_hosts_are_checked_as_in_etcd() {
             "--host-whitelist=good.example,127.0.0.1",
         ];
         let [etcd, ours] = start_both(&flags).await;
+
         let mut requests = Vec::new();
         for path in ["/v3/kv/range", "/version", "/nothing"] {
             for origin in ["http://a.example:80", "http://evil.example:80", "null"] {
@@ -540,6 +557,7 @@ async fn origins_and_hosts_are_checked_as_in_etcd() {
                 }
             }
         }
+
         for host in [
             "good.example",
             "good.example:2379",
@@ -551,6 +569,7 @@ async fn origins_and_hosts_are_checked_as_in_etcd() {
             requests.push(HttpRequest::new("OPTIONS", "/v3/kv/put").header("Host", host));
         }
         compare(&etcd, &ours, &requests).await;
+
         let bad_host_request = HttpRequest::new("GET", "/version").header("Host", "evil.example:1");
         let page = bad_host_request.send(&ours.address()).await.text();
         for part in ["\"evil.example\"", "--host-whitelist"] {
@@ -705,6 +724,7 @@ async fn gateway_requests_share_one_stream_limit() {
             let address = member.address();
             let create = || post("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
             let get = || post("/v3/kv/range", r#"{"key":"YQ=="}"#);
+
             let mut watches = Vec::new();
             for _ in 0..2 {
                 let mut stream = create().open(&address).await;
@@ -712,6 +732,7 @@ async fn gateway_requests_share_one_stream_limit() {
                 assert!(line.contains("\"created\":true"), "{line}");
                 watches.push(stream);
             }
+
             // Other clients are unaffected, and a blocked request proceeds once a stream is free.
             member.client().put("a", "1").await.unwrap();
             let request = get();
@@ -724,6 +745,7 @@ async fn gateway_requests_share_one_stream_limit() {
                 "{:?}",
                 early_response.map(|response| response.text())
             );
+
             watches.pop();
             assert_eq!(response.await.status, 200);
             assert_eq!(get().send(&address).await.status, 200);

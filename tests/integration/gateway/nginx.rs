@@ -33,6 +33,7 @@ impl Proxy {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().display();
         let address = format!("127.0.0.1:{}", free_port());
+
         let temp_paths: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .iter()
             .map(|name| format!("{name}_temp_path {path}/{name};\n"))
@@ -47,6 +48,7 @@ impl Proxy {
         );
         let file = dir.path().join("nginx.conf");
         std::fs::write(&file, settings).unwrap();
+
         let process = Command::new(nginx())
             .args(["-e", &format!("{path}/errors"), "-c"])
             .arg(&file)
@@ -58,6 +60,7 @@ impl Proxy {
             address,
             _dir: dir,
         };
+
         retry("nginx listens", TEST_TIMEOUT, || {
             TcpStream::connect(&proxy.address)
         })

@@ -67,11 +67,13 @@ async fn binary_keys_and_values_round_trip() {
     with_test_timeout(async {
         let api = Api::start().await;
         assert_error(&api.get("/kv/a/b").await, 404);
+
         let value = b"\0\xff raw\n";
         let created = api.put("/kv/a/b%20c%ff", value, &[]).await;
         assert_eq!(created.status, 201, "{}", created.text());
         assert_eq!(created.header("location"), Some("/kv/a/b%20c%FF"));
         assert_eq!(etag(&created), "\"2\"");
+
         let get_response = api.get("/kv/a/b%20c%ff").await;
         assert_eq!(
             (get_response.status, &get_response.body[..]),
@@ -83,6 +85,7 @@ async fn binary_keys_and_values_round_trip() {
             Some("application/octet-stream")
         );
         assert_eq!(get_response.header("metastore-version"), Some("1"));
+
         let changed = api.put("/kv/a/b%20c%ff", b"", &[]).await;
         assert_eq!((changed.status, etag(&changed)), (204, "\"3\"".into()));
         let old = api.get("/kv/a/b%20c%ff?revision=2").await;
@@ -90,9 +93,11 @@ async fn binary_keys_and_values_round_trip() {
         let head = HttpRequest::new("HEAD", "/kv/a/b%20c%ff");
         let head = api.send(head).await;
         assert_eq!((head.status, etag(&head)), (200, "\"3\"".into()));
+
         // gRPC clients see the same key.
         let (pair, _) = api.member.client().get(&b"a/b c\xff"[..]).await.unwrap();
         assert_eq!(pair.unwrap().version, 2);
+
         let deleted = api.delete("/kv/a/b%20c%ff", &[]).await;
         assert_eq!(
             (deleted.status, deleted.header("metastore-revision")),
@@ -107,14 +112,17 @@ async fn binary_keys_and_values_round_trip() {
 async fn conditional_requests_compare_revisions() {
     with_test_timeout(async {
         let api = Api::start().await;
+
         let rejected = api.put("/kv/k", b"x", &[("If-Match", "*")]).await;
         assert_error(&rejected, 412);
         assert_eq!(etag(&rejected), "\"0\"");
+
         let created = api.put("/kv/k", b"1", &[("If-None-Match", "*")]).await;
         assert_eq!(created.status, 201, "{}", created.text());
         let rejected = api.put("/kv/k", b"x", &[("If-None-Match", "*")]).await;
         assert_error(&rejected, 412);
         assert_eq!(etag(&rejected), etag(&created));
+
         let changed = api
             .put("/kv/k", b"2", &[("If-Match", &etag(&created))])
             .await;
@@ -124,6 +132,7 @@ async fn conditional_requests_compare_revisions() {
                 .await,
             412,
         );
+
         // Any one of several ETags may match.
         let two_etags = format!("\"1\", {}", etag(&changed));
         let changed = api.put("/kv/k", b"3", &[("If-Match", &two_etags)]).await;
@@ -134,18 +143,21 @@ async fn conditional_requests_compare_revisions() {
             412,
         );
         assert_error(&api.put("/kv/k", b"x", &[("If-Match", "2")]).await, 400);
+
         let not_modified =
             HttpRequest::new("GET", "/kv/k").header("If-None-Match", &etag(&changed));
         let not_modified = api.send(not_modified).await;
         assert_eq!((not_modified.status, not_modified.body.len()), (304, 0));
         let stale_get = HttpRequest::new("GET", "/kv/k").header("If-Match", &etag(&created));
         assert_error(&api.send(stale_get).await, 412);
+
         assert_error(
             &api.delete("/kv/k", &[("If-Match", &etag(&created))]).await,
             412,
         );
         let deleted = api.delete("/kv/k", &[("If-Match", &etag(&changed))]).await;
         assert_eq!(deleted.status, 204, "{}", deleted.text());
+
         // The ETag "0" means that the key must not exist.
         let created = api.put("/kv/k", b"4", &[("If-Match", "\"0\"")]).await;
         assert_eq!(created.status, 201, "{}", created.text());
@@ -161,6 +173,7 @@ async fn pages_come_from_one_revision() {
             api.put(&format!("/kv/p/{number}"), b"v", &[]).await;
         }
         api.put("/kv/q", b"", &[]).await;
+
         let first = api.get("/kv?prefix=p/&limit=2").await;
         let page = first.json();
         assert_eq!(page["items"][1]["key"], "p/1");
@@ -173,6 +186,7 @@ async fn pages_come_from_one_revision() {
             first.header("link"),
             Some(format!("<{next_url}>; rel=\"next\"").as_str())
         );
+
         // Later pages do not reflect later changes.
         api.put("/kv/p/1x", b"", &[]).await;
         api.delete("/kv/p/4", &[]).await;
@@ -187,6 +201,7 @@ async fn pages_come_from_one_revision() {
         let third = api.get(second["next"].as_str().unwrap()).await.json();
         assert_eq!(third["items"][0]["key"], "p/4");
         assert_eq!(third.get("next"), None);
+
         let local = api
             .get("/kv?prefix=p/&limit=2&serializable=true")
             .await
@@ -197,6 +212,7 @@ async fn pages_come_from_one_revision() {
                 .unwrap()
                 .contains("serializable=true")
         );
+
         let values = api.get("/kv?prefix=p/0&values").await.json();
         assert_eq!(values["items"][0]["value"], "dg==");
         assert_eq!(
@@ -206,6 +222,7 @@ async fn pages_come_from_one_revision() {
                 .len(),
             6
         );
+
         assert_error(&api.get("/kv?limit=0").await, 400);
         assert_error(&api.get("/kv?prefiks=p").await, 400);
         assert_error(&api.get("/kv?prefix=p&after=q").await, 400);
@@ -214,6 +231,7 @@ async fn pages_come_from_one_revision() {
             &api.delete("/kv?prefix=p/", &[("If-Match", "\"1\"")]).await,
             400,
         );
+
         let deleted = api.delete("/kv?prefix=p/", &[]).await.json();
         assert_eq!(deleted["deleted"], 5);
         assert_eq!(
@@ -238,10 +256,12 @@ async fn a_long_poll_returns_on_a_change() {
             let address = address.clone();
             tokio::spawn(async move { request.send(&address).await })
         };
+
         let change_poll = poll("/kv/k?wait=15", &etag(&created));
         let create_poll = poll("/kv/new?wait=15", "\"0\"");
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(!change_poll.is_finished() && !create_poll.is_finished());
+
         let changed = api.put("/kv/k", b"2", &[]).await;
         let poll_response = change_poll.await.unwrap();
         assert_eq!(
@@ -250,9 +270,11 @@ async fn a_long_poll_returns_on_a_change() {
         );
         api.put("/kv/new", b"born", &[]).await;
         assert_eq!(create_poll.await.unwrap().text(), "born");
+
         let change_poll = poll("/kv/k?wait=15", &etag(&changed));
         api.delete("/kv/k", &[]).await;
         assert_error(&change_poll.await.unwrap(), 404);
+
         // Without a change, the poll times out.
         let timed_out = HttpRequest::new("GET", "/kv/new")
             .header("If-None-Match", &etag(&api.get("/kv/new").await))
@@ -260,6 +282,7 @@ async fn a_long_poll_returns_on_a_change() {
         let timed_out = api.send(timed_out).await;
         assert_eq!(timed_out.status, 304);
         assert_eq!(timed_out.header("preference-applied"), Some("wait=1"));
+
         // If the client's ETag is already stale, the poll returns immediately.
         assert_eq!(poll("/kv/new?wait=15", "\"1\"").await.unwrap().status, 200);
     })
@@ -439,6 +462,7 @@ async fn the_examples_run_as_written() {
         let member = Member::start(Binary::MetaStore).await;
         let tools = metastorectl().parent().unwrap().to_owned();
         let path = format!("{}:{}", tools.display(), std::env::var("PATH").unwrap());
+
         for name in [
             "json-gateway.sh",
             "http-api.sh",
@@ -455,6 +479,7 @@ async fn the_examples_run_as_written() {
                 .env("METASTORE_URL", member.endpoint())
                 .env("ETCDCTL_ENDPOINTS", member.endpoint())
                 .env("PATH", &path);
+
             let output = tokio::task::spawn_blocking(move || example.output())
                 .await
                 .unwrap()

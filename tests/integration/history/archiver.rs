@@ -207,6 +207,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         let mut random = StdRng::seed_from_u64(seed);
         let mut setup = ArchiveFixture::new().await;
         let flags = ["--merge-interval=1s"];
+
         // Simulates an archiver that has created the directory but not its first file.
         fs::create_dir_all(setup.path("buckets/bucket/history/000001")).unwrap();
         let mut archivers = vec![
@@ -214,6 +215,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
             setup.start_archiver("1", &flags),
         ];
         setup.wait_for_archive(1).await;
+
         let (stop_writer, _) = spawn_writer(setup.client.clone());
         for _ in 0..10 * metastore_tests::iteration_multiplier() {
             let pause = Duration::from_millis(random.random_range(100..1000));
@@ -242,6 +244,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
             }
             sleep(pause).await;
         }
+
         stop_writer.await;
         setup.put("last", "").await;
         setup.assert_all_archived().await;
@@ -385,6 +388,7 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
     with_test_timeout(async {
         let mut setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
+
         setup.disconnect_bucket();
         for _ in 0..20 {
             setup.put("a", "").await;
@@ -400,9 +404,11 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
             status["error"].as_str().unwrap(),
             "cannot write to the bucket",
         );
+
         // After this compaction, the changes exist only in the archiver's spool directory.
         setup.compact(setup.revision().await).await;
         drop(archiver);
+
         setup.reconnect_bucket();
         let archiver = setup.start_archiver("archiver", &[]);
         setup.assert_all_archived().await;
@@ -452,12 +458,15 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
         let setup = ArchiveFixture::new().await;
         let from_flag = setup.source_flag();
         let archiver = setup.start_synced_archiver(&[]).await;
+
         let archived_revision = setup.put("a/1", "old").await;
         let expected = setup.keys("a/").await;
         setup.wait_for_archive(archived_revision).await;
         archiver.stop();
+
         let gap_start = setup.delete_prefix("a/").await;
         let gap_end = setup.advance_and_compact().await;
+
         let archiver = setup.start_archiver("archiver", &[]);
         let status = setup.wait_for_archive(gap_end).await;
         let reason = format!(
@@ -467,11 +476,13 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
             (&status["gaps"], &status["timelines"][1]["reason"]),
             (&1.into(), &reason.as_str().into())
         );
+
         setup.assert_export_fails(&gap_start.to_string(), &reason);
         assert_eq!(
             setup.export_at(&archived_revision.to_string()),
             Ok(archived_revision)
         );
+
         setup.assert_fails(
             &["undo", "prefix=a/", &from_flag],
             "the archive has a gap before that",
@@ -484,6 +495,7 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
             &format!("--at={archived_revision}"),
         ]);
         assert_eq!(setup.keys("a/").await, expected);
+
         wait_until("the archiver reports the gap", || {
             archiver.status()["gaps"] == 1
         })
@@ -654,6 +666,7 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         setup.start_synced_archiver(&[]).await.stop();
         setup.put("lost", "").await;
         setup.advance_and_compact().await;
+
         let flags = [
             "--retention=2s",
             "--merge-interval=100ms",
@@ -661,6 +674,7 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         ];
         let archiver = setup.start_synced_archiver(&flags).await;
         let (stop_writer, _) = spawn_writer(setup.client.clone());
+
         let first_merged_file = eventually("files are merged", TIMEOUT, || async {
             setup
                 .files("000002/hours")
@@ -673,12 +687,14 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
             !first_merged_file.exists() && setup.files("000001/snapshots").is_empty()
         })
         .await;
+
         stop_writer.await;
         let newest_revision = setup.put_and_archive("last", "").await;
         archiver
             .wait_for_log("deleted an expired file file=\"000001/snapshots/")
             .await;
         archiver.stop();
+
         let status = setup.status().unwrap();
         let oldest_revision =
             status["timelines"].as_array().unwrap().last().unwrap()["fromRevision"]
@@ -796,12 +812,14 @@ async fn an_undo_from_another_clusters_archive_can_be_reverted() {
         for value in ["1", "2", "3"] {
             setup.put_and_archive("a/theirs", value).await;
         }
+
         let other = ArchiveFixture::new().await;
         other.put("a/mine", "").await;
         let (before, endpoints) = (
             other.keys("a/").await,
             format!("--endpoints={}", other.member.endpoint()),
         );
+
         let report = setup.run(&[
             "undo",
             "prefix=a/",
@@ -811,6 +829,7 @@ async fn an_undo_from_another_clusters_archive_can_be_reverted() {
             &endpoints,
         ]);
         assert_contains(&report, "may not belong to this cluster");
+
         let (_, revert_arguments) = report
             .trim_end()
             .split_once("to revert it, run: metastore-history ")
@@ -948,6 +967,7 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
                 .put(&format!("a/{number}"), &"x".repeat(1 << 20))
                 .await;
         }
+
         let archiver = setup.start_synced_archiver(&["--cache-bytes=0"]).await;
         let proc_dir = format!("/proc/{}", archiver.process.0.id());
         // Reset the peak RSS, which the snapshot has raised.
@@ -965,6 +985,7 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
                 .unwrap()
                 / 1024
         };
+
         let before = peak_mb();
         setup
             .wait_for_archive(setup.delete_prefix("a/").await)
@@ -972,11 +993,13 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
         setup
             .wait_for_archive(setup.advance_and_compact().await)
             .await;
+
         println!(
             "the archiver's peak RSS went from {before} MB to {} MB",
             peak_mb()
         );
         assert!(peak_mb() < before + 100);
+
         setup.assert_prints(
             &["undo", "prefix=a/", &setup.source_flag(), "--yes"],
             "wrote 200 keys",

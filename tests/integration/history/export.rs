@@ -46,8 +46,10 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
     for _ in 0..20 {
         random_change(&setup, &mut random, &mut leases).await;
     }
+
     let _archiver = setup.start_archiver("archiver", &["--merge-interval=200ms"]);
     setup.wait_for_archive(setup.revision().await).await;
+
     let mut restore_points = Vec::new();
     for round in 0..10 {
         for _ in 0..random.random_range(1..40) {
@@ -63,6 +65,7 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
                 .await
                 .max(setup.delete_prefix("k/gone").await)
         };
+
         restore_points.push((
             revision,
             setup.client.hash_kv(revision).await.unwrap(),
@@ -73,6 +76,7 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
             setup.compact(revision - random.random_range(0..2)).await;
         }
     }
+
     let file = setup.path("export.db");
     for (position, (revision, hash, keys)) in restore_points.into_iter().enumerate() {
         let at_flag = format!("--at={revision}");
@@ -83,6 +87,7 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
             &format!("--compact-revision={}", hash.compact_revision),
             &file,
         ]);
+
         let report = run_command(Command::new(utility).args([
             "hashkv",
             &file,
@@ -100,6 +105,7 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
                 "revision {revision}: {report}, and {hash:?}"
             );
         }
+
         if position >= 8 {
             setup.run(&["export", &setup.source_flag(), &at_flag, &file]);
             let restored_member =
@@ -122,6 +128,7 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
             }
         }
     }
+
     setup.run(&["export", &setup.source_flag(), "--without=k/1", &file]);
     let mut expected = setup.keys("k/").await;
     expected.retain(|key, _| !key.starts_with("k/1"));

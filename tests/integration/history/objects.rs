@@ -163,14 +163,17 @@ async fn a_crd_is_restored_with_the_objects_whose_namespace_still_exists() {
                 )
                 .await;
         }
+
         setup
             .mark_terminating(CRD, "CustomResourceDefinition")
             .await;
         setup.delete_objects(&["example.com", CRD]).await;
+
         setup.assert_fails(
             &["undo", "crd/others.example.com", "--at=3"],
             "did not exist at the restore point",
         );
+
         let text = setup
             .try_run(&[
                 "undo",
@@ -180,6 +183,7 @@ async fn a_crd_is_restored_with_the_objects_whose_namespace_still_exists() {
             ])
             .unwrap_err();
         assert_contains(&text, "Parcel gone/one: the namespace is gone");
+
         assert!(
             setup.mod_revision("example.com/parcels/shop/one").await
                 >= setup.mod_revision(CRD).await,

@@ -593,6 +593,7 @@ async fn one_command_in_many_namespaces_is_one_incident() {
         for path in paths {
             setup.remove(path).await;
         }
+
         let incidents: Vec<_> = setup
             .incidents(&[])
             .into_iter()
@@ -650,6 +651,7 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         let setup = ArchiveFixture::with_shop_namespace().await;
         setup.store_pvc_and_pv("Delete").await;
         setup.store("namespaces/other", json!({})).await;
+
         let chain = [
             "deployments/other/a",
             "replicasets/other/b",
@@ -659,6 +661,7 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         for pair in chain.windows(2) {
             setup.store(pair[1], owned_by(pair[0])).await;
         }
+
         // This object's diff fills the stdout pipe, which blocks the undo between its plan and its
         // writes.
         setup
@@ -667,6 +670,7 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
                 json!({"data": vec!["x".repeat(300); 1000]}),
             )
             .await;
+
         let arguments = format!(
             "incident/{} --yes --diff --controllers-stopped",
             setup.remove("").await
@@ -681,6 +685,7 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         setup
             .store(chain[0], json!({"metadata": {"uid": "new"}}))
             .await;
+
         let text = undo.finish(3);
         assert!(
             !text.contains("kubectl patch"),

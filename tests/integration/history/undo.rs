@@ -307,6 +307,7 @@ async fn an_undo_has_the_permissions_of_its_user() {
             setup.put(key, "old").await;
         }
         setup.delete_prefix("a/").await;
+
         for command in [
             "user add root:secret",
             "user grant-role root root",
@@ -319,6 +320,7 @@ async fn an_undo_has_the_permissions_of_its_user() {
         ] {
             setup.ctl(&command.split(' ').collect::<Vec<_>>());
         }
+
         setup.assert_fails(&["undo", "prefix=a/", "--yes"], "use --user");
         setup.assert_fails(
             &["log", "prefix=b/", "--user=ann:secret"],
@@ -328,6 +330,7 @@ async fn an_undo_has_the_permissions_of_its_user() {
             &["undo", "prefix=a/", "--yes", "--user=ann:secret"],
             "a/theirs/1: etcdserver: permission denied",
         );
+
         let log = setup.run(&["log", "prefix=a/", "--user=ann:secret"]);
         assert!(
             log.lines().count() == 5 && log.ends_with("a/mine/1\n"),

@@ -264,11 +264,13 @@ async fn assert_listen_url_is_bound() {
             let urls: Vec<_> = urls.iter().map(|url| url.as_str()).collect();
             format!("--listen-client-urls={}", urls.join(","))
         };
+
         let source = etcd_builder
             .clone()
             .flag(listen_flag(&[&etcd_url, &second_etcd_url]))
             .start()
             .await;
+
         let builder = MemberBuilder::new(Binary::MetaStore);
         let own_url = format!("http://{}", builder.client_address());
         let builder = builder
@@ -279,6 +281,7 @@ async fn assert_listen_url_is_bound() {
         let mut member = builder.start().await;
         let client = Client::new(&extra_url);
         retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
+
         // Restart etcd without `second_etcd_url`, so that a source endpoint on this machine is
         // unreachable too. The restarted mirror must still bind its listen URL.
         drop(source);
@@ -322,6 +325,7 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
     let channel = source.client().channel;
     let hashing_lock = Arc::new(RwLock::new(()));
     let is_compacted = Arc::new(AtomicBool::new(false));
+
     let service = tower::service_fn(move |request: ::http::Request<hyper::body::Incoming>| {
         let adds_user = request.uri().path().ends_with("/UserAdd");
         let is_kv_or_watch = ["/etcdserverpb.KV/", "/etcdserverpb.Watch/"]
@@ -344,6 +348,7 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
             {
                 tokio::time::sleep(COMPACTION_TIME).await;
             }
+
             let response = channel.oneshot(request.map(tonic::body::Body::new)).await?;
             if adds_user {
                 shutdown_sender.send_replace(true);
@@ -365,6 +370,7 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
             }))
         }
     });
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
@@ -452,11 +458,13 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
             let put = source.client().put(format!("large{number}"), value).await;
             put.unwrap();
         }
+
         let relay = Relay::start(&source.address(), Link::default());
         let mut cluster = start_mirror_of(&format!("http://{}", relay.address())).await;
         let member = &mut cluster.members[0];
         let file = member.data_dir().join("member/source.db");
         assert!(!file.exists());
+
         for user in ["alice:apple", "bob:bean"] {
             relay.set(Link::with_bandwidth(200_000));
             let output = ctl_at(&source.endpoint(), &["user", "add", user]);
@@ -465,6 +473,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
                 ensure(file.exists(), "the file is missing")
             })
             .await;
+
             if user == "bob:bean" {
                 member.kill();
             }
@@ -475,6 +484,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
             if user == "bob:bean" {
                 member.restart().await;
             }
+
             eventually("the file is removed", MIRROR_TIMEOUT, || async {
                 ensure(!file.exists(), "the file exists")
             })
@@ -557,6 +567,7 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
                 .await
                 .unwrap();
         }
+
         let endpoint = cluster.members[0].endpoint();
         let cutovers: Vec<_> = (0..3)
             .map(|_| spawn_ctl(endpoint.clone(), &["cutover"]))
@@ -565,6 +576,7 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
             .into_iter()
             .map(|cutover| cutover.join().unwrap())
             .collect();
+
         let succeeded = outputs.iter().filter(|output| output.status.success());
         assert_eq!(succeeded.count(), 1, "{outputs:?}");
         for output in &outputs {

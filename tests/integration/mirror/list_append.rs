@@ -114,6 +114,7 @@ async fn switch_authority_and_kill_leader(
             .matches("CUTTING_OVER")
             .count()
     };
+
     let earlier_pause_count = pause_count();
     let mut command = spawn();
     let wait_for_pause = async {
@@ -131,10 +132,12 @@ async fn switch_authority_and_kill_leader(
     tokio::time::timeout(scaled_timeout(MIRROR_TIMEOUT), wait_for_pause)
         .await
         .expect("the command pauses writes");
+
     cluster.members[leader].kill();
     cluster.leader_except(Some(leader)).await;
     cluster.restart_all().await;
     tokio::task::block_in_place(|| command.wait()).unwrap();
+
     eventually(
         "the other cluster is authoritative",
         TEST_TIMEOUT,

@@ -381,6 +381,7 @@ impl Cli {
                 .replace("{space}", " ");
             OsString::from_vec(expand_invalid_utf8(&argument))
         });
+
         let mut child = Command::new(&self.binary)
             .env("ETCDCTL_ENDPOINTS", &self.endpoint)
             // A login counts against the dial timeout, and bcrypt can exceed the default timeout on
@@ -393,17 +394,20 @@ impl Cli {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
+
         let mut stdin = child.stdin.take().unwrap();
         // A command that does not read stdin may have closed it.
         let _ = stdin.write_all(&expand_invalid_utf8(input));
         drop(stdin);
         let output = wait_or_kill(child);
+
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         if line.starts_with("lease grant 1000")
             && let Some(id) = stdout.split(' ').nth(1)
         {
             self.lease = id.to_owned();
         }
+
         let code = output
             .status
             .code()
@@ -435,12 +439,14 @@ impl Cli {
             };
         };
         assert_eq!(header.cluster_id, self.cluster_id);
+
         // Compare member responses as text, because their length prefixes depend on IDs and ports.
         // A MemberUpdate response also decodes as a MemberList response.
         if command_line.starts_with("member") {
             let decoded = pb::MemberListResponse::decode(bytes).unwrap();
             return self.normalize(command_line, &format!("{decoded:?}\n"), dir);
         }
+
         let mut rest = hex(&bytes[2 + usize::from(bytes[1])..]);
         let lease = u64::from_str_radix(&self.lease, 16).unwrap_or(0);
         for (id, name) in [(self.member_id, "<member>"), (lease, "<lease>")] {
@@ -478,6 +484,7 @@ impl Cli {
         if command_line.starts_with("lease timetolive") {
             text = REMAINING_TTL.fold(text, |text, ttl| text.replace(&ttl.to_string(), "<ttl>"));
         }
+
         // The output of these commands has random IDs, timings, or column widths that depend on an
         // ID or a port.
         let nondeterministic_commands = [
@@ -496,6 +503,7 @@ impl Cli {
                 .map(|output_line| mask_numbers(&sort_initial_cluster(output_line)))
                 .collect();
         }
+
         let volatile_markers = [
             "took", "Took", "dbSize", "DBSize", "peerURLs", "PeerURL", "-w table",
         ];
@@ -687,6 +695,7 @@ const ENVIRONMENTS: &[(&[(&str, &str)], &str)] = &[
 async fn environment_variables_match_etcdctl() {
     let member = Member::start(Binary::Etcd).await;
     member.client().put("key", "value").await.unwrap();
+
     let mut report = String::new();
     for (variables, line) in ENVIRONMENTS {
         let [expected, got] = [tool("etcdctl"), metastorectl()].map(|binary| {
@@ -709,6 +718,7 @@ async fn environment_variables_match_etcdctl() {
                 .collect();
             format!("{:?} {printed}", output.status.code())
         });
+
         if expected != got {
             let _ = writeln!(
                 report,
@@ -734,6 +744,7 @@ fn first_watch_response(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
+
     let mut out = child.stdout.take().unwrap();
     let (sender, chunks) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
@@ -744,6 +755,7 @@ fn first_watch_response(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
             }
         }
     });
+
     let mut message = Vec::new();
     loop {
         message.extend(
@@ -756,6 +768,7 @@ fn first_watch_response(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
             break;
         }
     }
+
     child.kill().unwrap();
     child.wait().unwrap();
     message

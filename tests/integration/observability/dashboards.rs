@@ -63,6 +63,7 @@ fn assert_metrics_exist(location: &str, expression: &str) {
         "grpc_code",
         "metastore_cluster",
     ];
+
     // Operator metrics are checked by the operator's tests, archiver metrics by
     // tests/e2e/operator/monitoring.sh.
     let is_server_metric = |name: &String| {
@@ -70,6 +71,7 @@ fn assert_metrics_exist(location: &str, expression: &str) {
             .iter()
             .any(|prefix| name.starts_with(prefix))
     };
+
     let series = exported_series();
     for name in metric_names(expression)
         .into_iter()
@@ -80,6 +82,7 @@ fn assert_metrics_exist(location: &str, expression: &str) {
             "{location}: the server does not export {name}: {expression}"
         );
     }
+
     let opening_brackets = expression.matches(['(', '{', '[']).count();
     let closing_brackets = expression.matches([')', '}', ']']).count();
     assert_eq!(
@@ -96,6 +99,7 @@ fn alerts_have_valid_metrics_and_runbooks() {
     let groups = rules["groups"].as_array().expect("groups");
     let runbooks = fs::read_to_string(root().join("docs/operations/runbooks.md")).unwrap();
     let runbooks = runbooks.to_lowercase();
+
     let mut alerts = BTreeSet::new();
     for rule in groups
         .iter()
@@ -104,6 +108,7 @@ fn alerts_have_valid_metrics_and_runbooks() {
         let alert = rule["alert"].as_str().expect("a name");
         assert!(alerts.insert(alert.to_owned()), "{alert} is defined twice");
         assert_metrics_exist(alert, rule["expr"].as_str().expect("an expression"));
+
         let text_at = |pointer: &str| {
             rule.pointer(pointer)
                 .and_then(Value::as_str)
@@ -112,6 +117,7 @@ fn alerts_have_valid_metrics_and_runbooks() {
         assert!(["warning", "critical"].contains(&text_at("/labels/severity")));
         text_at("/annotations/summary");
         text_at("/annotations/description");
+
         let (_, anchor) = text_at("/annotations/runbook")
             .split_once("docs/operations/runbooks.md#")
             .expect("a link to a runbook section");
@@ -180,6 +186,7 @@ fn every_alert_has_a_rule_test() {
             serde_saphyr::from_str(&fs::read_to_string(path).unwrap()).unwrap()
         };
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+
         let mut fired_alerts = String::new();
         for test in list(&read(rule_tests(name))["tests"]) {
             let checks = list(&test["alert_rule_test"]).into_iter();
@@ -194,6 +201,7 @@ fn every_alert_has_a_rule_test() {
             fired_alerts
                 .extend(samples.map(|sample| sample["labels"].as_str().unwrap().to_owned()));
         }
+
         for rule in list(&read(chart_file(name))["groups"])
             .iter()
             .flat_map(|group| list(&group["rules"]))

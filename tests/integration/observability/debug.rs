@@ -77,6 +77,7 @@ async fn log_rotation_flags_are_applied_and_validated() {
     let log = std::fs::read_to_string(&path).unwrap();
     assert!(log.contains("ready to serve client requests"), "{log}");
     drop(member);
+
     for flags in [
         vec!["--enable-log-rotation"],
         vec![

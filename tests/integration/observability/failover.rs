@@ -41,12 +41,14 @@ async fn running_commands_fail_over() {
     let victim = (leader + 1) % 3;
     let endpoints = endpoints_starting_at(&cluster, victim);
     let mirror = Member::start(Binary::MetaStore).await;
+
     let mut watch = spawn_ctl(&endpoints, &["watch", "a"]);
     let mut lock = spawn_ctl(&endpoints, &["lock", "name", "--ttl=5"]);
     let lock_key = lock.next_line();
     assert!(lock_key.starts_with("name/"), "{lock_key}");
     let destination = mirror.endpoint();
     let mut make_mirror = spawn_ctl(&endpoints, &["make-mirror", &destination]);
+
     // The first event proves that the watch is established.
     let mut attempts = 0;
     let first_line = loop {
@@ -59,11 +61,13 @@ async fn running_commands_fail_over() {
         assert!(attempts < 300, "the watch received no event");
     };
     assert_eq!(first_line, "PUT");
+
     cluster.members[victim].kill();
     put(&cluster.members[leader], "a", "meanwhile").await;
     // No event is missed: the value written during the failover arrives.
     while watch.next_line() != "meanwhile" {}
     wait_for_value(&mirror.client(), "a", "meanwhile", TIMEOUT).await;
+
     // Outlast the lock's TTL, to show that its lease is renewed through another member.
     tokio::time::sleep(Duration::from_secs(8)).await;
     assert!(lock.is_running(), "the lock was lost");
@@ -80,6 +84,7 @@ async fn running_commands_fail_over() {
 async fn reads_are_retried_while_members_restart() {
     let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
     put(&cluster.members[0], "a", "1").await;
+
     let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     let readers: Vec<_> = (0..2)
         .map(|first| {
@@ -102,11 +107,13 @@ async fn reads_are_retried_while_members_restart() {
             })
         })
         .collect();
+
     for member in 0..3 {
         cluster.members[member].kill();
         cluster.members[member].restart().await;
         cluster.members[member].wait_until_serving().await;
     }
+
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     for reader in readers {
         assert!(reader.join().unwrap() > 0);

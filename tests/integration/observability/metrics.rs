@@ -96,6 +96,7 @@ async fn run_workload(member: &Member) {
         target_union: Some(pb::compare::TargetUnion::Version(version)),
         ..Default::default()
     };
+
     let mut kv = client.kv.clone();
     kv.put(put("a", "1")).await.unwrap();
     kv.put(put("b", "22")).await.unwrap();
@@ -118,6 +119,7 @@ async fn run_workload(member: &Member) {
     .await
     .unwrap_err();
     kv.put(put("", "rejected")).await.unwrap_err();
+
     kv.range(range("a")).await.unwrap();
     kv.range(pb::RangeRequest {
         serializable: true,
@@ -133,6 +135,7 @@ async fn run_workload(member: &Member) {
     })
     .await
     .unwrap_err();
+
     kv.delete_range(delete("b")).await.unwrap();
     kv.delete_range(pb::DeleteRangeRequest {
         prev_kv: true,
@@ -140,6 +143,7 @@ async fn run_workload(member: &Member) {
     })
     .await
     .unwrap();
+
     // Transactions: with a passing compare, with a failing one, and with a single operation.
     kv.txn(pb::TxnRequest {
         compare: vec![compare("a", 3), compare("b", 0)],
@@ -174,6 +178,7 @@ async fn run_workload(member: &Member) {
     })
     .await
     .unwrap_err();
+
     kv.range_stream(range("c"))
         .await
         .unwrap()
@@ -201,6 +206,7 @@ async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &st
         })
         .await
         .unwrap();
+
     let renewals = [7, 7, 99].map(|id| pb::LeaseKeepAliveRequest { id });
     let responses = lease
         .lease_keep_alive(tokio_stream::iter(renewals))
@@ -210,6 +216,7 @@ async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &st
         .collect::<Vec<_>>()
         .await;
     assert_eq!(responses.len(), 3);
+
     for id in [8, 8] {
         let _ = lease.lease_revoke(pb::LeaseRevokeRequest { id }).await;
     }
@@ -218,6 +225,7 @@ async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &st
         .await
         .unwrap();
     lease.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap();
+
     client.members().await.unwrap();
     client.status().await.unwrap();
     client.hash_kv(0).await.unwrap();
@@ -227,6 +235,7 @@ async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &st
         .hash(pb::HashRequest {})
         .await
         .unwrap();
+
     client
         .kv
         .clone()
@@ -236,6 +245,7 @@ async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &st
         })
         .await
         .unwrap();
+
     let create = pb::WatchCreateRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -304,6 +314,7 @@ async fn metric_names_types_and_labels_match_etcd() {
         scrapes.push(wait_for_watch_close(&member).await);
     }
     let [expected, got] = scrapes.try_into().expect("two stores");
+
     let mut report = String::new();
     for (name, expected) in &expected {
         if ETCD_ONLY.iter().any(|(prefix, _)| name.starts_with(prefix)) {
@@ -317,6 +328,7 @@ async fn metric_names_types_and_labels_match_etcd() {
             let _ = writeln!(report, "{name} is missing");
             continue;
         };
+
         let mut compare = |what: &str, expected: String, got: String| {
             if expected != got {
                 let _ = writeln!(report, "{name}: {what}\n  etcd: {expected}\n  got:  {got}");
@@ -328,11 +340,13 @@ async fn metric_names_types_and_labels_match_etcd() {
         let bounds = |family: &Family| format!("{:.6?}", family.bounds());
         compare("buckets", bounds(expected), bounds(got));
     }
+
     for name in got.keys() {
         if !expected.contains_key(name) && !name.starts_with("metastore_") {
             let _ = writeln!(report, "{name} does not exist in etcd");
         }
     }
+
     assert!(report.is_empty(), "{report}");
 }
 
@@ -426,10 +440,12 @@ async fn counter_values_match_etcd() {
             }
         })
         .await;
+
         run_workload(&member).await;
         deltas_by_store.push(deltas(&before, &wait_for_watch_close(&member).await));
     }
     let [expected, got] = deltas_by_store.try_into().expect("two stores");
+
     let mut report = String::new();
     for (key, expected) in &expected {
         let got = got.get(key);
@@ -443,6 +459,7 @@ async fn counter_values_match_etcd() {
             let _ = writeln!(report, "{key:?}: not in etcd, got {got}");
         }
     }
+
     assert!(report.is_empty(), "{report}");
 }
 
@@ -452,12 +469,14 @@ async fn two_puts_and_a_cancelled_watch_produce_exact_samples() {
     let client = member.client();
     client.put("a", "1").await.unwrap();
     client.put("a", "2").await.unwrap();
+
     let create = pb::WatchCreateRequest {
         key: "a".into(),
         ..Default::default()
     };
     watch_and_disconnect(&member.endpoint(), create, 0).await;
     wait_for_watch_close(&member).await;
+
     let text = http::get(&member.address(), "/metrics").text();
     for line in [
         "etcd_mvcc_put_total 2",
@@ -486,6 +505,7 @@ async fn two_puts_and_a_cancelled_watch_produce_exact_samples() {
 async fn members_export_peer_metrics() {
     let cluster = Cluster::start(Binary::MetaStore, 3).await;
     cluster.members[0].client().put("a", "1").await.unwrap();
+
     let mut leaders = 0.0;
     for member in &cluster.members {
         let families = eventually("both peers are active", TIMEOUT, || async {
@@ -500,6 +520,7 @@ async fn members_export_peer_metrics() {
             }
         })
         .await;
+
         leaders += sum(&families, "etcd_server_is_leader");
         assert_eq!(sum(&families, "etcd_network_known_peers"), 3.0);
         for name in [
@@ -512,6 +533,7 @@ async fn members_export_peer_metrics() {
         ] {
             assert!(sum(&families, name) > 0.0, "{name}");
         }
+
         let peers = families["etcd_network_peer_sent_bytes_total"]
             .samples
             .keys()

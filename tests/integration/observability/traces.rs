@@ -134,6 +134,7 @@ async fn start_collector() -> (String, Collector) {
     let collector = Collector::default();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
+
     let task_collector = collector.clone();
     tokio::spawn(async move {
         loop {
@@ -151,6 +152,7 @@ async fn start_collector() -> (String, Collector) {
                             let _ = body.flow_control().release_capacity(chunk.len());
                         }
                         task_collector.record(Bytes::from(message).slice(5..));
+
                         let head = http::Response::builder()
                             .header("content-type", "application/grpc")
                             .body(())
@@ -167,6 +169,7 @@ async fn start_collector() -> (String, Collector) {
             });
         }
     });
+
     (address, collector)
 }
 

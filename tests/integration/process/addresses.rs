@@ -36,6 +36,7 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
         return;
     }
     replace_system_file("/etc/hosts", "::1 localhost\n127.0.0.1 localhost\n");
+
     with_test_timeout(async {
         let to_localhost = |address: String| address.replace("127.0.0.1", "localhost");
         let resolve = |address: String| {
@@ -45,6 +46,7 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
                 .next()
                 .unwrap()
         };
+
         let builders = ["a", "b"].map(|name| {
             let builder = MemberBuilder::new(server_under_test()).name(name);
             let address = to_localhost(builder.peer_address());
@@ -53,6 +55,7 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
         if resolve(builders[0].peer_address()).is_ipv4() {
             return skip("localhost does not resolve to ::1 first");
         }
+
         let _black_holes = builders.each_ref().map(|builder| {
             [builder.peer_address(), builder.client_address()]
                 .map(resolve)
@@ -62,6 +65,7 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
             .each_ref()
             .map(MemberBuilder::initial_cluster_entry);
         let mut members = builders.map(|builder| builder.initial_cluster(peers.to_vec()).spawn());
+
         members[0].ready().await;
         assert!(can_put(&to_localhost(members[0].endpoint()), &[]).await);
     })
@@ -94,6 +98,7 @@ async fn the_client_honors_the_proxy_environment_variables() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = format!("http://user:secret@{}", listener.local_addr().unwrap());
         let target = member.address();
+
         let proxy_task = tokio::spawn(async move {
             let mut client = BufReader::new(listener.accept().await.unwrap().0);
             let mut head = String::new();
@@ -103,6 +108,7 @@ async fn the_client_honors_the_proxy_environment_variables() {
             let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
             head
         });
+
         let environment = [("HTTPS_PROXY", &*proxy), ("no_proxy", "0.0.0.0")];
         // Loopback addresses and `no_proxy` entries bypass the proxy.
         assert!(can_put(&member.endpoint(), &environment).await);
@@ -114,6 +120,7 @@ async fn the_client_honors_the_proxy_environment_variables() {
             .await
         );
         assert!(can_put("http://behind.test:2379", &environment).await);
+
         let head = proxy_task.await.unwrap();
         assert!(head.starts_with("CONNECT behind.test:2379 "), "{head}");
         assert!(head.contains("Basic dXNlcjpzZWNyZXQ="), "{head}");

@@ -73,6 +73,7 @@ async fn frame_floods_do_not_affect_other_clients() {
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let rss_before = resident_bytes(&member);
+
         // CVE-2023-44487: rapid reset.
         let resets = (0..100_000_u32).map(|number| {
             let stream = number * 2 + 1;
@@ -91,6 +92,7 @@ async fn frame_floods_do_not_affect_other_clients() {
             std::iter::once(range_headers(1, 4)).chain((0..100_000).map(|_| frame(0, 0, 1, &[])));
         // Many idle streams. An unoptimized build takes about a second to process them.
         let idle_streams = (0..10_000_u32).map(|number| range_headers(number * 2 + 1, 4));
+
         let floods: [(&str, Chunks); 7] = [
             ("resets", Box::new(resets)),
             ("continuations", Box::new(continuations)),
@@ -100,11 +102,13 @@ async fn frame_floods_do_not_affect_other_clients() {
             ("empty data", Box::new(empty_data)),
             ("idle streams", Box::new(idle_streams)),
         ];
+
         for (name, flood) in floods {
             // Send a few frames at a time, as a real network would deliver them.
             let frames: Vec<_> = flood.collect();
             let mut chunks = vec![client_preface()];
             chunks.extend(frames.chunks(64).map(|frames| frames.concat()));
+
             let mut stream = connect(&member);
             stream
                 .set_write_timeout(Some(Duration::from_secs(3)))
@@ -118,6 +122,7 @@ async fn frame_floods_do_not_affect_other_clients() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             attacker.join().unwrap();
+
             assert_serves(&member.client(), name).await;
             if server_under_test() == Binary::MetaStore {
                 let growth = resident_bytes(&member).saturating_sub(rss_before);
@@ -128,6 +133,7 @@ async fn frame_floods_do_not_affect_other_clients() {
                 );
             }
         }
+
         member.assert_log_is_clean();
     })
     .await;
@@ -140,6 +146,7 @@ async fn oversized_http1_headers_are_rejected() {
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let rss_before = resident_bytes(&member);
+
         let line = format!("X-More: {}\r\n", "y".repeat(1000)).into_bytes();
         let head = b"GET /health HTTP/1.1\r\nHost: a\r\n".to_vec();
         let many_lines = std::iter::once(head.clone()).chain(std::iter::repeat_n(line, 50_000));
@@ -155,6 +162,7 @@ async fn oversized_http1_headers_are_rejected() {
             ("a long target", Box::new(long_target)),
             ("many small lines", Box::new(small_lines)),
         ];
+
         for (name, bomb) in bombs {
             let response = attack(&member, bomb);
             let response = String::from_utf8_lossy(&response);
@@ -165,6 +173,7 @@ async fn oversized_http1_headers_are_rejected() {
             );
             assert_serves(&client, name).await;
         }
+
         if server_under_test() == Binary::MetaStore {
             let growth = resident_bytes(&member).saturating_sub(rss_before);
             assert!(growth < RSS_GROWTH_MAX, "RSS grew by {} MiB", growth >> 20);
@@ -208,9 +217,11 @@ async fn slow_clients_do_not_affect_other_clients() {
     with_test_timeout(async {
         const SLOW_CLIENTS: usize = 500;
         const STALLED_READERS: usize = 8;
+
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
+
         // Each response exceeds both the HTTP/2 flow control window and the socket buffers, so
         // sending it blocks.
         put_large_values(&client, 8).await;
@@ -230,6 +241,7 @@ async fn slow_clients_do_not_affect_other_clients() {
                 .expect("the server starts sending the list");
             stalled_readers.push(stream);
         }
+
         let partial_requests: [Vec<u8>; 4] = [
             b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{\"key\":\""
                 .to_vec(),
@@ -251,6 +263,7 @@ async fn slow_clients_do_not_affect_other_clients() {
                 stream
             })
             .collect();
+
         for round in 0..20 {
             for stream in &mut slow_connections {
                 // It is fine if the server has closed the connection.
@@ -258,6 +271,7 @@ async fn slow_clients_do_not_affect_other_clients() {
             }
             assert_serves(&client, &format!("round {round}")).await;
         }
+
         assert_serves(&member.client(), "a new connection").await;
         client.put("a", "2").await.unwrap();
         drop((slow_connections, stalled_readers));

@@ -115,6 +115,7 @@ async fn malformed_http2_does_not_affect_other_clients() {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
+
         let with_preface = |frames: &[Vec<u8>]| [client_preface(), frames.concat()].concat();
         let attacks: Vec<Vec<u8>> = vec![
             b"nonsense\r\n\r\n".to_vec(),
@@ -153,11 +154,13 @@ async fn malformed_http2_does_not_affect_other_clients() {
             with_preface(&[frame(5, 4, 1, &[0, 0, 0, 2, 0x82])]),
             with_preface(&[frame(0xee, 0xff, 7, &[9; 40])]),
         ];
+
         for (number, attack) in attacks.iter().enumerate() {
             let mut stream = connect(&member);
             // The server may close the connection while we are sending.
             let _ = stream.write_all(attack);
             let _ = stream.shutdown(std::net::Shutdown::Write);
+
             let mut response = stream.take(1 << 20);
             let error = response
                 .read_to_end(&mut Vec::new())
@@ -172,9 +175,11 @@ async fn malformed_http2_does_not_affect_other_clients() {
                 Some(std::io::ErrorKind::WouldBlock),
                 "attack {number}: timed out"
             );
+
             let (pair, _) = client.get("a").await.unwrap();
             assert_eq!(pair.unwrap().value, "1", "after attack {number}");
         }
+
         let log = member.log();
         assert!(!log.contains("panicked at"), "{log}");
     })
@@ -314,10 +319,12 @@ async fn ten_thousand_idle_connections_are_cheap() {
                 "SCALED DOWN: {count} idle connections, because the limit is {file_limit} files"
             );
         }
+
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let rss_before = super::resident_bytes(&member);
+
         let mut idle_connections = Vec::new();
         for number in 0..count {
             let mut stream = connect(&member);
@@ -327,6 +334,7 @@ async fn ten_thousand_idle_connections_are_cheap() {
             }
             idle_connections.push(stream);
         }
+
         // Connections are accepted in order, so this put waits until all idle connections have been
         // accepted.
         member.client().put("a", "2").await.unwrap();
@@ -338,6 +346,7 @@ async fn ten_thousand_idle_connections_are_cheap() {
             duration < scaled_timeout(Duration::from_secs(2)),
             "took {duration:?}"
         );
+
         let growth = super::resident_bytes(&member).saturating_sub(rss_before);
         eprintln!(
             "{count} idle connections: {} KiB each",
@@ -350,6 +359,7 @@ async fn ten_thousand_idle_connections_are_cheap() {
                 growth / count
             );
         }
+
         drop(idle_connections);
         client.put("a", "3").await.unwrap();
         member.assert_log_is_clean();

@@ -127,6 +127,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     if server_under_test() == Binary::Etcd {
         return; // etcd continues with the intact part of its WAL, or hangs.
     }
+
     let mut member = Member::start(server_under_test()).await;
     let client = member.client();
     for number in 0..WRITES {
@@ -136,11 +137,13 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
             .unwrap();
     }
     member.kill();
+
     let wal_files = files(&member.data_dir().join("member/raft"), "");
     assert!(!wal_files.is_empty());
     for file in wal_files {
         damage(&file);
     }
+
     member.respawn();
     let client = Client::new(&member.endpoint());
     let deadline =

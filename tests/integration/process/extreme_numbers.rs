@@ -86,12 +86,14 @@ async fn extreme_values_that_etcd_accepts_are_accepted() {
                         member = member.flag(format!("--{}={value}", option.name));
                     }
                 }
+
                 // With some of these values, etcd never sets the storage version that `start` waits
                 // for.
                 let mut member = member.spawn();
                 member.wait_for_ready_log().await;
                 member.client().put("a", "b").await.unwrap();
                 assert_eq!(member.try_wait(), None);
+
                 match binary {
                     // With a hash check every nanosecond, etcd's shutdown can take very long.
                     Binary::Etcd => member.kill(),

@@ -96,6 +96,7 @@ async fn a_new_leader_mirrors_without_a_new_connection() {
         let flag = format!("--mirror-endpoints={}", endpoints.join(","));
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&flag]).await;
         let (second, _) = cluster.add_member(false).await;
+
         // Break the connections to the second endpoint. The members must reopen them before a
         // failover needs them.
         for refuses_connections in [true, false] {
@@ -105,6 +106,7 @@ async fn a_new_leader_mirrors_without_a_new_connection() {
             });
             tokio::time::sleep(SETTLING_TIME).await;
         }
+
         block_new_connections(&relays).await;
         relays[0].set(Link {
             refuses_connections: true,
@@ -112,6 +114,7 @@ async fn a_new_leader_mirrors_without_a_new_connection() {
         });
         move_leader(&cluster, second).await;
         let revision = source.client().put("mirrored", "1").await.unwrap();
+
         // Check with a hash, because a read could be forwarded to the source.
         let client = cluster.members[second].client();
         eventually("the write is mirrored", TIMEOUT, || async {
@@ -208,6 +211,7 @@ async fn a_member_that_is_catching_up_raises_no_alarm() {
         let leader = cluster.leader().await;
         let lagging = (leader + 1) % 3;
         cluster.members[lagging].terminate().await;
+
         let mut client = cluster.members[leader].client();
         let mut revision = 0;
         for _ in 0..30 {
@@ -221,10 +225,12 @@ async fn a_member_that_is_catching_up_raises_no_alarm() {
             })
             .await
             .unwrap();
+
         cluster.relays[lagging].set(Link::with_bandwidth(2_000_000));
         cluster.members[lagging].add_flag("--quota-backend-bytes=500000");
         cluster.members[lagging].restart().await;
         cluster.members[lagging].wait_until_serving().await;
+
         cluster.members[lagging]
             .client()
             .put("small", "1")

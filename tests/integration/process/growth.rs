@@ -158,16 +158,19 @@ async fn a_removal_does_not_rely_on_a_member_that_cannot_vote_yet() {
             .put("large", "v".repeat(1 << 20))
             .await
             .unwrap();
+
         // The new member responds to heartbeats, but never receives the large entry.
         let (newest, _) = cluster.spawn_member(false).await;
         cluster.relays[newest].set(Link {
             stalls_at_bytes: Some(8192),
             ..Link::default()
         });
+
         let leader = cluster.leader_except(Some(newest)).await.0;
         cluster.members[(leader + 1) % 3].kill();
         // A member counts as connected after five seconds.
         tokio::time::sleep(Duration::from_secs(8)).await;
+
         let id = member_id(&cluster.members[(leader + 2) % 3]).await;
         let mut client = cluster.members[leader].client();
         let error = client

@@ -366,13 +366,16 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
         // etcd's proxy keeps internal watches open.
         return;
     }
+
     const WATCHES: usize = 20;
     const WRITES: i64 = 30;
+
     with_test_timeout(async {
         let mut member = Member::start(server_under_test()).await;
         let proxy = Proxy::start(server_under_test(), &member.address(), &[]).await;
         let client = proxy.client();
         let first_revision = client.put("k", "first").await.unwrap();
+
         let mut watches = Vec::new();
         for number in 0..WATCHES {
             // Mix current, past and future start revisions.
@@ -388,6 +391,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
             };
             watches.push((start_revision, open_watch(&client, create).await));
         }
+
         let mut revisions = vec![first_revision];
         for number in 0..WRITES {
             if number == WRITES / 2 {
@@ -396,6 +400,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
             }
             revisions.push(retry("the member is back", TIMEOUT, || client.put("k", "x")).await);
         }
+
         for (start_revision, watch) in &mut watches {
             let first_expected_revision = match *start_revision {
                 0 => first_revision + 1,
@@ -413,6 +418,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 .collect();
             assert_eq!(observed, expected, "from {start_revision}");
         }
+
         wait_for_watchers(&member, 1.0..=1.0).await;
         let coalesced = metric(
             &proxy.address,
@@ -427,6 +433,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 "etcd_grpc_proxy_events_coalescing_total",
             ) > 0.0
         );
+
         drop(watches);
         wait_for_watchers(&member, 0.0..=0.0).await;
     })
@@ -819,6 +826,7 @@ async fn the_proxy_fails_over_between_members() {
             ..Default::default()
         };
         let mut watch = open_watch(&client, create).await;
+
         for victim in 0..3 {
             cluster.members[victim].kill();
             let put_revision = retry("the remaining members serve writes", TIMEOUT, || {
@@ -833,6 +841,7 @@ async fn the_proxy_fails_over_between_members() {
             }
             cluster.members[victim].restart().await;
         }
+
         for _ in 0..10 {
             client.get("a").await.unwrap();
         }
@@ -875,6 +884,7 @@ async fn proxy_health_and_metrics_match_etcd() {
             }
             assert_eq!(http::request(address, "POST", "/health", "").status, 405);
             assert_eq!(http::get(address, "/nothing").status, 404);
+
             let metrics = http::get(address, "/metrics").text();
             assert!(metrics.contains("\netcd_server_has_leader 1"), "{metrics}");
             let proxy_metrics = exposition::parse(&http::get(address, "/proxy/metrics").text());
@@ -884,11 +894,13 @@ async fn proxy_health_and_metrics_match_etcd() {
                 .map(|(name, family)| (name.clone(), family.kind.clone()))
                 .collect();
             assert_eq!(http::get(address, "/debug/pprof/cmdline").status, 200);
+
             // etcd's proxy keeps internal watches open.
             let is_etcd = metric_families.is_empty() || server_under_test() == Binary::Etcd;
             let internal_watchers = if is_etcd { 2.0 } else { 0.0 };
             // The health check's watch must be closed.
             wait_for_watchers(&member, 0.0..=internal_watchers).await;
+
             member.kill();
             eventually("the proxy reports unhealthy", TIMEOUT, || async {
                 match http::get(address, "/health").status {
@@ -899,6 +911,7 @@ async fn proxy_health_and_metrics_match_etcd() {
             .await;
             metric_families.push(names);
         }
+
         assert_eq!(metric_families[0].len(), 5);
         assert_eq!(metric_families[1], metric_families[0]);
     })
@@ -912,6 +925,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
         let dir = tempfile::tempdir().unwrap();
         let issuer = TestCa::new("test CA");
         let ca = issuer.write(&dir.path().join("ca.pem"));
+
         let issue = |name: &str, common_name: &str| -> CertPair {
             issuer.issue(dir.path(), name, request(common_name))
         };
@@ -920,6 +934,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
             issue("client", "client"),
             issue("nameless", ""),
         );
+
         let flag = |name: &str, path: &std::path::Path| format!("--{name}={}", path.display());
         let member = MemberBuilder::new(server_under_test())
             .client_tls()
@@ -929,6 +944,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
             .flag(flag("trusted-ca-file", &ca))
             .start()
             .await;
+
         let metrics_address = format!("127.0.0.1:{}", free_port());
         let mut flags = vec![
             flag("cacert", &ca),
@@ -939,6 +955,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
         ];
         let with_cn = [flag("cert", &client.cert), flag("key", &client.key)];
         let endpoint = format!("https://{}", member.address());
+
         // With a common name in the proxy's certificate, the cluster would treat all clients as
         // that user.
         let bad_flags = [&flags[..], &with_cn[..]].concat();
@@ -952,6 +969,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
             .await;
             assert_eq!(status.code(), Some(1), "{binary:?}");
         }
+
         flags.extend([flag("cert", &without_cn.cert), flag("key", &without_cn.key)]);
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let proxy = Proxy::spawn(server_under_test(), &endpoint, &flags);
@@ -961,6 +979,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
         with_cert.put("a", "1").await.unwrap();
         let without_cert = Client::tls(&proxy.address, client_config(&[issuer.pem()], None));
         without_cert.put("a", "2").await.unwrap_err();
+
         let response = http::get(&metrics_address, "/health");
         assert_eq!(response.text(), r#"{"health":"true","reason":""}"#);
         assert_eq!(http::get(&metrics_address, "/debug/pprof/").status, 404);
@@ -975,6 +994,7 @@ async fn auto_tls_generates_a_proxy_certificate() {
         // The certificate of etcd's proxy is not valid for any address.
         return;
     }
+
     with_test_timeout(async {
         let member = Member::start(server_under_test()).await;
         let dir = tempfile::tempdir().unwrap();
@@ -985,6 +1005,7 @@ async fn auto_tls_generates_a_proxy_certificate() {
             &member.address(),
             &["--auto-tls", &data_flag],
         );
+
         let certificate = data.join("fixtures/proxy/cert.pem");
         let ca = certificate.to_str().unwrap();
         eventually("the proxy responds", TIMEOUT, || async {
@@ -1021,6 +1042,7 @@ fn logged_calls(log: &str) -> Vec<String> {
             _ => {}
         }
     }
+
     let mut calls = Vec::new();
     for line in log.lines() {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -1029,6 +1051,7 @@ fn logged_calls(log: &str) -> Vec<String> {
         if !text.contains("payload logged as") || line["grpc.method"] == "Check" {
             continue;
         }
+
         let side = if text.starts_with("received") {
             "request"
         } else {
@@ -1037,6 +1060,7 @@ fn logged_calls(log: &str) -> Vec<String> {
         let content = line[format!("grpc.{side}.content")].as_str().unwrap();
         let mut content: serde_json::Value = serde_json::from_str(content).unwrap_or_default();
         mask(&mut content);
+
         assert!(
             line["peer.address"]
                 .as_str()
@@ -1044,6 +1068,7 @@ fn logged_calls(log: &str) -> Vec<String> {
                 .starts_with("127.0.0.1:"),
             "{line}"
         );
+
         calls.push(format!(
             "{text}: {} {} {} {content}",
             line["grpc.service"],
@@ -1091,6 +1116,7 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
                 std::fs::File::create(&path).unwrap().into(),
             );
             wait_for_proxy(&proxy.client()).await;
+
             for line in [
                 "put a secret-value",
                 "put a secret-value --prev-kv --lease=0",
@@ -1107,9 +1133,11 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
             ] {
                 proxy.etcdctl(line);
             }
+
             drop(proxy);
             logs.push(std::fs::read_to_string(&path).unwrap());
         }
+
         let [etcd_calls, our_calls] = [&logs[0], &logs[1]].map(|log| logged_calls(log));
         // Ignore the readiness polls before the first Put.
         let from_first_put = |calls: Vec<String>| -> Vec<String> {
@@ -1121,6 +1149,7 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
         let (etcd_calls, our_calls) = (from_first_put(etcd_calls), from_first_put(our_calls));
         assert!(etcd_calls.len() >= 24, "{etcd_calls:#?}");
         assert_eq!(our_calls, etcd_calls, "ours (left), etcd's (right)");
+
         assert!(logs[0].contains("secret-word"), "{}", logs[0]);
         if server_under_test() == Binary::MetaStore {
             for secret in ["secret-value", "c2VjcmV0LXZhbHVl", "secret-word"] {

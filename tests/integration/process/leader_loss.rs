@@ -18,6 +18,7 @@ async fn writes_through_followers_survive_killing_the_leader() {
             let leader = cluster.leader().await;
             let client = cluster.members[(leader + 1) % 3].client();
             let stop = AtomicBool::new(false);
+
             let write = async |writer: usize| {
                 let key = format!("{leader}/{writer}");
                 let (before, _) = client.get(key.clone()).await.unwrap();
@@ -33,6 +34,7 @@ async fn writes_through_followers_survive_killing_the_leader() {
                     "each write is applied exactly once"
                 );
             };
+
             let kill_leader = async {
                 for _ in 0..10 {
                     client.put("some", "").await.unwrap();
@@ -41,12 +43,14 @@ async fn writes_through_followers_survive_killing_the_leader() {
                 client.put("some", "").await.unwrap();
                 stop.store(true, Ordering::Relaxed);
             };
+
             tokio::join!(
                 futures::future::join_all((0..WRITERS).map(write)),
                 kill_leader
             );
             cluster.members[leader].restart().await;
         }
+
         cluster.assert_equal_hashes().await;
     })
     .await;

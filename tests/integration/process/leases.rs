@@ -210,6 +210,7 @@ async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
         };
         let mut kv = cluster.members[0].client().kv;
         kv.put(put).await.unwrap();
+
         let stop = AtomicBool::new(false);
         let pollers = cluster.clients().into_iter().map(|client| {
             let stop = &stop;
@@ -233,6 +234,7 @@ async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
                 responses
             }
         });
+
         let transfers = async {
             for _ in 0..20 {
                 let leader = cluster.leader().await;
@@ -240,6 +242,7 @@ async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
             }
             stop.store(true, Ordering::Relaxed);
         };
+
         let (responses, ()) = tokio::join!(join_all(pollers), transfers);
         assert!(responses.iter().all(|count| *count > 20), "{responses:?}");
     })

@@ -228,6 +228,7 @@ async fn join_fake_peer(
     let members = format!(
         r#"[{{"id":1,"peerURLs":["{fake_url}"],"name":"old","clientURLs":["http://127.0.0.1:1"]}},{{"id":2,"peerURLs":["{joining_url}"]}}]"#
     );
+
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let members = members.clone();
@@ -253,6 +254,7 @@ async fn join_fake_peer(
             });
         }
     });
+
     builder.joining(vec![
         ("old".to_owned(), fake_url),
         ("joining".to_owned(), joining_url),
@@ -283,6 +285,7 @@ async fn a_member_does_not_join_a_cluster_with_an_incompatible_version() {
                 );
             }
         }
+
         // A supported version passes the check, and the member initializes its data directory.
         let mut member = join_fake_peer(server_under_test(), "3.7.0", "false")
             .await
@@ -313,11 +316,13 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             let mut cluster = Cluster::start(binary, 1).await;
             let client = cluster.members[0].client();
             client.put("before", "1").await.unwrap();
+
             let builder = MemberBuilder::new(binary).name("m1");
             let add = add_voter(&client, builder.peer_url());
             let add_response = within_secs(5, "MemberAdd returns", add).await.unwrap();
             assert_eq!(add_response.members.len(), 2, "{binary:?}");
             assert!(add_response.members.iter().all(|member| !member.is_learner));
+
             // A third member cannot be added until the second has started.
             let error = add_voter(&client, "http://127.0.0.1:1".to_owned())
                 .await
@@ -327,6 +332,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
                 "etcdserver: re-configuration failed due to not enough started members",
                 "{binary:?}"
             );
+
             let initial_cluster = vec![
                 ("m0".to_owned(), cluster.members[0].builder().peer_url()),
                 ("m1".to_owned(), builder.peer_url()),
@@ -334,6 +340,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             cluster
                 .members
                 .push(builder.joining(initial_cluster).start().await);
+
             let second = cluster.members[1].client();
             eventually("both members write and read", CHANGE_TIMEOUT, || async {
                 second
@@ -350,6 +357,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
                 let promotion_message = "the new member has caught up and is now a voter";
                 wait_for_log(&cluster.members[0], 1, &[promotion_message]).await;
             }
+
             // The new member is a voter, so there is no quorum without it.
             cluster.members[1].kill();
             let put = client.put("alone", "1");
@@ -359,6 +367,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
                 !matches!(without_quorum, Ok(Ok(_))),
                 "{binary:?} wrote without quorum"
             );
+
             cluster.members[1].restart().await;
             retry("quorum is restored", CHANGE_TIMEOUT, || {
                 client.put("a", "2")
@@ -405,6 +414,7 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
             let builder = MemberBuilder::new(binary)
                 .name("joining")
                 .flag("--initial-advertise-peer-urls=http://127.0.0.1:1");
+
             let client = cluster.members[0].client();
             let request = pb::MemberAddRequest {
                 peer_ur_ls: vec![builder.peer_url()],
@@ -415,6 +425,7 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
             })
             .await;
             let learner = response.into_inner().member.unwrap();
+
             let peer_url = |index: usize| cluster.members[index].builder().peer_url();
             let initial_cluster = |m1_url: String| {
                 vec![
@@ -423,11 +434,13 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
                     ("joining".to_owned(), builder.peer_url()),
                 ]
             };
+
             let wrong_peers = initial_cluster("http://127.0.0.1:1".to_owned());
             let (status, log) = builder.clone().joining(wrong_peers).run_until_exit().await;
             assert!(!status.success(), "{binary:?}");
             let reason = "PeerURLs: no match found for existing member";
             assert!(log.contains(reason), "{binary:?}: {log}");
+
             let correct_peers = initial_cluster(peer_url(1));
             let member = builder.clone().joining(correct_peers).start().await;
             let status = member.client().status().await.unwrap();
@@ -507,17 +520,20 @@ async fn membership_changes_are_allowed_after_five_healthy_seconds() {
                         .map(|member| wait_until_healthy(member, 2)),
                 )
                 .await;
+
                 let client = cluster.members[via_index].client();
                 let add_response = add_voter(&client, "http://127.0.0.1:1".to_owned()).await;
                 let add_response = add_response.unwrap_or_else(|status| {
                     panic!("{binary:?}: MemberAdd via {via_index} failed: {status}")
                 });
+
                 // The added member never started, so it can be removed at any time.
                 let remove = |id| {
                     let mut members = client.cluster.clone();
                     async move { members.member_remove(pb::MemberRemoveRequest { id }).await }
                 };
                 remove(add_response.member.unwrap().id).await.unwrap();
+
                 let other_id = member_id(&cluster.members[(via_index + 1) % 3]).await;
                 let remove_response = remove(other_id).await;
                 remove_response.unwrap_or_else(|status| {
@@ -574,11 +590,13 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
         let members = &cluster.members;
         let (follower, leader_client) =
             (members[(leader + 1) % 3].client(), members[leader].client());
+
         let relay = &cluster.relays[leader];
         let mut lossy_link = Link::default();
         lossy_link.responses.is_blackholed = true;
         join_all(members.iter().map(|member| wait_until_healthy(member, 2))).await;
         relay.set(lossy_link);
+
         let change = async {
             let add_response = add_voter(&follower, "http://127.0.0.1:1".to_owned()).await;
             let add_response = add_response.expect("the member was added");
@@ -592,6 +610,7 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
                 .into_inner();
             assert_eq!(remove_response.members.len(), 3);
         };
+
         let heal = async {
             for expected in [4, 3] {
                 eventually(
@@ -617,6 +636,7 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
                 relay.set(Link::default());
             }
         };
+
         tokio::join!(change, heal);
     })
     .await;

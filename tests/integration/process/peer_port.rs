@@ -87,6 +87,7 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
         let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
         let term = client.status().await.unwrap().raft_term;
+
         let put = Command {
             request: Some(Request::Put(pb::PutRequest {
                 key: Bytes::from_static(b"a"),
@@ -100,6 +101,7 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
         };
         // Field 59: a request type from a future version.
         let unknown_command = [0xda, 0x03, 0x00];
+
         let mut rogue = RoguePeer::handshake(&client, &member, Channel::Application).await;
         for command in [
             &[0xff][..],
@@ -112,6 +114,7 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
             assert!(is_rejected, "{command:?}: {response:?}");
             client.put("b", "1").await.unwrap();
         }
+
         let valid_response = rogue.propose(term, &put.encode_to_vec()).result;
         assert_eq!(
             valid_response,
@@ -136,9 +139,11 @@ async fn idle_connections_do_not_lock_out_peers() {
             },
         )
         .unwrap();
+
         let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
+
         let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         for files_max in [current, Some(FILES_MAX)] {
             let limit = Rlimit {
@@ -146,10 +151,12 @@ async fn idle_connections_do_not_lock_out_peers() {
                 maximum: files_max,
             };
             prlimit(pid, Resource::Nofile, limit).unwrap();
+
             let address = member.builder().peer_address();
             let idle_connections: Vec<_> = (0..IDLE_CONNECTIONS)
                 .map(|_| TcpStream::connect(&address).unwrap())
                 .collect();
+
             let started = Instant::now();
             RoguePeer::handshake(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
@@ -195,12 +202,14 @@ async fn unfinished_http_requests_do_not_lock_out_peers() {
             .await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
+
         let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         let limit = Rlimit {
             current: Some(FILES_MAX),
             maximum: Some(FILES_MAX),
         };
         prlimit(pid, Resource::Nofile, limit).unwrap();
+
         for address in [member.builder().peer_address(), metrics_address] {
             let mut stalled_connections = Vec::new();
             for _ in 0..FILES_MAX {
@@ -210,6 +219,7 @@ async fn unfinished_http_requests_do_not_lock_out_peers() {
                 // Let the member accept each connection before opening the next.
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
+
             let started = Instant::now();
             RoguePeer::handshake(&client, &member, Channel::Control).await;
             let duration = started.elapsed();

@@ -280,6 +280,7 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
         ..LoadOptions::default()
     };
     let load = Load::start(cluster.endpoints(), options);
+
     for (number, (case_name, needs_repair, damage)) in cases.iter().enumerate() {
         let member = &mut cluster.members[number % 3];
         let repairs_before = member.metric("metastore_storage_repairs_total");
@@ -288,6 +289,7 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
         member.respawn();
         load.wait_for_progress(5, case_name).await;
         assert_heals(member, case_name).await;
+
         let new_repairs = member.metric("metastore_storage_repairs_total") - repairs_before;
         // After a slow restart, a snapshot can replace the store before its corrupt block is read.
         let log = member.log();
@@ -299,6 +301,7 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
             );
         }
     }
+
     // The longest write outage depends on the machine, so it is only printed.
     let history = load.stop_and_check().await;
     let is_acknowledged = |item: &&RecordedOp| {
@@ -326,6 +329,7 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
         "longest time without an acknowledged put: {} ms",
         longest_gap / 1_000_000
     );
+
     cluster.assert_equal_hashes().await;
     for member in &cluster.members {
         assert!(scrub(member).status.success());
@@ -357,6 +361,7 @@ async fn a_damaged_log_heals() {
                 .unwrap();
         }
         cluster.assert_equal_hashes().await;
+
         let cases: &[Case] = &[
             ("newest segment deleted", true, |dir| {
                 assert!(segments(dir).len() > 1);
@@ -383,6 +388,7 @@ async fn a_damaged_log_heals() {
                 fs::remove_dir_all(dir.join("raft")).unwrap()
             }),
         ];
+
         assert_cases_heal(cluster, cases).await;
     })
     .await;
@@ -609,20 +615,24 @@ async fn a_member_with_a_stale_data_directory_catches_up() {
             cluster.members[victim].data_dir().to_owned(),
             tempfile::tempdir().unwrap(),
         );
+
         cluster.members[victim].kill();
         copy(&data_dir, backup.path());
         cluster.members[victim].restart().await;
         fill(&cluster.members[victim]).await;
+
         cluster.members[victim].kill();
         fs::remove_dir_all(&data_dir).unwrap();
         copy(backup.path(), &data_dir);
         cluster.members[victim].restart().await;
+
         assert_heals(&cluster.members[victim], "stale data directory").await;
         assert!(
             cluster.members[victim]
                 .log()
                 .contains("has lost log entries")
         );
+
         // The repaired member counts towards the quorum again.
         cluster.members[third].kill();
         cluster.members[victim]
@@ -706,6 +716,7 @@ async fn a_failed_sync_stops_a_member_and_needs_no_repair() {
         let leader = cluster.leader().await;
         let client = cluster.members[leader].client();
         let member = &mut cluster.members[(leader + 1) % 3];
+
         let segment = newest_segment(&member.data_dir().join("member"));
         let mut strace = inject_eio(member, "fdatasync", &[segment]);
         eventually("a sync fails", TIMEOUT, || async {
@@ -720,6 +731,7 @@ async fn a_failed_sync_stops_a_member_and_needs_no_repair() {
                 .ok_or_else(String::new)
         })
         .await;
+
         assert!(
             !member
                 .wait_for_exit("its sync has failed", TIMEOUT)
@@ -727,6 +739,7 @@ async fn a_failed_sync_stops_a_member_and_needs_no_repair() {
                 .success()
         );
         strace.wait().unwrap();
+
         member.restart().await;
         assert_heals(member, "failed sync").await;
         assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
@@ -855,11 +868,13 @@ async fn members_that_are_all_damaged_keep_serving() {
             corrupt_cold_value(&member.data_dir().join("member/store"));
         }
         cluster.restart_all().await;
+
         let follower = &cluster.members[(cluster.leader().await + 1) % 3];
         assert_eq!(
             follower.client().get(COLD_KEY).await.unwrap_err().code(),
             Code::Unavailable
         );
+
         eventually("all members report corruption", TIMEOUT, || async {
             for member in &cluster.members {
                 if is_intact(&status_errors(member).await) {
@@ -869,6 +884,7 @@ async fn members_that_are_all_damaged_keep_serving() {
             Ok(())
         })
         .await;
+
         for member in &cluster.members {
             assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
             assert!(
@@ -966,6 +982,7 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
         segments(&data_dir.join("member"))
             .iter()
             .for_each(|segment| remove(segment));
+
         let mut inspect = Command::new(binaries::metastorectl().with_file_name("metastoreutl"));
         assert!(
             !inspect
@@ -976,6 +993,7 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
                 .status
                 .success()
         );
+
         let force_new_cluster = MemberBuilder::new(Binary::MetaStore)
             .data_dir(&data_dir)
             .flag("--force-new-cluster");
@@ -984,6 +1002,7 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
             log.contains("neither the log nor the store holds any data"),
             "{log}"
         );
+
         cluster.restart_all().await;
         wait_for_log(&cluster.members[0], &["a quorum has confirmed the leader"]).await;
         assert_heals(&cluster.members[0], "after the failed attempts").await;

@@ -170,14 +170,17 @@ async fn a_killed_etcd_member_restarts_as_metastore() {
                     .await
                     .unwrap();
             }
+
             let expected = StoreSummary::fetch(&etcd.client()).await;
             let etcd_header = etcd.client().status().await.unwrap().header.unwrap();
             etcd.kill();
+
             let builder = etcd.builder().clone();
             let data = etcd.data_dir().to_owned();
             let ours = metastore_with_data_dir(builder, &data, engine)
                 .start()
                 .await;
+
             assert_eq!(
                 StoreSummary::fetch(&ours.client()).await,
                 expected,
@@ -275,10 +278,12 @@ async fn migrate_copies_a_stopped_etcd_member() {
         let mut etcd = filled_etcd().await;
         let expected = StoreSummary::fetch(&etcd.client()).await;
         etcd.terminate().await;
+
         let report = run_json(&metastoreutl(), &["inspect", to_str(etcd.data_dir())]);
         assert_eq!(report["kind"], "etcd data directory");
         assert_eq!(report["revision"], expected.revision);
         assert_eq!(report["index"], report["appliedIndex"]);
+
         let (source, data) = (etcd.data_dir().to_owned(), dir.path("ours"));
         let migrate = [
             "migrate",
@@ -293,9 +298,11 @@ async fn migrate_copies_a_stopped_etcd_member() {
             .await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         drop(ours);
+
         // The source is unchanged.
         etcd.restart().await;
         assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected);
+
         let second_run = try_run(&metastoreutl(), &migrate);
         assert!(!second_run.success);
         assert!(

@@ -103,6 +103,7 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
         let member = start_metastore("rocksdb").await;
         let client = member.client();
         fill(&client, bytes).await;
+
         let rss_before = resident_bytes(&member);
         let started = std::time::Instant::now();
         let mut stream =
@@ -118,12 +119,14 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
                 client.put("meanwhile", "served").await.unwrap();
             }
         }
+
         peak = peak.max(resident_bytes(&member));
         let growth = peak - rss_before;
         println!(
             "snapshot of {received} bytes in {:?}: memory use grew by {growth} bytes from {rss_before}",
             started.elapsed()
         );
+
         assert!(received > bytes, "the snapshot contains all data");
         assert!(
             growth < GROWTH_BYTES_MAX,

@@ -166,6 +166,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         let ours = start_metastore("rocksdb").await;
         let (file, _) = fill_and_save(&ours, &dir).await;
         let intact_bytes = std::fs::read(&file).unwrap();
+
         let damaged_file = dir.path("damaged.db");
         let data = dir.path("data");
         let try_restore = |flag: &str| {
@@ -181,6 +182,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
                 ],
             )
         };
+
         // A flipped bit, a truncated file, a missing digest, and an unrelated file.
         let mut corrupt_bytes = intact_bytes.clone();
         corrupt_bytes[3 * 4096 + 100] ^= 1;
@@ -202,6 +204,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
             assert!(output.stderr.contains(expected), "{}", output.stderr);
             assert!(!data.exists(), "a failed restore leaves nothing behind");
         }
+
         for (bytes, expected) in [
             (
                 intact_bytes[..intact_bytes.len() / 2].to_vec(),
@@ -214,6 +217,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
             assert!(!output.success);
             assert!(output.stderr.contains(expected), "{}", output.stderr);
         }
+
         // A member also refuses to start on such a database, and leaves it unchanged.
         let builder = MemberBuilder::new(Binary::MetaStore);
         let data = dir.path("restored");
@@ -222,6 +226,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         let bytes = std::fs::read(&database).unwrap();
         // bbolt preallocates its file, so truncate most of it to lose pages that are in use.
         std::fs::write(&database, &bytes[..3 * 4096]).unwrap();
+
         let (status, log) = builder.data_dir(&data).run_until_exit().await;
         assert!(!status.success());
         assert!(
@@ -248,6 +253,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
         restore(&tool("etcdutl"), &file, &builder, &etcd_dir, &[]);
         let database = etcd_dir.join("member/snap/db");
         let intact_bytes = std::fs::read(&database).unwrap();
+
         let target = dir.path("target");
         let migrate = || {
             let _ = std::fs::remove_dir_all(&target);
@@ -267,6 +273,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
         };
         let output = migrate();
         assert!(output.success, "{}", output.combined());
+
         let import_succeeds = |case: &str| {
             let output = migrate();
             let message = output.combined();
@@ -280,6 +287,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
             }
             output.success
         };
+
         // A valid bbolt database that is not etcd's.
         let mut non_etcd_database = intact_bytes.clone();
         for (name, replacement) in [(&b"meta"[..], &b"mute"[..]), (b"key", b"kex")] {
@@ -292,10 +300,12 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
         }
         std::fs::write(&database, &non_etcd_database).unwrap();
         assert!(!import_succeeds("a foreign database"));
+
         for garbage in [&b""[..], b"hello", &[0; 65536], &[0xff; 65536]] {
             std::fs::write(&database, garbage).unwrap();
             assert!(!import_succeeds("no database"));
         }
+
         let mut rejections = 0;
         for number in 0..60_usize {
             // Flip bits near the start of a page, where the page and element headers are.
@@ -309,6 +319,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
                 number % 8
             )));
         }
+
         assert!(rejections > 0, "no corruption was detected");
         eprintln!("{rejections} of 60 corrupted databases were rejected");
     })
@@ -337,6 +348,7 @@ fn data_size(dir: &std::path::Path) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_is_defragmented_offline() {
     const ROUNDS: u8 = 8;
+
     with_test_timeout(async {
         for engine in ENGINES {
             let mut member = start_metastore(engine).await;
@@ -349,15 +361,18 @@ async fn a_directory_is_defragmented_offline() {
                     last_revision = client.put(format!("{round}/{key}"), value).await.unwrap();
                 }
             }
+
             delete(&client, "0", "7").await;
             compact(&client, last_revision + 1).await;
             let expected = StoreSummary::fetch(&client).await;
+
             let data = member.data_dir().to_owned();
             let arguments = ["defrag", "--data-dir", to_str(&data)];
             assert!(
                 !try_run(&metastoreutl(), &arguments).success,
                 "defrag fails while the member is running"
             );
+
             member.terminate().await;
             let store = data.join("member/store");
             let before = data_size(&store);
@@ -368,6 +383,7 @@ async fn a_directory_is_defragmented_offline() {
                 // Only one round's values and the store's overhead remain.
                 assert!(after < 500_000, "{engine}: {before} bytes, then {after}");
             }
+
             member.restart().await;
             assert_eq!(
                 StoreSummary::fetch(&member.client()).await,
@@ -375,6 +391,7 @@ async fn a_directory_is_defragmented_offline() {
                 "{engine}"
             );
         }
+
         let missing_dir_arguments = ["defrag", "--data-dir", "/nowhere"];
         assert!(!try_run(&metastoreutl(), &missing_dir_arguments).success);
     })

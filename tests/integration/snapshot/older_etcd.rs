@@ -150,6 +150,7 @@ impl Fixture {
         let leases = self.etcd_response("leases.json");
         let leases = leases["leases"].as_array().into_iter().flatten();
         let leases: Vec<i64> = leases.map(|lease| lease["id"].as_i64().unwrap()).collect();
+
         for member in members {
             let client = member.client();
             eventually("a member agrees with etcd", CONVERGENCE_TIMEOUT, || async {
@@ -157,6 +158,7 @@ impl Fixture {
                 if actual != *etcd_members {
                     return Err(format!("members {actual:?}, in etcd {etcd_members:?}"));
                 }
+
                 let actual = client
                     .hash_kv(revision)
                     .await
@@ -178,6 +180,7 @@ impl Fixture {
                 Ok(())
             })
             .await;
+
             let mut lease_client = client.lease.clone();
             let actual = lease_client.lease_leases(pb::LeaseLeasesRequest {}).await;
             let actual = actual.unwrap().into_inner().leases;
@@ -185,6 +188,7 @@ impl Fixture {
                 actual.iter().map(|lease| lease.id).collect::<Vec<_>>(),
                 leases
             );
+
             for kind in ["user", "role"] {
                 let endpoints = format!("--endpoints={}", member.endpoint());
                 let actual = run(&tool("etcdctl"), &[&endpoints, kind, "list"]);

@@ -66,6 +66,7 @@ fn describe_auth(member: &Member) -> Vec<String> {
         member,
         user: Some(user),
     };
+
     let mut outputs = Vec::new();
     for command in [
         &["user", "list"][..],
@@ -82,6 +83,7 @@ fn describe_auth(member: &Member) -> Vec<String> {
                 .replace(&endpoint, "ENDPOINT"),
         );
     }
+
     for command in [
         &["get", "b"][..],
         &["get", "y"],
@@ -90,6 +92,7 @@ fn describe_auth(member: &Member) -> Vec<String> {
     ] {
         outputs.push(as_user("alice:secret").run(command));
     }
+
     outputs.push(as_user("alice:wrong").run(&["get", "b"]));
     outputs.push(Etcdctl { member, user: None }.run(&["get", "b"]));
     let status = as_user("root:rootpw").run(&["auth", "status"]);
@@ -161,6 +164,7 @@ async fn a_restore_can_reset_the_root_password() {
         let password_file = dir.path("password");
         std::fs::write(&password_file, "another\n").unwrap();
         let flag = format!("--root-password-file={}", password_file.display());
+
         for has_users in [true, false] {
             let original = Member::start(Binary::MetaStore).await;
             if has_users {
@@ -168,6 +172,7 @@ async fn a_restore_can_reset_the_root_password() {
             }
             let file = dir.path(&format!("backup-{has_users}.db"));
             save(&original, &file);
+
             let restored = start_restored(Binary::MetaStore, &file, &[&flag]).await;
             let user = Some("root:another");
             let etcdctl = Etcdctl {
@@ -180,6 +185,7 @@ async fn a_restore_can_reset_the_root_password() {
                 "root\n"
             };
             assert_eq!(etcdctl.run(&["user", "list"]), users);
+
             let anonymous = Etcdctl {
                 member: &restored,
                 user: None,

@@ -79,6 +79,7 @@ async fn etcdctl_certificate_auth_matches_etcd() {
     for member in &members {
         add_users(member, &certificates, &users[0].1).await;
     }
+
     let lines = [
         "get r",
         "get secret",
@@ -96,6 +97,7 @@ async fn etcdctl_certificate_auth_matches_etcd() {
         "--user=bob:wrong get r",
         "compaction 2",
     ];
+
     let mut differences = String::new();
     for (name, pair) in &users {
         for line in lines {
@@ -132,6 +134,7 @@ async fn etcdctl_certificate_auth_matches_etcd() {
         }
     }
     assert!(differences.is_empty(), "{differences}");
+
     let alice = Some(&users[1].1);
     let ca = Some(certificates.ca.as_path());
     let output = etcdctl(&members[1].endpoint(), ca, alice, "get r");
@@ -147,6 +150,7 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
     for member in &members {
         add_users(member, &certificates, &root).await;
     }
+
     let without_cn = certificates
         .issuer
         .issue(certificates.path(), "nameless", request(""));
@@ -155,6 +159,7 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
     let without_cn = client_config(&[issuer], Some(&without_cn));
     let range_body = r#"{"key":"cg=="}"#;
     let accept = ("Accept", "*/*");
+
     let mut tokens = Vec::new();
     for member in &members {
         let login = r#"{"name":"root","password":"rootpw"}"#;
@@ -173,6 +178,7 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
             .unwrap_or_else(|| panic!("{response}"));
         tokens.push(token.to_owned());
     }
+
     let mut transcripts = Vec::new();
     for (member, token) in members.iter().zip(&tokens) {
         let address = member.address();
@@ -201,6 +207,7 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
         }
         transcripts.push(responses.join("\n").replace(token.1, "TOKEN"));
     }
+
     assert_eq!(
         transcripts[1], transcripts[0],
         "ours (left), etcd's (right)"

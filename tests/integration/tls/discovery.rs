@@ -105,6 +105,7 @@ fn serve_dns(socket: &std::net::UdpSocket, services: &Services) {
         }
         let name = labels.join(".");
         let record_type = query[offset + 2];
+
         let mut records = Vec::new();
         let service = services.get(&name);
         let is_host = services.values().flatten().any(|(host, _)| *host == name);
@@ -122,6 +123,7 @@ fn serve_dns(socket: &std::net::UdpSocket, services: &Services) {
         } else if record_type == 1 && is_host {
             records.push((1, vec![127, 0, 0, 1]));
         }
+
         let code = if service.is_some() || is_host {
             0x80
         } else {
@@ -212,6 +214,7 @@ async fn assert_client_dns_discovery(etcdctl: PathBuf) {
         format!("--discovery-srv={DOMAIN}"),
         "--discovery-srv-name=named".to_owned(),
     ];
+
     for binary in [etcdctl, metastorectl()] {
         let run_cli = |flags: &[&str]| {
             let output = Command::new(&binary).args(&srv_flags).args(flags).output();
@@ -219,6 +222,7 @@ async fn assert_client_dns_discovery(etcdctl: PathBuf) {
         };
         let output = run_cli(&["put", "found", "by dns"]);
         assert_eq!(output.stdout, b"OK\n", "{binary:?}: {output:?}");
+
         // If all discovered endpoints are ignored as insecure, the client falls back to
         // `--endpoints`.
         let output = run_cli(&[
@@ -235,6 +239,7 @@ async fn assert_client_dns_discovery(etcdctl: PathBuf) {
             stderr.contains("ignoring discovered insecure endpoint \"http://"),
             "{binary:?}: {stderr}"
         );
+
         // A domain without records is an error.
         let output = Command::new(&binary)
             .args(["--discovery-srv=nowhere.test", "get", "found"])
@@ -247,6 +252,7 @@ async fn assert_client_dns_discovery(etcdctl: PathBuf) {
             "{binary:?}: {stderr}"
         );
     }
+
     for command in ["gateway", "grpc-proxy"] {
         for binary in [Binary::Etcd, server_under_test()] {
             let listen_address = format!("127.0.0.1:{}", free_port());

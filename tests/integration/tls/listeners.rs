@@ -57,14 +57,17 @@ async fn http_can_use_a_separate_port() {
             ))
             .start()
             .await;
+
         let (ca, tls) = if uses_tls {
             let config = client_config(&[certificates.issuer.pem()], None);
             (Some(certificates.ca.as_path()), Some(config))
         } else {
             (None, None)
         };
+
         wait_for_log(&member, &["serving client traffic", "\"traffic\":\"grpc\""]).await;
         wait_for_log(&member, &["serving client traffic", "\"traffic\":\"http\""]).await;
+
         let version = http_get(&http_address, "/version", tls.clone()).await;
         assert!(version.contains("\"etcdserver\""), "{version}");
         let grpc_port_response = http_get(&member.address(), "/version", tls).await;
@@ -72,6 +75,7 @@ async fn http_can_use_a_separate_port() {
             !grpc_port_response.contains("etcdserver"),
             "{grpc_port_response}"
         );
+
         assert_ok(&etcdctl(&member.endpoint(), ca, None, "put a b"));
         let wrong_port = format!("{scheme}://{http_address}");
         assert!(!etcdctl(&wrong_port, ca, None, "get a").status.success());
@@ -90,6 +94,7 @@ async fn health_and_metrics_can_use_separate_ports() {
         ))
         .start()
         .await;
+
     let identity = certificates.client("prometheus");
     let config = client_config(&[certificates.issuer.pem()], Some(&identity));
     for (address, tls) in [(&plaintext_address, None), (&tls_address, Some(config))] {
@@ -104,6 +109,7 @@ async fn health_and_metrics_can_use_separate_ports() {
         let version_response = http_get(address, "/version", tls.clone()).await;
         assert!(version_response.contains("404"), "{version_response}");
     }
+
     let anonymous = client_config(&[certificates.issuer.pem()], None);
     let anonymous_response = http_get(&tls_address, "/health", Some(anonymous)).await;
     assert!(
@@ -272,6 +278,7 @@ async fn clients_that_ignore_pings_are_disconnected() {
 async fn a_header_bomb_is_harmless() {
     let member = Member::start(Binary::MetaStore).await;
     let mut stream = connect_http2(&member.address()).await;
+
     // Add one long header to the HPACK dynamic table, then reference it many times.
     let value_bytes = 3000;
     let mut block = vec![0x40, 1, b'a', 0x7f];
@@ -284,9 +291,11 @@ async fn a_header_bomb_is_harmless() {
     block.push(u8::try_from(rest).unwrap());
     block.extend(std::iter::repeat_n(b'x', value_bytes));
     block.extend(std::iter::repeat_n(0xbe, 12_000));
+
     let length = u32::try_from(block.len()).unwrap().to_be_bytes();
     let mut frame = vec![length[1], length[2], length[3], 1, 5, 0, 0, 0, 1];
     frame.extend(block);
+
     // The server may hang up before it has read everything.
     let _ = stream.write_all(&frame).await;
     let response = tokio::time::timeout(scaled_timeout(TIMEOUT), async {
@@ -298,6 +307,7 @@ async fn a_header_bomb_is_harmless() {
         }
     })
     .await;
+
     assert!(
         response.is_ok(),
         "the server did not react to a header bomb"

@@ -281,6 +281,7 @@ fn is_served(dir: &Path, name: &str, address: &str, version: &str) -> bool {
         dir.join("key.pem")
     };
     let chain = dir.join(format!("{name}-chain"));
+
     let mut client = Command::new("timeout");
     client
         .args([
@@ -299,12 +300,14 @@ fn is_served(dir: &Path, name: &str, address: &str, version: &str) -> bool {
     if chain.exists() {
         client.arg("-cert_chain").arg(chain);
     }
+
     let request = dir.join("http");
     std::fs::write(
         &request,
         format!("GET /version HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"),
     )
     .unwrap();
+
     let output = client
         .stdin(std::fs::File::open(request).unwrap())
         .output()
@@ -330,6 +333,7 @@ async fn client_certificate_validation_matches_etcd() {
     for (name, _, commands) in CLIENT_CERTS {
         shell(dir, &format!("name={name}; {commands}"));
     }
+
     let mut problems = Vec::new();
     for binary in [Binary::Etcd, server_under_test()] {
         let member = mtls_member(binary, dir).start().await;
@@ -344,6 +348,7 @@ async fn client_certificate_validation_matches_etcd() {
                 }
             }
         }
+
         if binary == Binary::MetaStore {
             let rejection_message = "rejected connection on client endpoint";
             for needle in [
@@ -361,6 +366,7 @@ async fn client_certificate_validation_matches_etcd() {
             }
         }
     }
+
     assert!(problems.is_empty(), "{problems:#?}");
 }
 

@@ -134,6 +134,7 @@ fn cpu_time(member: &Member) -> (u64, u64) {
 #[tokio::test]
 async fn handshakes_run_on_their_own_threads() {
     const HANDSHAKES: usize = 1000;
+
     let certificates = Certificates::new();
     let member = certificates.mtls_member().binary(Binary::MetaStore);
     let member = certificates
@@ -141,12 +142,14 @@ async fn handshakes_run_on_their_own_threads() {
         .flag("--peer-client-cert-auth")
         .start()
         .await;
+
     let trusted = [certificates.issuer.pem()];
     let config = client_config(&trusted, None);
     let name = "localhost".try_into().unwrap();
     let mut hello = Vec::new();
     let mut client = rustls::ClientConnection::new(config, name).unwrap();
     client.write_tls(&mut hello).unwrap();
+
     for address in [member.builder().peer_address(), member.address()] {
         let before = cpu_time(&member);
         for _ in 0..HANDSHAKES {
@@ -156,6 +159,7 @@ async fn handshakes_run_on_their_own_threads() {
             // steps.
             stream.read_exact(&mut [0]).unwrap();
         }
+
         let after = cpu_time(&member);
         let (handshake_ticks, other_ticks) = (after.0 - before.0, after.1 - before.1);
         eprintln!(

@@ -23,6 +23,7 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
     let empty = empty.display().to_string();
     let directory = dir.display().to_string();
     let is_directory_error = format!("read {directory}: is a directory");
+
     let tls_member = || MemberBuilder::new(server_under_test()).client_tls();
     let with_client_cert = |cert: &str, key: &str| {
         tls_member()
@@ -35,6 +36,7 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
             .flag(format!("--peer-cert-file={cert}"))
             .flag(format!("--peer-key-file={key}"))
     };
+
     for (builder, reason) in [
         (
             tls_member(),
@@ -166,6 +168,7 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
         .flag("--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256")
         .start()
         .await;
+
     let trusted = [certificates.issuer.pem()];
     let config_with = |suite| {
         let mut provider = rustls::crypto::ring::default_provider();
@@ -181,6 +184,7 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
         config.alpn_protocols = vec![b"h2".to_vec()];
         std::sync::Arc::new(config)
     };
+
     use rustls::crypto::ring::cipher_suite as suites;
     for (suite, is_served) in [
         (suites::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, true),

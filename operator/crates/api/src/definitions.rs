@@ -202,6 +202,7 @@ fn values_schema() -> String {
     // The chart sets `clusterRef` itself, and has a default for `storeRef`.
     schedule["properties"]["clusterRef"] = json!(false);
     schedule["required"] = json!(["schedule"]);
+
     let string_map = json!({"type": "object", "additionalProperties": {"type": "string"}});
     let schema = json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
@@ -226,6 +227,7 @@ fn values_schema() -> String {
             },
         },
     });
+
     let text = serde_json::to_string_pretty(&schema).expect("schemas are plain data");
     text + "\n"
 }
@@ -238,6 +240,7 @@ fn to_strict_schema(schema: &Value) -> Value {
                 !key.starts_with("x-kubernetes-")
                     && !["description", "default", "format", "nullable"].contains(&key)
             };
+
             let mut strict_schema = serde_json::Map::new();
             for (key, value) in fields.iter().filter(|(key, _)| is_retained(key)) {
                 let value = match (key.as_str(), value) {
@@ -252,6 +255,7 @@ fn to_strict_schema(schema: &Value) -> Value {
                 };
                 strict_schema.insert(key.clone(), value);
             }
+
             if strict_schema.contains_key("properties") {
                 strict_schema
                     .entry("additionalProperties")
@@ -322,6 +326,7 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
         .into_iter()
         .flatten()
         .collect();
+
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{prefix}{name}");
         let (type_name, inner) = type_of(field);
@@ -338,6 +343,7 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
         page.push_str(&format!(
             "| `{path}` | {type_name} | {default} | {description} |\n"
         ));
+
         // Built-in types are documented by Kubernetes.
         let is_builtin = [
             "resources",

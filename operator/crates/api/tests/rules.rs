@@ -277,6 +277,7 @@ fn structure_cases() -> Vec<Case> {
     let point_in_time = || json!({"storeRef": a, "history": "n/c", "at": "7"});
     let store_only = || json!({"storeRef": a});
     let artifact_at = || json!({"storeRef": a, "artifact": "x", "at": "7"});
+
     vec![
         rule_case(
             CLUSTER,
@@ -545,6 +546,7 @@ fn each_rule_accepts_and_rejects_on_create_and_update() {
         let schema = &*schemas
             .entry(kind)
             .or_insert_with(|| compile_schema(schema(kind)));
+
         let is_rejected = |spec: &Value, old: Option<&Value>| {
             let messages = rejections(schema, spec, old);
             messages
@@ -558,6 +560,7 @@ fn each_rule_accepts_and_rejects_on_create_and_update() {
                 "{kind}: {message_prefix}: {messages:?}"
             );
         };
+
         let old = case.old.as_ref().unwrap_or(&case.accepted);
         assert_accepted(&case.accepted, None);
         assert_accepted(&case.accepted, Some(old));
@@ -565,6 +568,7 @@ fn each_rule_accepts_and_rejects_on_create_and_update() {
             is_rejected(&case.rejected, Some(old)),
             "{kind}: {message_prefix}"
         );
+
         if case.old.is_some() {
             // Transition rules do not apply on create.
             assert_accepted(&case.rejected, None);
@@ -617,6 +621,7 @@ fn every_rule_has_a_test_case() {
             collect(&schema["items"], messages);
         }
     }
+
     let cases = cases();
     let mut rules = 0;
     for kind in [CLUSTER, STORE, BACKUP, SCHEDULE, TASK, USER] {
@@ -630,6 +635,7 @@ fn every_rule_has_a_test_case() {
             assert!(is_covered, "{kind}: {message}");
         }
     }
+
     assert_eq!(rules, cases.len(), "a test case matches no rule");
 }
 

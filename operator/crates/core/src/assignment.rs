@@ -46,6 +46,7 @@ impl Assignment {
         let Some(current) = current else {
             return acquired;
         };
+
         let mut next = current.clone();
         let candidate = next.candidate.as_mut();
         if current.holder == installation {
@@ -55,6 +56,7 @@ impl Assignment {
             }
             return next;
         }
+
         if let Some(candidate) = candidate {
             let timeout = if candidate.is_rejected {
                 REQUEST_INTERVAL
@@ -68,6 +70,7 @@ impl Assignment {
                 return acquired;
             }
         }
+
         next.candidate = Some(Candidate {
             name: installation.to_owned(),
             is_rejected: false,

@@ -154,6 +154,7 @@ pub fn recreated_backup_status(
             });
         }
     }
+
     let is_valid_id = |id: &String| u64::from_str_radix(id, 16).is_ok();
     let unconfirmed = status.phase == JobPhase::Succeeded;
     status

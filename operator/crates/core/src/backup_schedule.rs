@@ -265,11 +265,13 @@ fn due_backup(
         is_run_now = false;
         status.last_run_now.clone_from(&observed.run_now);
     }
+
     // Clock skew can put the last schedule time in the future, which would block backups until
     // then.
     if let Some(last) = &mut status.last_schedule_time {
         last.0 = last.0.min(now);
     }
+
     let last = status.last_schedule_time.as_ref().map(|time| time.0);
     let base = last.or(observed.created_at).unwrap_or(now);
     let is_unfinished = |phase| {
@@ -287,10 +289,12 @@ fn due_backup(
         .next_after(base)
         .filter(is_due)
         .or(retry_at.filter(|at| is_due(at) && !is_busy));
+
     let is_first = spec.immediate && last.is_none() && observed.backups.is_empty();
     if !is_run_now && (spec.suspend || (!is_first && due.is_none())) {
         return None;
     }
+
     let must_wait = is_busy && spec.concurrency_policy == ConcurrencyPolicy::Forbid;
     // If an unfinished backup blocks the new one, a scheduled run is dropped, whereas a run-now
     // request stays pending.
@@ -300,6 +304,7 @@ fn due_backup(
     if must_wait {
         return None;
     }
+
     // Name the backup after its due time, so that a retry after a crash creates no duplicate.
     let timestamp = due.filter(|_| !is_run_now).unwrap_or(now);
     let name = format!("{}-{}", observed.name, timestamp.strftime("%Y%m%d%H%M%S"));

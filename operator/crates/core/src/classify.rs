@@ -33,6 +33,7 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
     let Some(persisted) = &observed.persisted else {
         return ClusterHealth::Uninitialized;
     };
+
     let mut ids = observed.responses().map(|response| response.cluster_id);
     let first_id = ids.next();
     let expected = persisted.cluster_id.or(first_id);
@@ -43,6 +44,7 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
     {
         return ClusterHealth::SplitBrain;
     }
+
     let any_pod_ready = observed
         .members
         .iter()
@@ -51,12 +53,14 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
     if first_id.is_none() && any_pod_ready {
         return ClusterHealth::Unreachable;
     }
+
     if persisted.cluster_id.is_none() {
         return ClusterHealth::Bootstrapping;
     }
     let Some(list) = &observed.member_list else {
         return ClusterHealth::QuorumLost;
     };
+
     let all_voters_healthy = list.iter().all(|m| m.is_learner || is_healthy(observed, m));
     // The member list comes from a linearizable read, so there is a quorum even if the operator
     // reaches only one member.

@@ -107,10 +107,12 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
         }
         Some(step)
     });
+
     let in_backoff = holds.iter().any(Step::in_backoff);
     let step = acting_step
         .or_else(|| holds.into_iter().next())
         .unwrap_or_else(|| Step::idle(Scope::Cluster, "nothing to do"));
+
     let (action, why, requeue_after) = match step {
         Step::Act { action, why } => (action, why, REQUEUE_AFTER_ACTION),
         Step::Hold {
@@ -122,6 +124,7 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
             (Action::Wait(interval), why, interval)
         }
     };
+
     Decision {
         status: status(&context, &why),
         action,

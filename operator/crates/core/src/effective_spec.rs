@@ -45,6 +45,7 @@ impl EffectiveSpec {
             Some(persisted) => persisted.cluster_id.is_some(),
             None => !spec_context.claims.is_empty(),
         };
+
         let last_good = persisted.and_then(good_spec);
         let good_mode = last_good.as_ref().map(|last_good| last_good.tls.peer.mode);
         let had_peer_tls = spec_context
@@ -56,6 +57,7 @@ impl EffectiveSpec {
             .as_ref()
             .and_then(|last_good| last_good.config.quota.clone());
         spec.tls.peer.mode = next_tls_mode(good_mode, has_members, spec.tls.peer.mode);
+
         if spec.version.is_none() {
             // Pin the last known good version, so that upgrading the operator does not restart
             // every cluster.
@@ -66,6 +68,7 @@ impl EffectiveSpec {
                 None => None,
             };
         }
+
         let claims = spec_context.claims.iter();
         let requested_sizes = claims.clone().map(|claim| claim.requested_bytes);
         // Volumes never shrink: even without `autoGrow`, the size is at least that of the smallest
@@ -75,6 +78,7 @@ impl EffectiveSpec {
             Some(_) => requested_sizes.max(),
             None => requested_sizes.min(),
         };
+
         // During an in-place restore, the backup's data may need volumes as large as those of the
         // old members.
         let restore = persisted.and_then(|persisted| persisted.restore.as_ref());
@@ -88,6 +92,7 @@ impl EffectiveSpec {
         {
             spec.storage.size = QuantityText::from_bytes(min_bytes);
         }
+
         let capacities = claims.map(|claim| claim.capacity_bytes);
         let smallest_volume_bytes = capacities.filter(|bytes| *bytes > 0).min();
         if let Some(volume_bytes) = smallest_volume_bytes {
@@ -102,6 +107,7 @@ impl EffectiveSpec {
                 _ => quota,
             };
         }
+
         let unapplied_setting = shrinking_error(user_spec, spec_context);
         Self {
             spec,
@@ -125,6 +131,7 @@ impl EffectiveSpec {
     ) -> Option<((String, String), Self)> {
         let persisted = spec_context.persisted.as_ref()?;
         let rollback_spec = good_spec(persisted)?;
+
         let is_operator_change = persisted.good_spec.as_ref() == Some(&observed.serialized_spec);
         // Do not retry a failed template during a restore, because it could take down the cluster's
         // only member.
@@ -141,11 +148,13 @@ impl EffectiveSpec {
             };
             Some((reason.to_owned(), bad_template?.message.clone()))
         })?;
+
         // Otherwise the last known good spec belongs to an earlier MetaStoreCluster of the same
         // name.
         if !rollback_spec.bootstrap.may_change_to(&self.spec.bootstrap) {
             return None;
         }
+
         // These fields do not affect the member template, so they always apply immediately.
         let mut rollback_spec = ClusterSpec {
             paused: self.spec.paused,
@@ -156,11 +165,13 @@ impl EffectiveSpec {
             ..rollback_spec
         };
         rollback_spec.storage.retain = self.spec.storage.retain.clone();
+
         // Rolling back must not disable authentication. If no member responds, assume that it is
         // enabled.
         if !rollback_spec.auth.enabled && observed.is_auth_enabled != Some(false) {
             rollback_spec.auth = self.spec.auth.clone();
         }
+
         let rollback_spec = Self {
             good_template: persisted.good_template.clone(),
             ..Self::new(&rollback_spec, spec_context)

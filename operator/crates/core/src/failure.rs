@@ -32,6 +32,7 @@ pub fn status_after_action(
     let mut status = decision.status.clone();
     let old = previous.conditions.as_slice();
     let mut forbidden = old.iter().find_map(Forbidden::from_condition);
+
     match failure {
         Some(failure) => {
             // A promotion is expected to fail until the learner has caught up, so do not report it.
@@ -59,6 +60,7 @@ pub fn status_after_action(
         }
         None => forbidden = None,
     }
+
     if let Some(forbidden) = forbidden {
         set_forbidden(&mut status, forbidden, old, now);
     }

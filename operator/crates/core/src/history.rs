@@ -97,6 +97,7 @@ pub(crate) fn health_problem(
             format!("there is no MetaStoreBackupStore {name}"),
         ));
     }
+
     if is_behind(context, status) {
         let observed = &context.observed.history;
         let mut errors = observed
@@ -112,6 +113,7 @@ pub(crate) fn health_problem(
         };
         return Some((reasons::HISTORY_BEHIND, message));
     }
+
     if let Some(error) = &status.verification_error {
         let message = format!("the test restore of the history failed: {error}");
         return Some((reasons::VERIFICATION_FAILED, message));
@@ -123,6 +125,7 @@ pub(crate) fn health_problem(
             format!("the history was last verified at {}", time.0),
         ));
     }
+
     let gap = status
         .last_gap
         .as_ref()

@@ -368,6 +368,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     if is_healthy(observed, voter) {
         return None;
     }
+
     let name = listed_name(observed, voter).unwrap_or("a member");
     let Some(member) = observed_member(observed, voter) else {
         // If it still had a volume, `recreate_stateful_set` would have recreated its StatefulSet.
@@ -379,6 +380,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     if has_lost_volume(member) {
         return Some(format!("the volume of {name} is gone"));
     }
+
     // If Kubernetes cannot create this member's Pod, it could not create a Pod for a replacement
     // either.
     let pod = member.pod.as_ref()?;
@@ -394,6 +396,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     {
         return None;
     }
+
     let since = failing_since(context, member)?;
     let has_timed_out = context.has_elapsed(since, context.unhealthy_after());
     has_timed_out.then(|| format!("{name} has been unhealthy since {since}"))

@@ -165,6 +165,7 @@ fn expired_in_cluster(
         return Vec::new();
     };
     let newest_verified = complete.iter().find(|backup| backup.is_verified);
+
     let mut kept = kept_by_rules(&complete, rules, time_zone);
     kept.extend(kept_by_rules(
         &newest_first(|backup| backup.has_failed_verification),
@@ -173,6 +174,7 @@ fn expired_in_cluster(
     ));
     kept.insert(&newest.name);
     kept.extend(newest_verified.map(|backup| backup.name.as_str()));
+
     let is_expired = |backup: &&&RetentionCandidate| {
         let may_expire = backup.is_complete || backup.taken_at < newest.taken_at;
         may_expire && !kept.contains(backup.name.as_str())

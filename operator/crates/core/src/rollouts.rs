@@ -50,6 +50,7 @@ impl RolloutLimiter {
             || !is_window_open(&spec.maintenance.window, now);
         let has_new_template =
             |member: &MemberObservation| member.template_hash == observed.desired_template_hash;
+
         let rollback = observed.rollback.as_ref();
         if rollback.is_some_and(|(reason, _)| reason == reasons::OPERATOR_ROLLED_BACK) {
             // Hold the slot for a while after a rollback: the new operator's Pod template may break
@@ -71,6 +72,7 @@ impl RolloutLimiter {
         } else if observed.members.iter().any(has_new_template) {
             self.clusters.insert(name.clone());
         }
+
         let has_startup_delay_elapsed = now.duration_since(first_reconcile_at) >= STARTUP_DELAY;
         self.holds_or_can_take_slot(name)
             && (self.max_clusters == 0 || self.clusters.contains(name) || has_startup_delay_elapsed)

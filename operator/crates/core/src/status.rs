@@ -50,6 +50,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
     let mut storage_versions = observed
         .responses()
         .map(|response| &response.storage_version);
+
     let mut status = ClusterStatus {
         observed_generation: Some(observed.generation),
         phase: Phase::Pending,
@@ -91,6 +92,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         endpoint: Some(endpoint(context)),
         conditions: Vec::new(),
     };
+
     status.conditions = all_conditions(context, why, &status);
     status.phase = phase(context, &status);
     status
@@ -106,6 +108,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
     let listed = list_entry_of(observed, member);
     let (state, message) = member_state(context, member);
     let previous = observed.previous_member_status(&member.name);
+
     // Keep `since` while a member moves between failing states. Reset it after a successful repair,
     // so that the member has time to become ready before it is replaced.
     let is_still_failing = damage_reason(state).is_some()
@@ -119,6 +122,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
         // Reset `since` if the clock has jumped back.
         .filter(|since| since.0 <= context.now)
         .or(Some(Time(truncate_to_seconds(context.now))));
+
     let role = match (response, listed) {
         (Some(response), _) if response.is_learner => MemberRole::Learner,
         (Some(response), _) if response.leader_id == response.member_id => MemberRole::Leader,
@@ -126,6 +130,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
         (None, Some(listed)) if listed.is_learner => MemberRole::Learner,
         _ => MemberRole::Unknown,
     };
+
     MemberStatus {
         name: member.name.clone(),
         id: member
@@ -295,6 +300,7 @@ fn all_conditions(
         (conditions::MEMBERS_SPREAD, members_spread(context)),
         (conditions::PAUSED, paused(context)),
     ];
+
     let mut all = Vec::from(drafts.map(
         |(
             kind,
@@ -315,6 +321,7 @@ fn all_conditions(
             )
         },
     ));
+
     readiness(context, status, &all).write(&mut all, generation, previous, context.now);
     all
 }
@@ -718,6 +725,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
     if observed.alarm(AlarmKind::Corrupt).is_some() {
         return false_condition(reasons::CORRUPT, "a member's data differs from the others'");
     }
+
     if let Some(reason) = worst_damage(status) {
         let damaged = status
             .members
@@ -731,6 +739,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
                 .join("; "),
         );
     }
+
     let is_running = |m: &&MemberObservation| m.desired_replicas != 0;
     let affected = observed.members.iter().filter(is_running);
     let affected = affected.filter(|m| is_claim_terminating(m) || has_lost_volume(m));
@@ -742,6 +751,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         );
         return false_condition(reasons::CLAIM_DELETED, message);
     }
+
     let members = observed.members.iter();
     let expanding = members.filter_map(|m| Some((&m.name, m.claim.as_ref()?)));
     let expanding = expanding.filter(|(_, claim)| {
@@ -759,6 +769,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
             format!("volume expansion is pending: {}", expanding.join(", ")),
         );
     }
+
     match status
         .capacity
         .as_ref()
@@ -842,6 +853,7 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
             "the certificates have not been issued yet",
         );
     }
+
     // A short-lived certificate is always close to expiry, so warn only when its renewal is
     // overdue. If `renewBefore` exceeds the lifetime, cert-manager renews with a third of the
     // lifetime left.

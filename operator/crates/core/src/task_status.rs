@@ -114,6 +114,7 @@ pub fn pending_task_status(
         status.result = Some(result.to_owned());
         return Some(with_conditions(task, status, readiness, now));
     }
+
     let why = match cluster {
         _ if status.phase != JobPhase::Pending => return None,
         None => format!(
@@ -151,6 +152,7 @@ pub fn task_status_after(
         (TaskStep::ReportProgress(result), None) => (JobPhase::Running, result.clone()),
         _ => (JobPhase::Running, None),
     };
+
     match step {
         // Record the initial leader, so that an operator crash cannot cause a second leadership
         // transfer.
@@ -180,6 +182,7 @@ pub fn task_status_after(
         }
         _ => {}
     }
+
     let readiness = Readiness::from_phase(status.phase, status.result.clone().unwrap_or_default());
     with_conditions(task, status, readiness, now)
 }
@@ -193,6 +196,7 @@ fn with_conditions(
     let generation = task.metadata.generation.unwrap_or(0);
     let old = task.status.as_ref().map_or(&[][..], |old| &old.conditions);
     status.observed_generation = Some(generation);
+
     if !matches!(status.phase, JobPhase::Pending | JobPhase::Running) {
         let (is_true, reason) = (
             status.phase == JobPhase::Succeeded,
@@ -213,6 +217,7 @@ fn with_conditions(
             now,
         )];
     }
+
     readiness.write(&mut status.conditions, generation, old, now);
     status
 }

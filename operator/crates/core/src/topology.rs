@@ -71,6 +71,7 @@ pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<FailureDomai
     if pods.spread == Spread::Off || voters < 3 {
         return Vec::new();
     }
+
     let quorum_domain = |key: &'a String| {
         let nodes = observed
             .members
@@ -90,6 +91,7 @@ pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<FailureDomai
             .filter_map(|node| node.labels.get(key));
         (key == HOSTNAME || values.any(|value| value != domain.value)).then_some(domain)
     };
+
     let mut domains: Vec<_> = pods
         .topology_keys
         .iter()

@@ -163,6 +163,7 @@ fn change_permissions(
         let merged = ranges.entry(range).or_insert(*access);
         *merged = merged.union(*access);
     }
+
     for (range, access) in &ranges {
         let same_range: Vec<_> = current
             .iter()
@@ -171,6 +172,7 @@ fn change_permissions(
         if matches!(same_range.as_slice(), [(_, granted)] if granted == access) {
             continue;
         }
+
         // A grant only overwrites the first permission with the same key. To change a later
         // permission with that key, revoke it and then grant it again.
         let first = current.iter().find(|((key, _), _)| *key == range.0);
@@ -181,6 +183,7 @@ fn change_permissions(
         }
         changes.push(UserChange::Grant((*range).clone(), *access));
     }
+
     let surplus = current.iter().map(|(range, _)| range);
     let surplus: BTreeSet<_> = surplus
         .filter(|range| !ranges.contains_key(range))

@@ -132,6 +132,7 @@ fn every_backup_finishes_and_is_deleted_on_expiry() {
                 JobPhase::Succeeded | JobPhase::Failed
             )
         };
+
         for _ in 0..MAX_STEPS {
             world.step(&mut random);
         }
@@ -140,6 +141,7 @@ fn every_backup_finishes_and_is_deleted_on_expiry() {
             "seed {seed}: {:?}",
             world.observed.status
         );
+
         world.observed.is_expired = true;
         for _ in 0..MAX_STEPS {
             if !world.is_deleted {
@@ -271,6 +273,7 @@ fn failed_deletion_backs_off_and_is_reported() {
     observed.status.cluster_id = Some("77".into());
     observed.status.phase = JobPhase::Succeeded;
     observed.is_expired = true;
+
     let end = now() + SignedDuration::from_hours(90 * 24);
     let (mut now, mut attempts, mut passes) = (now(), 0, 0);
     while now < end {
@@ -289,12 +292,14 @@ fn failed_deletion_backs_off_and_is_reported() {
             other => panic!("{other:?}"),
         }
     }
+
     assert!((15..25).contains(&attempts), "{attempts} attempts");
     assert!(passes <= 3 * attempts, "{passes} passes");
     let condition = &observed.status.conditions[0];
     assert_eq!(condition.type_, conditions::DELETED);
     assert_eq!(condition.status, "False");
     assert_eq!(condition.message, "AccessDenied");
+
     observed.job = JobState::Succeeded(JobReport::Done);
     let decision = decide_backup(&spec(), &observed, now);
     assert_eq!(decision.action, BackupAction::Delete);

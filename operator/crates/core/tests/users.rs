@@ -44,6 +44,7 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
         members: vec![member(false)],
         ..Observation::default()
     };
+
     assert!(may_change_users(&spec(), &observed));
     assert!(!may_change_users(&ClusterSpec::default(), &observed));
     let paused = ClusterSpec {
@@ -51,6 +52,7 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
         ..spec()
     };
     assert!(!may_change_users(&paused, &observed));
+
     let changes: [fn(&mut Observation); 5] = [
         |observed| observed.is_paused_by_annotation = true,
         |observed| observed.is_deleting = true,
@@ -63,6 +65,7 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
         change(&mut observed);
         assert!(!may_change_users(&spec(), &observed), "case {number}");
     }
+
     let mirroring = Observation {
         members: vec![member(true)],
         ..observed
@@ -83,14 +86,17 @@ fn user_reports_why_it_is_pending() {
     let reason = |user: &MetaStoreUser, cluster: Option<&MetaStoreCluster>| {
         user_wait_reason(user, cluster).map(|(_, message)| message)
     };
+
     assert!(
         reason(&user, None)
             .unwrap()
             .contains("no MetaStoreCluster c")
     );
+
     let mut cluster = MetaStoreCluster::new("c", ClusterSpec::default());
     let message = reason(&user, Some(&cluster)).unwrap();
     assert!(message.contains("auth.enabled"), "{message}");
+
     cluster.spec = spec();
     let available = |status: &str| ClusterStatus {
         conditions: vec![Condition {
@@ -108,6 +114,7 @@ fn user_reports_why_it_is_pending() {
     cluster.status = Some(available("False"));
     let message = reason(&user, Some(&cluster)).unwrap();
     assert!(message.contains("no quorum"), "{message}");
+
     user.status = Some(UserStatus {
         observed_generation: Some(1),
         ..UserStatus::default()
@@ -117,6 +124,7 @@ fn user_reports_why_it_is_pending() {
         None,
         "the user is already synced"
     );
+
     user.status = None;
     cluster.status = Some(available("True"));
     assert_eq!(reason(&user, Some(&cluster)), None);

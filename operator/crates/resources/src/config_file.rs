@@ -81,6 +81,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     // The peer TLS modes Allowed and Preferred list the same schemes in a different order. Sorting
     // gives both modes the same config, so that switching between them restarts no member.
     peer_listen.sort();
+
     let milliseconds = |duration: &DurationText, default_ms: u64| {
         let duration = duration.or(std::time::Duration::from_millis(default_ms));
         Value::from(u64::try_from(duration.as_millis()).unwrap_or(default_ms))
@@ -115,6 +116,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         ("log-level".to_owned(), json!(config.log_level)),
         ("audit-level".to_owned(), json!(config.audit_level)),
     ]);
+
     if config.compaction.retention != "0" {
         let mode = match config.compaction.mode {
             CompactionMode::Periodic => "periodic",
@@ -126,6 +128,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
             Value::from(DurationText(config.compaction.retention.clone()).go_notation()),
         );
     }
+
     if spec.tls.client.mode.is_encrypted() {
         let mut security = json!({
             "cert-file": format!("{SERVER_TLS_DIR}/tls.crt"),
@@ -137,6 +140,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         }
         file.insert("client-transport-security".to_owned(), security);
     }
+
     if spec.tls.peer.mode.is_encrypted() {
         file.insert(
             "peer-transport-security".to_owned(),
@@ -152,6 +156,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
             }),
         );
     }
+
     if let Some(mirror) = &spec.bootstrap.mirror {
         file.insert(
             "mirror-endpoints".to_owned(),
@@ -178,11 +183,13 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
             );
         }
     }
+
     for (key, text) in &config.extra_config {
         // Values that parse as JSON, such as numbers and booleans, keep their type.
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
         file.entry(key.clone()).or_insert(value);
     }
+
     // The server can read its memory limit from its cgroup, but not under a sandboxed container
     // runtime.
     if let Some(bytes) = cluster.server_memory_limit() {
@@ -208,6 +215,7 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
             vec![this_member],
         ),
     };
+
     // A new member must advertise the URL that it was added with, even if the peer scheme has
     // changed since.
     let own_url = members.iter().find(|(name, _)| name == member);
@@ -216,6 +224,7 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
         "initial-advertise-peer-urls".to_owned(),
         Value::from(own_url),
     );
+
     let members: Vec<_> = members
         .iter()
         .map(|(name, url)| format!("{name}={url}"))
@@ -223,6 +232,7 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
     file.insert("initial-cluster-state".to_owned(), Value::from(state));
     file.insert("initial-cluster-token".to_owned(), Value::from(token));
     file.insert("initial-cluster".to_owned(), Value::from(members.join(",")));
+
     if *start == MemberStart::ForceNewCluster {
         file.insert("force-new-cluster".to_owned(), Value::from(true));
     }
@@ -230,6 +240,7 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
         let path = format!("{ROOT_PASSWORD_DIR}/password");
         file.insert("root-password-file".to_owned(), Value::from(path));
     }
+
     let mut text = String::from("# Written by metastore-operator.\n");
     for (key, value) in file {
         // Values are formatted as JSON, which is valid YAML.

@@ -147,6 +147,7 @@ fn history_access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAcces
             &format!("{}/{}", cluster.namespace, cluster.name),
         );
     }
+
     // Connect through the Service, because member names change.
     let endpoint = cluster.service_url(uses_tls);
     access.add_cluster(cluster, &endpoint);
@@ -163,6 +164,7 @@ fn history_access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAcces
             );
         }
     }
+
     if cluster.spec.auth.enabled {
         access.set_env("ETCDCTL_USER", names::OPERATOR_USER);
         access
@@ -204,6 +206,7 @@ fn deployment(
         format!("--listen=0.0.0.0:{}", names::METRICS_PORT),
         "--log-format=json".to_owned(),
     ];
+
     let (pods, labels) = (cluster.job_pod_settings(), labels(cluster));
     let small_limit = pods
         .resources
@@ -220,6 +223,7 @@ fn deployment(
             .then(|| "--shorten-retention".to_owned()),
     );
     arguments.extend(access.history_flags.iter().cloned());
+
     let container = Container {
         name: names::HISTORY.into(),
         command: strings(["metastore-history"]),
@@ -234,6 +238,7 @@ fn deployment(
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         ..Default::default()
     };
+
     let selector = label_selector(cluster.archiver_selector());
     let tolerate = |key: &str| Toleration {
         key: Some(key.to_owned()),
@@ -255,6 +260,7 @@ fn deployment(
         required_during_scheduling_ignored_during_execution: Some(vec![same_node]),
         ..Default::default()
     });
+
     let pod = PodSpec {
         tolerations: Some(lost_node_taints.map(tolerate).into()),
         affinity: Some(Affinity {
@@ -263,12 +269,14 @@ fn deployment(
         }),
         ..Default::default()
     };
+
     let mut template = access.into_template(&pods, cluster.platform, labels, container, pod);
     annotate(
         template.metadata.get_or_insert_default(),
         SECRETS_ANNOTATION,
         secrets_hash,
     );
+
     // A ResourceQuota may forbid a surge Pod, and `Recreate` would wait for a Pod on a lost node.
     // `maxUnavailable` is 100% so that an unschedulable standby cannot block the update of the
     // active Pod.
@@ -279,6 +287,7 @@ fn deployment(
             max_unavailable: Some(IntOrString::String("100%".into())),
         }),
     };
+
     let spec = DeploymentSpec {
         replicas: Some(if cluster.spec.hibernated {
             0

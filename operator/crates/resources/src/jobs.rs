@@ -106,6 +106,7 @@ impl JobBuilder<'_> {
         if let Some(cluster) = cluster {
             labels.insert(names::CLUSTER_LABEL.to_owned(), cluster.to_owned());
         }
+
         let container = Container {
             name: names::AGENT_CONTAINER.into(),
             command: strings(["metastore-operator"]),
@@ -120,6 +121,7 @@ impl JobBuilder<'_> {
         access.add_settings_variable();
         let template =
             access.into_template(self.pods, self.platform, labels.clone(), container, pod);
+
         Job {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),

@@ -67,6 +67,7 @@ pub fn stateful_set(
         // has the backup store's PVC and credentials.
         hash.insert_str(0, names::RESTORING_HASH_PREFIX);
     }
+
     let mut template = member_pod(cluster, member);
     if let Some(restore) = restore {
         add_restore(
@@ -76,6 +77,7 @@ pub fn stateful_set(
             template.spec.get_or_insert_default(),
         );
     }
+
     let mut metadata = member_metadata(cluster, member);
     annotate(&mut metadata, names::PHASE_ANNOTATION, phase);
     if let Some(restore) = restore {
@@ -85,6 +87,7 @@ pub fn stateful_set(
             &restore.store_hash(),
         );
     }
+
     let selector = string_map([
         (names::CLUSTER_LABEL, cluster.name),
         (names::MEMBER_LABEL, member),
@@ -104,6 +107,7 @@ pub fn stateful_set(
         template,
         ..Default::default()
     };
+
     let mut set = StatefulSet {
         metadata,
         spec: Some(spec),
@@ -208,6 +212,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
         empty_dir_volume("tmp"),
     ];
     let mut mounts = base_mounts();
+
     let secrets = cluster.tls_secrets();
     for (is_encrypted, name, secret, dir) in [
         (
@@ -228,6 +233,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
             mounts.push(read_only_mount(name, dir));
         }
     }
+
     if let Some(mirror) = &spec.bootstrap.mirror {
         let tls = mirror
             .tls_secret_ref
@@ -245,6 +251,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
             mounts.push(read_only_mount(name, dir));
         }
     }
+
     let pods = &spec.pods;
     let mut pod = PodSpec {
         service_account_name: Some(cluster.service_account().to_owned()),
@@ -278,6 +285,7 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
         failure_threshold: Some(failures),
         ..Default::default()
     };
+
     Container {
         name: names::SERVER_CONTAINER.into(),
         image: Some(cluster.server_image()),
@@ -375,6 +383,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         access.settings["ownBackups"] = json!(format!("{}/{}", cluster.namespace, cluster.name));
     }
     access.add_settings_variable();
+
     let PodAccess {
         mut env_vars,
         env_from,
@@ -386,6 +395,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         env_vars.push(cluster.root_password_variable());
     }
     mounts.extend(base_mounts());
+
     let container = Container {
         name: names::RESTORE_CONTAINER.into(),
         image: Some(cluster.platform.operator_image.clone()),
@@ -400,6 +410,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         resources: job_settings.resources,
         ..Default::default()
     };
+
     // The user's init containers run first, since they may prepare the volume.
     pod.init_containers.get_or_insert_default().push(container);
     pod.volumes.get_or_insert_default().extend(volumes);

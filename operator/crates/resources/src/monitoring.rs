@@ -40,6 +40,7 @@ fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str
     labels.extend(cluster.spec.monitoring.labels.clone());
     // Add the operator's own labels last, so that they cannot be overridden.
     labels.extend(cluster.labels());
+
     let relabelings =
         [("job", job), (names::CLUSTER_METRIC_LABEL, cluster.name)].map(|(target_label, value)| {
             Relabeling {
@@ -57,6 +58,7 @@ fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str
         selector: label_selector(selector),
         pod_metrics_endpoints: vec![endpoint],
     };
+
     object(
         POD_MONITOR,
         ObjectMeta {

@@ -222,6 +222,7 @@ impl PodAccess {
                 store.pvc.as_ref().map_or("", |pvc| &pvc.prefix),
             )
         };
+
         let parts = [
             root.as_str(),
             prefix.trim_matches('/'),
@@ -295,6 +296,7 @@ impl PodAccess {
             resources: pod_settings.resources.clone(),
             ..container
         };
+
         // The operator's tolerations come first, because the first toleration that matches a taint
         // applies.
         let tolerations: Vec<_> = pod
@@ -316,6 +318,7 @@ impl PodAccess {
             tolerations: non_empty(&tolerations),
             ..pod
         };
+
         let metadata = pod_metadata(&pod_settings.labels, own_labels, &pod_settings.annotations);
         PodTemplateSpec {
             metadata: Some(metadata),

@@ -67,6 +67,7 @@ pub fn obsolete_objects(
         (kind::<PodDisruptionBudget>(), name.to_owned()),
         (kind::<NetworkPolicy>(), name.to_owned()),
     ];
+
     // An archiver keeps running while its MetaStoreBackupStore is missing.
     if cluster.spec.history.is_none() || cluster.history_store.is_some() {
         all.extend(
@@ -88,6 +89,7 @@ pub fn obsolete_objects(
         ];
         all.extend(secrets.map(|secret| (CERTIFICATE, secret)));
     }
+
     let is_desired = |kind: &str, name: &str| {
         let mut desired = desired.iter();
         desired.any(|object| object["kind"] == kind && object["metadata"]["name"] == name)
@@ -373,6 +375,7 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     else {
         return Vec::new();
     };
+
     let secrets = cluster.tls_secrets();
     let (duration, renew_before) = (tls.duration.go_notation(), tls.renew_before.go_notation());
     let certificate = |secret: &str, alt_names: Vec<String>, usages: &[&str]| {
@@ -398,6 +401,7 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
         };
         object(CERTIFICATE, cluster.metadata(secret), Some(spec))
     };
+
     let server_usages = ["digital signature", "server auth", "client auth"];
     vec![
         certificate(&secrets.server, server_alt_names(cluster), &server_usages),

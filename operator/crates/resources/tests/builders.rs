@@ -145,11 +145,13 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
                 .map_or(0, Vec::len),
         )
     };
+
     let zone_and_node = ["topology.kubernetes.io/zone", "kubernetes.io/hostname"];
     assert_eq!(
         anti_affinity(json!({})),
         (zone_and_node.map(String::from).to_vec(), 0)
     );
+
     let custom = json!({"podAntiAffinity": {
         "preferredDuringSchedulingIgnoredDuringExecution": [preferred],
     }});
@@ -160,6 +162,7 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
             0
         )
     );
+
     assert_eq!(
         anti_affinity(json!({"spread": "Required"})),
         (Vec::new(), 2)
@@ -286,6 +289,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         min_revision: 0,
         is_latest_or_empty: false,
     };
+
     let overlay = json!({"pods": {"overlay": {"spec": {"initContainers": [{"name": "own"}]}}}});
     let with_overlay = spec(overlay);
     let set = to_json(stateful_set(
@@ -300,6 +304,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         [&containers[0]["name"], &containers[1]["name"]],
         ["own", "restore"]
     );
+
     let with_resources = json!({"pods": {"resources": {"limits": {"memory": "2Gi"}}}});
     for spec in [spec(json!({})), spec(with_resources), secure_spec()] {
         let cluster = &test_cluster(&spec);
@@ -314,6 +319,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
             pods: &cluster.job_pod_settings(),
             platform: cluster.platform,
         };
+
         let set = to_json(stateful_set(
             cluster,
             "a",
@@ -327,6 +333,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
             to_json(builder.for_artifact("a", "test-restore", &restore.source)),
         ]
         .map(|object| object["spec"]["template"].clone());
+
         let scratch = |pod: &Value| {
             let mut volumes = pod["spec"]["volumes"].as_array().unwrap().iter();
             volumes.find(|volume| volume["name"] == "scratch").cloned()
@@ -351,6 +358,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
                 job["metadata"]["annotations"]["mesh"]
             );
         }
+
         let has_resources = |container: &Value| container["resources"].is_object();
         let containers = ["containers", "initContainers"].map(|kind| &member["spec"][kind][0]);
         assert!(
@@ -791,6 +799,7 @@ fn pod_monitors_have_the_expected_job_names_and_labels() {
         prometheus: true,
         cert_manager: false,
     };
+
     let objects = shared_objects(&cluster, Some(2), true, capabilities);
     let jobs = objects
         .iter()

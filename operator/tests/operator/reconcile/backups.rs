@@ -124,6 +124,7 @@ async fn backups_are_healthy_only_with_a_working_schedule_and_a_verified_backup(
             harness.world().object_mut("metastorebackups/b"),
             backup.clone(),
         );
+
         harness.pass().await;
         assert_eq!(
             harness.condition("BackupHealthy"),

@@ -54,11 +54,13 @@ impl FaultInjector {
         {
             return Some(Fault::Reject(code));
         }
+
         let random = self.random.as_mut()?;
         if self.downtime_requests > 0 {
             self.downtime_requests -= 1;
             return Some(Fault::Disconnect);
         }
+
         let code = [409, 429, 500, 503, 504][random.random_range(0..5)];
         let mut roll = random.random_range(0..1000);
         let mut hits = |rate: u32| {
@@ -66,6 +68,7 @@ impl FaultInjector {
             roll = roll.wrapping_sub(rate);
             hits
         };
+
         if hits(RESTART_RATE) {
             self.downtime_requests = random.random_range(5..40);
             Some(Fault::Disconnect)

@@ -49,6 +49,7 @@ async fn archiver_progress_causes_no_status_write() {
             "lastGap": null, "error": "",
         }))
     };
+
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut pod = harness.get("deployments/c-history")["spec"]["template"].clone();
     pod["spec"]["containers"][0]["ports"][0]["containerPort"] =
@@ -59,9 +60,11 @@ async fn archiver_progress_causes_no_status_write() {
     );
     let router = axum::Router::new().route("/status", axum::routing::get(respond));
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+
     let fields = json!([{"manager": names::FIELD_MANAGER, "subresource": "status", "time": Timestamp::now() + Duration::from_secs(3600)}]);
     harness.world().other_pods.push(pod);
     harness.world().object_mut("metastoreclusters/c")["metadata"]["managedFields"] = fields;
+
     harness.settle().await;
     let history = &harness.status()["history"];
     assert!(
@@ -100,6 +103,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
             .filter(|undo| undo["dryRun"] == false)
             .collect::<Vec<_>>()
     };
+
     assert_eq!(
         plugin_with_input(&harness, &["undo", "c", "prefix=a"], "no\n").await,
         None
@@ -112,6 +116,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
             .contains("the plan")
     );
     assert!(applied_undos().is_empty());
+
     plugin_with_input(
         &harness,
         &["undo", "c", "prefix=a", "--dry-run", "--at=2h"],
@@ -131,6 +136,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
         .find_map(restore_point_of)
         .unwrap();
     assert_eq!(Timestamp::now().duration_since(restore_point).as_hours(), 2);
+
     plugin_with_input(&harness, &["undo", "c", "prefix=a", "--exact"], "yes\n")
         .await
         .unwrap();
@@ -196,6 +202,7 @@ async fn restored_or_reapplied_task_does_not_run_again() {
         harness.get("metastoretasks/u")["status"]["phase"],
         "Succeeded"
     );
+
     let identity = harness.get("configmaps/c-identity");
     // In the first iteration, only the task's annotation records the earlier run. In the second,
     // only the identity ConfigMap does, as when a manifest is reapplied from Git.
@@ -211,6 +218,7 @@ async fn restored_or_reapplied_task_does_not_run_again() {
             &status["conditions"][1],
             &json!({"type": "Ready", "status": "True"})
         ));
+
         let mut world = harness.world();
         *world.object_mut("configmaps/c-identity") = identity.clone();
         world.object_mut("metastoretasks/u")["metadata"]["annotations"] = json!({});

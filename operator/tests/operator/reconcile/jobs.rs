@@ -54,6 +54,7 @@ async fn job_reports_why_its_pod_cannot_start() {
     }]});
     let quota = "Error creating: pods \"b-verify-x\" is forbidden: must specify limits.memory";
     let mount = "MountVolume.SetUp failed for volume \"backup-key\": secret \"age\" not found";
+
     for (pod, warning, expected) in [
         (None, "", ""),
         (None, quota, quota),

@@ -256,6 +256,7 @@ impl Scenario {
             let changes_before = server.changes.lock().len();
             before_pass(changes_before);
             let outcome = harness.try_pass().await;
+
             let world = server.world.lock();
             let violations = &world.state.violations;
             assert!(
@@ -263,6 +264,7 @@ impl Scenario {
                 "{}, {faults}: {violations:?}",
                 self.title
             );
+
             let is_idle = server.changes.lock().len() == changes_before;
             if matches!(outcome, Some(Ok(_))) && is_idle && (self.is_done)(&world) {
                 let bootstraps = 1 + world.state.restores;
@@ -274,6 +276,7 @@ impl Scenario {
                 return;
             }
         }
+
         let world = server.world.lock();
         panic!(
             "{}, {faults}: did not converge: {:#?}\n{:#?}\n{:#}",
@@ -338,6 +341,7 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
     let shard = metastore_tests::seed() % shards;
     let mut checkpoint = Checkpoint::default();
     let mut calls = Vec::new();
+
     for scenario in LIFECYCLE {
         let harness = checkpoint.start(FaultInjector::default()).await;
         scenario.begin(&harness);
@@ -346,6 +350,7 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
         scenario
             .run_with(&harness, "no faults", save_checkpoint)
             .await;
+
         let changes = harness.server.changes.lock().clone();
         let is_in_shard = |(index, _): &(usize, &String)| *index as u64 % shards == shard;
         futures::stream::iter(changes.iter().enumerate().filter(is_in_shard))
@@ -361,9 +366,11 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
                 }
             })
             .await;
+
         calls.extend(changes);
         checkpoint = Checkpoint::capture(&harness);
     }
+
     for method in [
         "MemberAdd",
         "MemberPromote",
@@ -470,6 +477,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
             .find(|condition| condition["type"] == "Reconciling");
         found.unwrap().clone()
     };
+
     let state = harness.world().state.clone();
     for (rejected_method, path_part, code, reason, expected) in [
         (
@@ -499,12 +507,14 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         for _ in 0..5 {
             assert!(harness.try_pass().await.unwrap().is_err());
         }
+
         let condition = reconciling();
         assert_eq!(condition["reason"], reason, "{condition}");
         let message = condition["message"].as_str().unwrap();
         assert!(message.contains(expected), "{message}");
         assert_eq!(harness.world().state, state);
     }
+
     harness.server.faults.lock().always_reject = None;
     let is_updated =
         |world: &World| condition_is(world, "AllMembersUpdated", "True") && has_voters(world, 3);

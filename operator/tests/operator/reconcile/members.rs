@@ -155,11 +155,13 @@ async fn serve(
     let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES)
         .await
         .unwrap();
+
     let should_hang = server.world.lock().hanging_rpc == Some(method.as_str());
     if should_hang {
         *server.hanging_calls.lock() += 1;
         std::future::pending::<()>().await;
     }
+
     let (result, change) = {
         let mut world = server.world.lock();
         // The member has exited, or another member has its address.
@@ -176,6 +178,7 @@ async fn serve(
         if world.failing_rpc == Some(method.as_str()) {
             return grpc_error((Code::Internal, "disk failure"));
         }
+
         let before = world.state.clone();
         // Skip the five-byte gRPC frame header.
         let result = world.handle_rpc(id, &method, &body[5..], token.as_ref());
@@ -185,11 +188,13 @@ async fn serve(
         }
         (result, change)
     };
+
     if let Some(change) = change
         && server.record_change(change)
     {
         std::future::pending::<()>().await;
     }
+
     let message = match result {
         Ok(message) => message,
         Err(error) => return grpc_error(error),
@@ -260,6 +265,7 @@ impl World {
         if let Some(id) = self.state.volumes.get(claim).copied() {
             return is_member(&self.state, id).then_some(id);
         }
+
         let state = &mut self.state;
         if config.contains("initial-cluster-state: \"new\"") {
             state.bootstraps += 1;
@@ -285,6 +291,7 @@ impl World {
             state.volumes.insert(claim.to_owned(), id);
             return Some(id);
         }
+
         let initial_cluster = metastore_operator_resources::initial_cluster_for_new_member(config);
         if initial_cluster.len() != state.members.len() {
             return None;
@@ -343,6 +350,7 @@ impl World {
         if !is_always_allowed && !self.state.auth.authorizes(token) {
             return Err((Code::Unauthenticated, "etcdserver: invalid auth token"));
         }
+
         match method {
             "Status" => match decode::<pb::StatusRequest>(body).member {
                 0 => Ok(self.status(id).encode_to_vec()),
@@ -395,6 +403,7 @@ impl World {
                 self.state.has_cut_over = true;
                 Ok(CutoverResponse::default().encode_to_vec())
             }
+
             "Authenticate" => {
                 let request = decode::<pb::AuthenticateRequest>(body);
                 if self.failing_login == Some(request.name.as_str()) {
@@ -507,6 +516,7 @@ impl World {
                 "etcdserver: too many learner members in cluster",
             ));
         }
+
         state.last_id += 1;
         state.members.push(pb::Member {
             id: state.last_id,

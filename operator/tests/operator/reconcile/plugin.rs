@@ -131,6 +131,7 @@ fn plugin_forwards_connection_flags_and_rejects_unknown_commands() {
         "users": [{"name": "a", "user": {}}],
     });
     std::fs::write(directory.path().join("file"), config.to_string()).unwrap();
+
     let run = |arguments: &str| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"));
         command
@@ -143,6 +144,7 @@ fn plugin_forwards_connection_flags_and_rejects_unknown_commands() {
             .success()
             .then(|| String::from_utf8(output.stdout).unwrap())
     };
+
     assert_eq!(
         run("status -A -o yaml --kubeconfig file --context other --as eve").unwrap(),
         "--kubeconfig=file --context=other --as=eve get metastoreclusters --namespace other --output yaml --all-namespaces\n"

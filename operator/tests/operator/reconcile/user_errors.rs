@@ -69,6 +69,7 @@ async fn changed_root_password_is_applied() {
 async fn operator_regains_access_after_losing_its_user_or_a_password() {
     let operator_can_log_in =
         |world: &World| password_matches(world, "secrets/c-operator", names::OPERATOR_USER);
+
     let harness = cluster_with_auth().await;
     harness
         .world()
@@ -82,6 +83,7 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
         operator_can_log_in,
     )
     .await;
+
     harness.world().objects.remove("secrets/c-operator");
     converge(
         &harness,
@@ -89,6 +91,7 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
         operator_can_log_in,
     )
     .await;
+
     harness
         .world()
         .state
@@ -537,9 +540,11 @@ async fn cluster_without_a_version_keeps_its_current_version() {
         images.collect::<Vec<_>>()
     };
     let before = member_images(&harness);
+
     harness.context = new_operator("a", "0.2.0", harness.client.clone(), harness.client_port).await;
     harness.settle().await;
     assert_eq!(member_images(&harness), before);
+
     let identity = "configmaps/c-identity";
     harness.world().objects.remove(identity);
     harness.settle().await;
@@ -549,6 +554,7 @@ async fn cluster_without_a_version_keeps_its_current_version() {
         before,
         "after losing the identity ConfigMap"
     );
+
     harness.spec()["version"] = json!("0.2.0");
     converge(&harness, "the user sets the new version", |world| {
         world
@@ -660,6 +666,7 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
             json!({"phase": "Succeeded", "finishedAt": finished_at, "conditions": [complete]});
         harness.insert(&format!("metastorebackups/{name}"), backup);
     }
+
     harness.spec()["bootstrap"] = json!({"restore": {"backupRef": {"name": "old"}}});
     let schedule = serde_json::from_value(schedule).unwrap();
     let is_expired = async || {
@@ -669,10 +676,12 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
         let metadata = &harness.get("metastorebackups/old")["metadata"];
         metadata["annotations"][names::EXPIRED_ANNOTATION] == "true"
     };
+
     assert!(
         !is_expired().await,
         "a backup must not expire while it is being restored"
     );
+
     harness.world().object_mut("metastoreclusters/c")["status"] = json!({"clusterID": "7"});
     assert!(is_expired().await);
 }
@@ -684,6 +693,7 @@ async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
     harness.spec()["recovery"]["memberReplacement"]["unhealthyAfter"] = json!("0s");
     harness.settle().await;
     let claims = harness.paths("persistentvolumeclaims");
+
     harness.context = new_operator(
         "nowhere",
         "0.1.0",
@@ -702,6 +712,7 @@ async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
     )
     .await;
     assert_eq!(harness.paths("persistentvolumeclaims"), claims);
+
     let fixed_operator = new_operator("b", "0.1.0", harness.client.clone(), harness.client_port);
     harness.context = fixed_operator.await;
     converge(&harness, "the registry is fixed", |world| {
@@ -746,6 +757,7 @@ async fn quota_tracks_actual_volume_capacity() {
         let quotas = lines.filter_map(|line| line.strip_prefix("quota-backend-bytes: "));
         quotas.map(|quota| quota.parse().unwrap()).collect()
     }
+
     let harness = three_member_cluster().await;
     harness.spec()["config"]["quota"] = json!("8Gi");
     converge(
@@ -754,6 +766,7 @@ async fn quota_tracks_actual_volume_capacity() {
         |world| quotas(world) == [8 << 30; 3] && condition_is(world, "AllMembersUpdated", "True"),
     )
     .await;
+
     harness.world().state.forbids_volume_expansion = true;
     harness.spec()["storage"]["size"] = json!("50Gi");
     harness.spec()["config"]["quota"] = json!("40Gi");
@@ -768,6 +781,7 @@ async fn quota_tracks_actual_volume_capacity() {
     )
     .await;
     assert_eq!(quotas(&harness.world()), [8 << 30; 3]);
+
     harness.world().state.forbids_volume_expansion = false;
     converge(&harness, "the volumes are expanded", |world| {
         quotas(world) == [40 << 30; 3]

@@ -133,6 +133,7 @@ fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
         },
         other => return Err(format!("unknown action {other:?}")),
     };
+
     Ok(Some(RecordedOp {
         client: u32::try_from(unsigned_field(value, "client"))
             .map_err(|error| error.to_string())?,

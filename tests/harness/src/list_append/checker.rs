@@ -122,6 +122,7 @@ impl History {
                 }
             }
         }
+
         let mut committed = Vec::new();
         for transaction in &self.transactions {
             let applied_at: Vec<_> = transaction
@@ -134,6 +135,7 @@ impl History {
                     format!("{transaction:?} was applied at revisions {applied_at:?}"),
                 ))
             };
+
             let revision = match (&transaction.outcome, applied_at.iter().flatten().next()) {
                 (Outcome::Failed(reason), Some(_)) => {
                     return Err((Anomaly::AbortedRead, format!("{reason}: {transaction:?}")));
@@ -146,6 +148,7 @@ impl History {
                 }
                 (Outcome::Failed(_) | Outcome::Indeterminate, None) => continue,
             };
+
             if applied_at
                 .iter()
                 .any(|applied_at| *applied_at != Some(revision))
@@ -154,6 +157,7 @@ impl History {
             }
             committed.push((revision, transaction));
         }
+
         if !revisions.is_empty() {
             return Err((
                 Anomaly::PhantomElement,
@@ -180,6 +184,7 @@ impl History {
             {
                 return fail(Anomaly::LostUpdate);
             }
+
             match operation {
                 Operation::Append(_, element) => drop(own_appends.insert(element)),
                 Operation::Read(_, read) if is_acknowledged => {
@@ -249,6 +254,7 @@ mod tests {
             (vec![Read(0, vec![1, 2, 3]), Append(1, 7)], Acknowledged(4)),
             (vec![Read(1, vec![4, 7]), Read(2, vec![])], Acknowledged(4)),
         ];
+
         let transactions = (0..)
             .zip(transactions)
             .map(|(step, (operations, outcome))| {
@@ -265,6 +271,7 @@ mod tests {
                     outcome,
                 }
             });
+
         let lists = [(0, vec![(2, 1), (2, 2), (3, 3)]), (1, vec![(3, 4), (4, 7)])];
         History {
             transactions: transactions.collect(),

@@ -46,6 +46,7 @@ fn undo_step(
         let has_changed = is_pending || task.status.result != result;
         has_changed.then_some((TaskStep::ReportProgress(result), "reporting progress"))
     };
+
     let is_overdue = task
         .created_at
         .is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
@@ -53,6 +54,7 @@ fn undo_step(
         .expires_at
         .as_ref()
         .is_some_and(|time| context.now >= time.0);
+
     match &task.job {
         JobState::Missing if is_pending && is_expired => {
             fail("the undo expired before it could start, and has written nothing".into())
@@ -95,6 +97,7 @@ fn finish_step(undo: &UndoTask, report: &UndoStatus) -> TaskStep {
         not_written,
         ..
     } = report;
+
     let (phase, result) = if undo.dry_run {
         let omitted = if *not_written > 0 {
             format!(", and omit {not_written}")
@@ -113,6 +116,7 @@ fn finish_step(undo: &UndoTask, report: &UndoStatus) -> TaskStep {
     } else {
         (JobPhase::Succeeded, format!("wrote {written} keys"))
     };
+
     let result = format!("{result}, as of revision {revision}");
     TaskStep::FinishUndo {
         phase,

@@ -79,6 +79,7 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     );
     let mut members = observed.members.iter();
     let restarting_member = members.find(|member| member.template_hash == reset_hash);
+
     // While a single-member cluster is restarting, logins fail with connection errors, so assume
     // that the operator is still locked out.
     let is_starting = |member: &MemberObservation| {
@@ -86,6 +87,7 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         let started_at = started_at.max(member.template_applied_at);
         started_at.is_some_and(|at| !context.has_elapsed(at, RESTART_TIMEOUT))
     };
+
     // Even if all passwords are rejected, the operator may be able to list members with its client
     // certificate. That still counts as a lockout, except during a live migration, where the
     // source cluster controls the passwords.
@@ -96,6 +98,7 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     {
         return None;
     }
+
     let step = if let Some(restarting_member) = restarting_member {
         let why = format!(
             "the members reject all logins: {} is restarting to reset the root password from its Secret",

@@ -56,6 +56,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     let name = context.persisted.pending_member.as_ref()?;
     let is_needed = observed.member_list.as_ref()?.len() < desired_voters(context);
     let clear_pending = |why| Step::update_state(StateUpdate::SetPendingMember(None), why);
+
     let step = match (list_entry_by_name(observed, name), observed.member(name)) {
         // The servers reject a new member while a voter is down, so the voter must recover or be
         // replaced first.
@@ -183,6 +184,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
     };
     let mut list = observed.member_list.as_ref()?.iter();
     let learner = list.find(|listed| listed.is_learner && has_started(listed))?;
+
     let name = listed_name(observed, learner)?;
     let remove = |why| Step::act(Action::remove_member(learner.id, name), why);
     let step = match observed_member(observed, learner) {
@@ -240,17 +242,20 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     if !policy.enabled {
         return None;
     }
+
     let mut removable = voters(observed)
         .into_iter()
         .filter(|voter| may_remove(context, voter));
     let (voter, why) =
         removable.find_map(|voter| Some((voter, failure_reason(context, voter)?)))?;
     let name = name_or_unknown(observed, voter);
+
     // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until the
     // member is replaced.
     let is_drained = policy.max_per_hour > 0
         && observed_member(observed, voter)
             .is_some_and(|member| is_volume_stranded(observed, member));
+
     let step = if is_drained || is_replacement_counted(context, name) {
         Step::act(Action::remove_member(voter.id, name), why)
     } else if is_under_replacement_limit(context) {
@@ -323,11 +328,13 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
         .as_ref()
         .filter(|_| persisted.is_relocating)?;
     list_entry_by_name(observed, name)?;
+
     // Once the new member has been promoted, it is too late to cancel: the old member is removed
     // instead.
     if voters(observed).len() >= desired_voters(context) {
         return None;
     }
+
     let learners = observed
         .member_list
         .iter()
@@ -341,11 +348,13 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
         let step = Step::update_state(StateUpdate::RelocationAbandoned, why);
         return Some(step.degraded(reasons::LEARNER_STUCK));
     }
+
     // Placement is unknown while the Pod is being recreated, and until a restarted operator has
     // listed the nodes.
     let member = observed
         .member(name)
         .filter(|m| m.pod.is_some() && !observed.nodes.is_empty())?;
+
     let shares_domain_with_quorum = domains_with_quorum(context).iter().any(|domain| {
         domain.members.iter().any(|m| m.name == *name) && can_rebalance(context, domain)
     });
@@ -368,12 +377,14 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     if !is_membership_stable(context) {
         return None;
     }
+
     let domains = domains_with_quorum(context);
     let attempts = context.persisted.rebalance_attempts;
     if domains.is_empty() {
         let reset = Action::UpdateState(StateUpdate::Rebalance(None));
         return attempts.map(|_| Step::act(reset, "the members are spread again"));
     }
+
     let delay = context
         .spec
         .pods
@@ -393,6 +404,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     if !is_due || !may_relocate(context) {
         return None;
     }
+
     let domain = domains
         .iter()
         .find(|domain| can_rebalance(context, domain))?;
@@ -419,6 +431,7 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     {
         return None;
     }
+
     let mut slow = observed
         .members
         .iter()
@@ -426,11 +439,13 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     let (member, None) = (slow.next()?, slow.next()) else {
         return None;
     };
+
     let name = &member.name;
     let since = entered_state_at(observed, name, &[MemberState::Slow])?;
     if !context.has_elapsed(since, limit) {
         return None;
     }
+
     let change = if is_replacement_counted(context, name) {
         StateUpdate::SetMemberToReplace(Some(name.clone()))
     } else if is_under_replacement_limit(context) {

@@ -119,6 +119,7 @@ fn force_new_cluster_on_survivor(observed: &Observation, survivor: &str) -> Step
             "the survivor has no StatefulSet",
         );
     };
+
     let is_single_member = is_single_member(observed);
     if is_single_member && member.phase == MemberPhase::Recovering {
         // The survivor's next start must not force a new cluster, since there may be other members
@@ -129,6 +130,7 @@ fn force_new_cluster_on_survivor(observed: &Observation, survivor: &str) -> Step
             "the survivor is serving as the only member",
         );
     }
+
     // The operator writes the member's phase before its Pod template and may crash in between, so
     // check both.
     let is_forced =
@@ -234,6 +236,7 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
             "acceptDataLoss must be the id of the cluster, {cluster_id}"
         ));
     }
+
     let Some(survivor) = context.observed.member(name) else {
         return Some(format!("there is no member {name}"));
     };
@@ -249,6 +252,7 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
             "{name} is a learner, and may not have received the data: choose a voter, or restore a backup"
         ));
     }
+
     let better = better_survivor(context.observed, survivor)?;
     if damage(context.observed, survivor).is_some() {
         return Some(format!(

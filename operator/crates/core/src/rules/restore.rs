@@ -83,6 +83,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
             why,
         ))
     };
+
     let record = context.persisted.restore.as_ref();
     let cluster_id = context
         .persisted
@@ -93,14 +94,17 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         let result = format!("acceptDataLoss must be the id of the cluster, {cluster_id:x}");
         return finish_task(JobPhase::Rejected, result);
     }
+
     let source = match &restore.source {
         Ok(source) => source,
         Err(error) => return finish_task(JobPhase::Rejected, error.to_string()),
     };
+
     let act = |step, why: &str| Some(Step::act(Action::task(&task.name, step), why));
     if task.status.phase == JobPhase::Pending {
         return act(TaskStep::Begin, "a task requests an in-place restore");
     }
+
     // Keep managing the cluster in the meantime.
     let hold = |why: &str| Some(Step::hold(Scope::NonBlocking, why));
     match &restore.test_restore {
@@ -113,11 +117,13 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         }
         JobState::Succeeded(_) => {}
     }
+
     if let Some(rejection) = &restore.claim_rejection {
         return hold(&format!(
             "the restore needs a new volume in addition to the old ones: {rejection}"
         ));
     }
+
     let is_serving = context.health.has_quorum();
     match restore.safety_backup {
         _ if !request.safety_backup => {}
@@ -138,11 +144,13 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         }
         Some(_) => return hold("backing up the current data first"),
     }
+
     if let Some(record) = record.filter(|record| is_task_unfinished(observed, record)) {
         let result = format!("the task {} restores another backup instead", task.name);
         let action = Action::finish_task(&record.task, JobPhase::Failed, result);
         return Some(Step::act(action, "restoring another backup instead"));
     }
+
     let live_revisions = observed.responses().map(|response| response.revision);
     let status_revisions = observed
         .previous_status
@@ -155,6 +163,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         .chain(backup_revision)
         .max()
         .unwrap_or(0);
+
     let change = StateUpdate::RestoreStarted(Box::new(RestoreRecord {
         task: task.name.clone(),
         cluster_id,

@@ -38,6 +38,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     if observed.certificates.is_enabled && !observed.certificates.is_ready {
         return None;
     }
+
     if let Some(step) = restart_failed_member(context) {
         return Some(step);
     }
@@ -48,6 +49,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
             Step::hold(Scope::Members, why).member_operation(reasons::ROLLING_UPDATE, name),
         );
     }
+
     let outdated = || observed.members.iter().filter(|m| is_outdated(observed, m));
     // One-off recovery templates are replaced right away, before other members are added.
     let is_temporary = outdated().any(has_temporary_template);
@@ -60,9 +62,11 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     {
         return None;
     }
+
     if is_rollout_deferred(observed) && !is_temporary {
         return Some(Step::idle(Scope::NonBlocking, ROLLOUT_DEFERRED_MESSAGE));
     }
+
     let member = prefer_follower(observed, outdated())?;
     let name = &member.name;
     let step = match member
@@ -168,10 +172,12 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
             && pod.is_none_or(|pod| !pod.is_ready && is_pod_current(member))
             && since.is_some_and(|since| context.has_elapsed(since, timeout(member)))
     };
+
     let member = observed.members.iter().find(has_failed)?;
     let name = &member.name;
     let previous = context.persisted.bad_template.as_ref();
     let previous = previous.filter(|bad| bad.matches_desired(observed));
+
     let change = StateUpdate::BadTemplate(BadTemplate {
         generation: observed.generation,
         template_hash: BadTemplate::hash(observed),

@@ -132,11 +132,13 @@ fn recreate_state(context: &Context<'_>) -> Step {
         let why = "members of an earlier cluster of this name are being deleted";
         return Step::hold(Scope::Cluster, why);
     }
+
     let mut ids: Vec<_> = observed
         .responses()
         .map(|response| response.cluster_id)
         .collect();
     ids.dedup();
+
     let why = match ids.as_slice() {
         [id] => {
             return Step::act(
@@ -180,6 +182,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         .response()
         .filter(|response| response.leader_id != 0);
     let is_bootstrapping = seed.phase == MemberPhase::Bootstrapping;
+
     if let (Some(response), Some(_)) = (response, &observed.member_list) {
         // Recording the id marks the cluster as bootstrapped, so first make sure the seed cannot
         // bootstrap again.
@@ -195,6 +198,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
             )
         };
     }
+
     if is_bootstrapping && is_pending_on_old_storage_class(context, seed) {
         let action = Action::DeleteMember {
             name: name.clone(),
@@ -209,6 +213,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         let why = "the first member has lost its node before it served: replacing it";
         return Step::update_state(change, why).degraded(reasons::NODE_LOST);
     }
+
     if seed.desired_replicas == 0 && !context.spec.hibernated {
         Step::act(Action::scale(name, 1), "starting the first member")
     } else if seed.has_config_drift && is_bootstrapping {

@@ -96,6 +96,7 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
             .map(|report| report.revision);
         revision = revision.min(archived_revisions.max().unwrap_or(0));
     }
+
     let used_percent = quota_used_percent(observed);
     let threshold = compaction_threshold(persisted.live_data_percent);
     let should_compact = context.spec.config.compaction.retention != "0"
@@ -103,6 +104,7 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
         && observed.alarm(AlarmKind::Nospace).is_none()
         // An unfinished undo task needs the MVCC history that a compaction would discard.
         && !observed.tasks.iter().any(|task| task.spec.undo.is_some());
+
     let plan = |revision| Action::UpdateState(StateUpdate::PlanCompaction(revision));
     let why = "the store is approaching its quota: compacting its history";
     match persisted.planned_compaction {
@@ -153,6 +155,7 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
             .reclaim_started_at
             .map(|_| Step::act(finish, "all alarms are cleared"));
     };
+
     let revision = compactable_revision(context)?;
     let act =
         |action, why| Some(Step::act(action, why).cluster_operation(reasons::RECLAIMING_SPACE));
@@ -160,12 +163,14 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let compact = Action::CompactForSpace {
         revision: planned_revision.unwrap_or(revision),
     };
+
     let Some(compacted_at) = persisted.reclaim_started_at else {
         return act(compact, "the store is full: compacting its history");
     };
     if quota_used_percent(observed) < FULL_PERCENT {
         return act(Action::Disarm(*alarm), "the store is below its quota again");
     }
+
     // A full store accepts only deletions, so a newer revision means that keys were deleted.
     if revision > persisted.compacted_revision
         && context.has_elapsed(compacted_at, RECOMPACT_INTERVAL)

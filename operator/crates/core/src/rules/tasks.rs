@@ -55,6 +55,7 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     let mut tasks = observed.tasks.iter();
     let (task, name) =
         tasks.find_map(|task| Some((task, &task.spec.replace_member.as_ref()?.member)))?;
+
     let has_started = task.status.phase != JobPhase::Pending;
     let Some(voter) = list_entry_by_name(observed, name) else {
         let members: Vec<_> = list.iter().map(|member| member.name.as_str()).collect();
@@ -64,6 +65,7 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
         );
         return (!has_started).then(|| finish(task, JobPhase::Failed, result));
     };
+
     let has_failed = || {
         let member = observed_member(observed, voter);
         let since = member.and_then(|member| failing_since(context, member));
@@ -75,6 +77,7 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     if is_healthy(observed, voter) || !has_failed() || !may_remove(context, voter) {
         return None;
     }
+
     if !has_started {
         return Some(step(task, TaskStep::Begin, "starting"));
     }
@@ -124,6 +127,7 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
     if task.status.phase == JobPhase::Pending {
         return Some(step(task, TaskStep::Begin, "starting"));
     }
+
     if spec.defrag.is_some() {
         return Some(defragment(context, task));
     }
@@ -154,12 +158,14 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
             "this cluster is not mirroring another one",
         ));
     }
+
     // A rollback may still be aborted, so wait until it is known which cluster is authoritative.
     let mirror = observed
         .mirror
         .as_ref()
         .filter(|mirror| mirror.phase != MirrorPhase::RollingBack)?;
     let is_authoritative = mirror.phase == MirrorPhase::Authoritative;
+
     if let Some(request) = &spec.redirect_service {
         if let Some(problem) = mirror.message.as_ref().filter(|_| !is_authoritative) {
             let why = format!("cannot redirect clients to this cluster: {problem}");
@@ -173,6 +179,7 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
         let redirect = TaskStep::RedirectService(request.service.clone());
         return Some(step(task, redirect, "redirecting the Service"));
     }
+
     if let Some(request) = &spec.revert_service {
         if is_authoritative {
             let why = "the cutover is complete, and etcd's data is stale";
@@ -181,6 +188,7 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
         let revert = TaskStep::RevertService(request.service.clone());
         return Some(step(task, revert, "reverting the Service"));
     }
+
     if is_authoritative {
         let last = mirror.last_revision.unwrap_or(0);
         let result = format!(
@@ -279,6 +287,7 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
         let id = observed.member(to).and_then(|member| member.recorded_id);
         (id, format!("there is no member {to}"))
     };
+
     Some(match transferee {
         None => finish(task, JobPhase::Failed, failure),
         Some(transferee) if transferee == from => {

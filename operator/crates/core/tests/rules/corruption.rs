@@ -87,12 +87,15 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
         .unwrap()
         .is_ready = true;
     reconciler.observed.desired_template_hash = "new".into();
+
     let decision = reconciler.assert_waits_after(1);
     assert_eq!(decision.status.members[2].state, MemberState::Corrupt);
     assert_condition(&decision, "AllMembersReady", "False", "StorageCorrupt");
+
     // The member restarts itself.
     reconciler.set_relayed_state(3, StorageState::Unknown);
     reconciler.assert_waits_after(600);
+
     reconciler.start_repair(3);
     let decision = reconciler.assert_waits_after(600);
     assert_eq!(decision.status.members[2].state, MemberState::Repairing);
@@ -101,6 +104,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
         Some(CATCHING_UP)
     );
     assert_condition(&decision, "StorageHealthy", "False", "StorageRepairing");
+
     // The repair has finished, but the Pod is not ready yet.
     reconciler.observed.desired_template_hash = TEMPLATE_HASH.into();
     reconciler.set_relayed_state(3, StorageState::Intact);
@@ -111,6 +115,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
         reconciler.assert_waits_after(5).status.phase,
         Phase::Running
     );
+
     assert_eq!(
         reconciler.events,
         ["StorageCorrupt", "StorageRepairing", "StorageRepaired"]

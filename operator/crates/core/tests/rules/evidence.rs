@@ -236,6 +236,7 @@ fn backup_health_follows_the_newest_verified_backup() {
             "NoSchedule",
         ),
     ];
+
     for (change, status, reason) in cases {
         let (spec, mut observed) = backed_up_cluster();
         change(&mut observed.backups);

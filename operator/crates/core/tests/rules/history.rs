@@ -121,23 +121,27 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
         decide(&spec, observed, now() + Duration::from_secs(seconds)).action
             == Action::VerifyHistory
     };
+
     observed.previous_status.history = None;
     assert_contains(
         &backup_health(&spec, &mut observed, 0),
         &["Unknown NotVerified"],
     );
+
     observed.history.test_restore = JobState::Failed("the data differs".into());
     assert_contains(
         &backup_health(&spec, &mut observed, 0),
         &["False VerificationFailed", "the data differs"],
     );
     assert!(!is_due(&observed, 0));
+
     observed.history.test_restore = JobState::Missing;
     assert_contains(
         &backup_health(&spec, &mut observed, 0),
         &["False VerificationFailed"],
     );
     assert!(is_due(&observed, 0));
+
     observed.history.test_restore = JobState::Succeeded(JobReport::Verify(VerifyReport::default()));
     assert_contains(&backup_health(&spec, &mut observed, 0), &["True"]);
     backup_health(&spec, &mut observed, 100);
@@ -152,6 +156,7 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
             .0,
         now()
     );
+
     observed.history.test_restore = JobState::Missing;
     assert!(!is_due(&observed, DAY - 1) && is_due(&observed, DAY));
     observed.history.reports = vec![report(100)];
@@ -261,12 +266,14 @@ fn undo_runs_one_job_and_reports_its_result() {
         }];
         undo_step(&spec, &observed)
     };
+
     let outcome = |job| match step(JobPhase::Running, job) {
         Some(TaskStep::Finish { phase, result } | TaskStep::FinishUndo { phase, result, .. }) => {
             format!("{phase:?}: {result}")
         }
         other => panic!("{other:?}"),
     };
+
     let report = |not_written| {
         let report = UndoStatus {
             revision: 9,
@@ -276,6 +283,7 @@ fn undo_runs_one_job_and_reports_its_result() {
         };
         JobState::Succeeded(JobReport::Undo(report))
     };
+
     assert_eq!(
         step(JobPhase::Pending, JobState::Running),
         Some(TaskStep::ReportProgress(None))
@@ -286,6 +294,7 @@ fn undo_runs_one_job_and_reports_its_result() {
         waiting,
         Some(TaskStep::ReportProgress(Some("waiting: a quota".into())))
     );
+
     assert_contains(
         &outcome(JobState::Missing),
         &["Failed: the undo Job is gone"],

@@ -387,6 +387,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
             "Service/c",
         ),
     ];
+
     for (change, reason, message_part) in cases {
         let (mut spec, mut observed) = healthy_cluster(3);
         for member in &mut observed.members {
@@ -394,6 +395,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         }
         let decision = decide(&spec, &observed, now());
         assert_eq!(condition_of(&decision, "Accepted").0, "True", "{reason}");
+
         change(&mut spec, &mut observed);
         let decision = assert_waits(&spec, &observed);
         assert_condition(&decision, "Accepted", "False", reason);
@@ -410,10 +412,12 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     let (a, b) = (("n".into(), "a".into()), ("n".into(), "b".into()));
     let roll = Action::Roll { name: "m2".into() };
     let mut rollouts = RolloutLimiter::new(1);
+
     assert!(
         !rollouts.may_roll(&a, &spec, &observed, now()),
         "the operator has not seen all clusters yet"
     );
+
     let later = now() + Duration::from_secs(60);
     assert!(rollouts.may_roll(&a, &spec, &observed, later));
     assert!(rollouts.may_roll(&b, &spec, &observed, later));
@@ -422,6 +426,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
         !rollouts.admit(&b, &observed, &roll),
         "cluster a holds the only slot"
     );
+
     rollouts.forget(&a);
     assert!(
         rollouts.may_roll(&b, &spec, &observed, later),
@@ -429,6 +434,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     );
     assert!(rollouts.admit(&a, &observed, &roll));
     assert!(!rollouts.may_roll(&b, &spec, &observed, later));
+
     let mut updated = observed.clone();
     for member in &mut updated.members {
         member.template_hash = "new".into();
@@ -438,6 +444,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
         rollouts.may_roll(&b, &spec, &observed, later),
         "cluster a has finished its rollout"
     );
+
     // Cluster `a` has rolled back the new template, so cluster `b` must not get it.
     updated.rollback = Some(("OperatorRolledBack".into(), String::new()));
     updated.persisted.as_mut().unwrap().bad_template = Some(BadTemplate {
@@ -447,6 +454,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     });
     assert!(rollouts.may_roll(&a, &spec, &updated, later));
     assert!(!rollouts.may_roll(&b, &spec, &observed, later));
+
     // The failure may be specific to that cluster, caused by its `pods.overlay` for example.
     let much_later = later.checked_add(Duration::from_secs(3600)).unwrap();
     rollouts.may_roll(&a, &spec, &updated, much_later);
@@ -865,6 +873,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
             response.raft_index = 10 - response.member_id;
         }
     }
+
     for (cluster_id, survivor) in [("8", "m1"), ("7", "m9"), ("7", "m4"), ("7", "m5")] {
         observed.tasks = vec![recovery_task(cluster_id, survivor)];
         let step = next_task_step(&spec, &observed);
@@ -879,6 +888,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
             "{step:?}"
         );
     }
+
     observed.tasks = vec![recovery_task("7", "m1")];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
@@ -886,6 +896,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
         next_change(&spec, &observed),
         StateUpdate::SetSurvivor(Some("m1".into()))
     );
+
     // All other members are stopped before the survivor forces a new cluster.
     observed.persisted.as_mut().unwrap().survivor = Some("m1".into());
     assert_eq!(
@@ -900,12 +911,14 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
         observed.members[id - 1].pod = None;
         observed.members[id - 1].probe = Probe::Skipped;
     }
+
     // Without a quorum, the survivor's Pod is not ready either.
     fail_member(&mut observed, 1);
     assert_eq!(
         next_action(&spec, &observed),
         Action::ForceNewCluster { name: "m1".into() }
     );
+
     // The survivor's disk fails too. The others still have their volumes, so the user can pick
     // another survivor.
     let other = recovery_task("7", "m2");
@@ -925,6 +938,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
         }
     );
     assert!(is_failed && name != "other", "{:?}", decision.action);
+
     observed.tasks.remove(0);
     observed.tasks[0].status.phase = JobPhase::Running;
     assert_eq!(
@@ -1050,11 +1064,13 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
         let response = response_mut(member);
         response.quota_used_bytes = 9 << 30;
     }
+
     let expansion = next_action(&spec, &observed);
     assert!(
         matches!(expansion, Action::ExpandVolume { .. }),
         "{expansion:?}"
     );
+
     observed.backed_off = vec![expansion];
     let decision = decide(&spec, &observed, now());
     assert!(
@@ -1062,12 +1078,14 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
         "{:?}",
         decision.action
     );
+
     observed.tasks = vec![task(TaskSpec {
         defrag: Some(DefragTask {}),
         ..TaskSpec::default()
     })];
     let action = next_action(&spec, &observed);
     assert!(matches!(action, Action::Task { .. }), "{action:?}");
+
     // Clients have deleted keys since the last compaction.
     observed.persisted.as_mut().unwrap().compacted_revision = 99;
     let compaction = Action::CompactForSpace { revision: 100 };
@@ -1085,10 +1103,12 @@ fn corrupt_member_is_fenced_and_replaced() {
     for member in &mut observed.members {
         member.pod.as_mut().unwrap().is_ready = false;
     }
+
     assert_eq!(
         next_action(&spec, &observed),
         Action::Fence { name: "m3".into() }
     );
+
     observed.members[2].is_fenced = true;
     observed.members[2].desired_replicas = 0;
     observed.members[2].pod = None;
@@ -1097,6 +1117,7 @@ fn corrupt_member_is_fenced_and_replaced() {
         next_action(&spec, &observed),
         Action::Disarm(observed.alarms[0])
     );
+
     observed.alarms.clear();
     for member in &mut observed.members[..2] {
         member.pod.as_mut().unwrap().is_ready = true;
@@ -1105,6 +1126,7 @@ fn corrupt_member_is_fenced_and_replaced() {
         next_change(&spec, &observed),
         StateUpdate::ReplacementStarted("m3".into())
     );
+
     observed.persisted.as_mut().unwrap().replacements = vec![("m3".into(), now())];
     assert_eq!(
         next_action(&spec, &observed),
@@ -1704,12 +1726,14 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
         Action::Task { .. } => None,
         other => panic!("{other:?}"),
     };
+
     observed.tasks = cutover.clone();
     assert_eq!(
         final_phase(&spec, &observed),
         Some(JobPhase::Failed),
         "not a mirror"
     );
+
     spec.bootstrap = BootstrapSpec {
         empty: None,
         restore: None,
@@ -1721,6 +1745,7 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
     );
     observed.mirror = Some(MirrorStatus::default());
     assert_eq!(final_phase(&spec, &observed), None);
+
     observed.tasks = running_task(TaskSpec {
         redirect_service: Some(ServiceTask::default()),
         ..TaskSpec::default()
@@ -1735,6 +1760,7 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
         ..MirrorStatus::default()
     });
     assert_eq!(final_phase(&spec, &observed), None);
+
     observed.tasks = revert.clone();
     assert_eq!(final_phase(&spec, &observed), None);
     observed.mirror = Some(MirrorStatus {
@@ -1745,6 +1771,7 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
         is_wait(&decide(&spec, &observed, now())),
         "the rollback may still be aborted"
     );
+
     // An operator may have completed the cutover just before it crashed.
     observed.mirror = Some(MirrorStatus {
         phase: MirrorPhase::Authoritative,
@@ -1837,20 +1864,25 @@ fn member_leaves_join_mode_once_it_has_started() {
         observed.member_list.as_mut().unwrap()[2].is_learner = true;
         (spec, observed)
     };
+
     let (spec, mut observed) = with_joining_member();
     assert_eq!(next_action(&spec, &observed), set_run_mode);
+
     // The member responds, but there is no quorum to list members. It could lose its volume before
     // the quorum returns.
     observed.member_list = None;
     assert_eq!(next_action(&spec, &observed), set_run_mode);
+
     // The member responds, but the member list does not have its name yet.
     let (spec, mut observed) = with_joining_member();
     observed.member_list.as_mut().unwrap()[2].name = String::new();
     assert_eq!(next_action(&spec, &observed), set_run_mode);
+
     // The member is unresponsive, but the member list has its name.
     let (spec, mut observed) = with_joining_member();
     fail_member(&mut observed, 3);
     assert_eq!(next_action(&spec, &observed), set_run_mode);
+
     // The member has never started.
     observed.member_list.as_mut().unwrap()[2].name = String::new();
     assert_ne!(next_action(&spec, &observed), set_run_mode);
@@ -2089,6 +2121,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
         }),
         ..SpecContext::default()
     };
+
     let effective = EffectiveSpec::new(&desired, &spec_context);
     let roll_back_at = |at: Timestamp, generation: i64, hash: &str, spec: &ClusterSpec| {
         let observed = Observation {
@@ -2102,6 +2135,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
     let roll_back = |generation: i64, hash: &str, spec: &ClusterSpec| {
         roll_back_at(now(), generation, hash, spec)
     };
+
     let ((reason, message), rolled_back) = roll_back(2, "bad", &desired).unwrap();
     assert_eq!(
         (reason.as_str(), message.as_str()),
@@ -2113,14 +2147,17 @@ fn bad_template_is_identified_by_generation_and_hash() {
         rolled_back.spec.hibernated,
         "hibernation is not rolled back"
     );
+
     assert_eq!(roll_back(2, "fixed", &desired), None);
     assert_eq!(
         roll_back(3, "bad", &desired),
         None,
         "a new generation is retried"
     );
+
     let ((reason, _), _) = roll_back(2, "bad", &good).unwrap();
     assert_eq!(reason, "OperatorRolledBack", "the spec is unchanged");
+
     let later = now() + Duration::from_secs(3600);
     let is_retried = |spec: &ClusterSpec| roll_back_at(later, 2, "bad", spec).is_none();
     assert!(
@@ -2149,6 +2186,7 @@ fn rollback_keeps_auth_and_volume_retention_settings() {
     desired.auth.enabled = true;
     desired.storage.retain.when_replaced = RetainPolicy::Retain;
     desired.recovery.member_replacement.enabled = false;
+
     let rolled_back = |is_auth_enabled: Option<bool>| {
         let observed = Observation {
             name_conflicts: vec!["Service/c".into()],
@@ -2162,6 +2200,7 @@ fn rollback_keeps_auth_and_volume_retention_settings() {
             .1
             .spec
     };
+
     let spec = rolled_back(Some(true));
     assert!(spec.auth.enabled);
     assert_eq!(spec.storage.retain, desired.storage.retain);
@@ -2230,6 +2269,7 @@ fn quota_increase_waits_for_volume_expansion() {
             .quota;
         quota.map(|quota| quota.0)
     };
+
     for (previous_quota, desired, volume_gib, expected) in [
         (Some("8Gi"), Some("40Gi"), 10, Some("8Gi")),
         (Some("8Gi"), Some("40Gi"), 50, Some("40Gi")),

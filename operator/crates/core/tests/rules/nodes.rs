@@ -96,16 +96,19 @@ fn drained_member_is_exempt_from_the_hourly_replacement_limit() {
             Action::RemoveMember { id: 2, .. }
         )
     };
+
     assert!(
         !is_removed(&observed, now()),
         "not a drain, so the hourly limit applies"
     );
+
     observed.nodes[1].is_cordoned = true;
     assert!(is_removed(&observed, now()));
     assert!(
         !is_removed(&observed, ago(10)),
         "the node may only be rebooting"
     );
+
     observed.nodes.remove(1);
     assert!(is_removed(&observed, now()));
     observed.nodes.clear();
@@ -131,6 +134,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         (&["a", "a"], [0, 0, 1], "QuorumOnOneNode", None),
         (&[], [0, 0, 1], "QuorumOnOneNode", None),
     ];
+
     for (zones, nodes, reason, member_to_move) in cases {
         let (spec, mut observed) = cluster_on_nodes(zones, nodes);
         let first = decide(&spec, &observed, ago(600));
@@ -139,6 +143,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
             reason,
             "{zones:?} {nodes:?}"
         );
+
         observed.previous_status = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
         let actual = match next_action(&spec, &observed) {
@@ -198,12 +203,14 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
         let start = apply_next_change(&spec, &mut observed);
         add_pending_learner(&mut observed);
         assert_waits(&spec, &observed);
+
         if is_stuck {
             set_unhealthy_for(&mut observed, "m4", 3601);
         } else {
             observed.nodes[1].is_cordoned = false;
         }
         apply_next_change(&spec, &mut observed);
+
         let action = next_action(&spec, &observed);
         assert_eq!(
             action,
@@ -212,6 +219,7 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
                 name: "m4".into()
             }
         );
+
         observed.members.pop();
         observed.member_list.as_mut().unwrap().pop();
         assert!(

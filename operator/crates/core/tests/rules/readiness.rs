@@ -109,6 +109,7 @@ fn kstatus_reflects_the_cluster_state() {
             "Stalled SplitBrainSuspected",
         ),
     ];
+
     for (number, (change, expected)) in cases.iter().enumerate() {
         let (mut spec, mut observed) = healthy_cluster(3);
         change(&mut spec, &mut observed);

@@ -59,6 +59,7 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
     if names.is_empty() {
         return;
     }
+
     let name = &names[random.random_range(0..names.len())];
     match random.random_range(0..13) {
         0..=3 => {
@@ -252,6 +253,7 @@ fn learner_on_a_lost_node_is_replaced_after_the_unhealthy_timeout() {
             world.voters().len() == 3
         });
         let old_members: Vec<_> = world.sets.keys().cloned().collect();
+
         world.spec.replicas = 5;
         let new_member = |world: &World| {
             let has_data = |name: &str| {
@@ -268,11 +270,13 @@ fn learner_on_a_lost_node_is_replaced_after_the_unhealthy_timeout() {
         step_until(&mut world, "a new member", 30, |world| {
             new_member(world).is_some()
         });
+
         let lost_member = new_member(&world).unwrap();
         assert!(
             world.lose_node(&lost_member),
             "failed to inject the node loss"
         );
+
         step_until(&mut world, "five voters", 60, |world| {
             world.voters().len() == 5 && world.sets.len() == 5
         });

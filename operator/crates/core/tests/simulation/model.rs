@@ -276,6 +276,7 @@ impl World {
     /// Advances Kubernetes and the members by one tick.
     fn tick(&mut self) {
         self.now = self.now.checked_add(Duration::from_secs(10)).unwrap();
+
         let repairing = self.sets.keys().filter(|name| {
             self.volumes.get(*name).is_some_and(|v| v.repair_steps > 0)
                 && self.running_id(name).is_some()
@@ -288,6 +289,7 @@ impl World {
             let volume = self.volumes.get_mut(&name).unwrap();
             volume.repair_steps = volume.repair_steps.saturating_sub(1);
         }
+
         let mut forcing_new_cluster = Vec::new();
         for (name, set) in &mut self.sets {
             if set.down_steps > 0 && set.node_lost_at.is_none() {
@@ -300,6 +302,7 @@ impl World {
                 }
             }
         }
+
         let starts: Vec<_> = self
             .sets
             .iter()
@@ -315,6 +318,7 @@ impl World {
                 self.start_empty(&name, &start);
             }
         }
+
         for name in &forcing_new_cluster {
             let Some(id) = self.serving_id(name) else {
                 continue;
@@ -328,6 +332,7 @@ impl World {
             self.member_list.retain(|listed| listed.id == id);
             self.member_list[0].is_learner = false;
         }
+
         if !self
             .leader
             .is_some_and(|id| self.is_up(id) && self.voters().contains(&id))
@@ -379,6 +384,7 @@ impl World {
                 if urls != initial_cluster || !self.has_quorum() {
                     return;
                 }
+
                 let mut list = self.member_list.iter_mut();
                 let Some(entry) = list.find(|m| m.peer_urls[0].ends_with(&address(name))) else {
                     return;
@@ -413,6 +419,7 @@ impl World {
             Some(_) => StorageState::Intact,
             None => StorageState::Unknown,
         };
+
         MemberObservation {
             storage,
             name: name.to_owned(),
@@ -663,6 +670,7 @@ impl World {
         if *start == StartMode::Bootstrap {
             assert!(!self.is_bootstrapped(), "bootstrapped twice");
         }
+
         // The first call writes the ConfigMap, which has no effect without a StatefulSet.
         if self.crashes_here() {
             return;
@@ -673,6 +681,7 @@ impl World {
                 return;
             }
         }
+
         let phase = match start {
             StartMode::Bootstrap => MemberPhase::Bootstrapping,
             StartMode::Join(_) => MemberPhase::Joining,
@@ -685,6 +694,7 @@ impl World {
         } else {
             ""
         };
+
         self.sets.insert(
             name.to_owned(),
             StatefulSet {
@@ -966,6 +976,7 @@ impl World {
                 break;
             }
         }
+
         let observed = self.observe();
         assert_eq!(
             classify(&observed),
@@ -1013,6 +1024,7 @@ impl World {
         let Some(survivor) = names.next() else {
             return false;
         };
+
         // Before recovering the quorum, the user deletes the lost nodes and thus their Pods.
         for set in self.sets.values_mut() {
             set.node_lost_at = None;
@@ -1021,6 +1033,7 @@ impl World {
             self.volumes.remove(&other);
             self.log(&format!("volume of {other} lost"));
         }
+
         let request = RecoverQuorumTask {
             accept_data_loss: "7".into(),
             survivor: survivor.clone(),
@@ -1044,6 +1057,7 @@ impl World {
         if !self.is_bootstrapped() {
             return false;
         }
+
         // The user has deleted the lost nodes and thus their Pods.
         for set in self.sets.values_mut() {
             set.node_lost_at = None;
@@ -1051,6 +1065,7 @@ impl World {
         if lose_all_volumes {
             self.volumes.clear();
         }
+
         self.restores += 1;
         let request = RestoreInPlaceTask {
             accept_data_loss: "7".into(),
