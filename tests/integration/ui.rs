@@ -980,7 +980,8 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.wait_for_text("/app/colour already exists. Nothing was written.")
             .await;
         assert_eq!(page.run_script(UNLOADS_WITHOUT_WARNING).await, json!(false));
-        // The dialog keeps the typed value. This time the write is applied, but its response is lost.
+        // The dialog keeps the typed value. This time the write is applied, but its response is
+        // lost.
         let lose_response = "const original = window.fetch;
             window.fetch = async (...request) => {
                 const response = await original(...request);
@@ -1005,7 +1006,8 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.click("Show older versions").await;
         page.wait_for_count("details", 15).await;
 
-        // An unchanged key is not re-rendered, even if its mod revision is below the compact revision.
+        // An unchanged key is not re-rendered, even if its mod revision is below the compact
+        // revision.
         let (_, revision) = client.get("/app/colour").await.unwrap();
         compact(&client, revision).await;
         page.fill("[type=search]", "/app/many/00").await;
@@ -1064,7 +1066,8 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
         page.click("Edit").await;
         page.wait_for_text("kubectl edit configmap settings").await;
 
-        // A Secret `packed` with the password hunter2, compressed in the storage format of Kubernetes 1.38.
+        // A Secret `packed` with the password hunter2, compressed in the storage format of
+        // Kubernetes 1.38.
         let compressed_secret = b"\x00\x6b\x38\x73\x01\xa2\x6f\x61\x68\x31\xcb\xb6\x28\x66\xe0\xe2\xe1\x62\x2a\x33\x14\x62\x0b\x4e\x4d\x2e\x4a\x2d\x11\x92\xe5\xe2\xe0\x62\x2b\x48\x4c\xce\x4e\x4d\x11\x12\xe4\x62\x4b\xce\xcf\xc9\x2f\x2d\x12\x62\xcf\x28\xcd\x2b\x49\x2d\x32\x02\x00";
         client.put("/registry/secrets/shop/packed", &compressed_secret[..]).await.unwrap();
         page.navigate("#/keys?key=/registry/secrets/shop/packed").await;

@@ -1,4 +1,5 @@
-//! Keys, a transaction, a lock under a lease, and a watch that survives a compaction, with the `etcd-client` crate.
+//! Keys, a transaction, a lock under a lease, and a watch that survives a compaction, with the
+//! `etcd-client` crate.
 //!
 //! Connects to a member on port 2379 (`make run`), or to `ETCDCTL_ENDPOINTS`.
 
@@ -64,8 +65,8 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Prints events starting at `revision` until a key is set to `white`. Returns the compact revision if `revision` has
-/// been compacted.
+/// Prints events starting at `revision` until a key is set to `white`. Returns the compact revision
+/// if `revision` has been compacted.
 async fn watch_from(client: &mut Client, revision: i64) -> Result<Option<i64>, Error> {
     let options = WatchOptions::new().with_prefix().with_start_revision(revision);
     let mut events = client.watch(PREFIX, Some(options)).await?;

@@ -1,5 +1,6 @@
-//! Fuzzes the readers of etcd's bbolt databases and WAL files. The first byte selects the reader. Checksums are
-//! recomputed, because almost every input would otherwise be rejected before it is parsed.
+//! Fuzzes the readers of etcd's bbolt databases and WAL files. The first byte selects the reader.
+//! Checksums are recomputed, because almost every input would otherwise be rejected before it is
+//! parsed.
 #![no_main]
 
 use std::ops::ControlFlow;
@@ -7,7 +8,8 @@ use std::ops::ControlFlow;
 use metastore_etcd_convert::format::BoltFile;
 use metastore_etcd_convert::format::etcd_log::EtcdLog;
 
-/// The layout of bbolt's meta pages: content offset, checksummed length, and the offset of the second page.
+/// The layout of bbolt's meta pages: content offset, checksummed length, and the offset of the
+/// second page.
 const META_OFFSET: usize = 16;
 const META_HASHED_BYTES: usize = 56;
 const SECOND_META_OFFSET: usize = 4096;
@@ -56,7 +58,8 @@ fn fix_checksums(content: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Builds an etcd WAL with valid framing and checksums, from records of the form `kind ‖ length ‖ content`.
+/// Builds an etcd WAL with valid framing and checksums, from records of the form
+/// `kind ‖ length ‖ content`.
 fn build_wal(mut content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut checksum = 0;

@@ -1,10 +1,12 @@
-//! The HTTP/2 frame layer between the socket and hyper. An input is `mode ‖ size ‖ four chunk sizes ‖ frames`.
+//! The HTTP/2 frame layer between the socket and hyper. An input is
+//! `mode ‖ size ‖ four chunk sizes ‖ frames`.
 //!
-//! The mode selects one of [`echo`], [`compare_with_hyper`] and [`serve_slow_client`]. Time is virtual, so a lost
-//! wake-up fails at once.
+//! The mode selects one of [`echo`], [`compare_with_hyper`] and [`serve_slow_client`]. Time is
+//! virtual, so a lost wake-up fails at once.
 #![no_main]
 
-// Included by path, because the module is private and its crate pulls in most of the server's dependencies.
+// Included by path, because the module is private and its crate pulls in most of the server's
+// dependencies.
 #[path = "../../../server/crates/grpc/src/http2/mod.rs"]
 mod http2;
 mod protocol {
@@ -31,9 +33,11 @@ const HEADER_BYTES: usize = 9;
 const HEADERS_TYPE: u8 = 1;
 const GOAWAY_TYPE: u8 = 7;
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
-/// How much the frame layer may buffer for a client that does not read, in both directions combined.
+/// How much the frame layer may buffer for a client that does not read, in both directions
+/// combined.
 const BUFFERED_BYTES_MAX: usize = 256 * 1024;
-/// The virtual clock advances only when all tasks are blocked, so this sleep ends once all tasks are idle.
+/// The virtual clock advances only when all tasks are blocked, so this sleep ends once all tasks
+/// are idle.
 const UNTIL_IDLE: Duration = Duration::from_millis(1);
 const LARGE_BYTES: usize = 1 << 20;
 
@@ -70,8 +74,8 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     runtime.block_on(async { timeout(Duration::from_secs(3600), run).await.expect("deadlocked") });
 });
 
-/// Sends bytes through both directions of the layer. Only the payloads of HEADERS frames may change, only an
-/// incomplete frame may be held back, and a client that does not read is blocked.
+/// Sends bytes through both directions of the layer. Only the payloads of HEADERS frames may
+/// change, only an incomplete frame may be held back, and a client that does not read is blocked.
 async fn echo(sent: &[u8], chunk_sizes: [usize; 4]) -> Vec<u8> {
     let (client, socket) = duplex(chunk_sizes[0]);
     let stream = FrameStream::new(socket, None);
@@ -115,8 +119,8 @@ async fn echo(sent: &[u8], chunk_sizes: [usize; 4]) -> Vec<u8> {
     received
 }
 
-/// Sends the same frames to hyper with and without the frame layer. The layer may make hyper accept more requests, but
-/// must not lose or change a request that plain hyper accepts.
+/// Sends the same frames to hyper with and without the frame layer. The layer may make hyper accept
+/// more requests, but must not lose or change a request that plain hyper accepts.
 async fn compare_with_hyper(frames: &[u8], chunk_sizes: [usize; 4]) {
     let (plain_client, socket) = duplex(LARGE_BYTES);
     let plain_requests = Requests::default();
@@ -130,7 +134,8 @@ async fn compare_with_hyper(frames: &[u8], chunk_sizes: [usize; 4]) {
         tokio::spawn(async move { receive(&mut reader).await });
         writer
     });
-    // Send one frame at a time, or an error in a later frame could close the connection before a request is recorded.
+    // Send one frame at a time, or an error in a later frame could close the connection before a
+    // request is recorded.
     for frame in [PREFACE].into_iter().chain(split_frames(frames).map(|(frame, _)| frame)) {
         let is_open = send(&mut to_plain, frame, &[LARGE_BYTES]).await;
         send(&mut to_layered, frame, &chunk_sizes[1..]).await;
@@ -143,8 +148,8 @@ async fn compare_with_hyper(frames: &[u8], chunk_sizes: [usize; 4]) {
     }
 }
 
-/// Serves a client that starts reading late. The connection must terminate, and a client that pings too often must get
-/// complete frames followed by a GOAWAY.
+/// Serves a client that starts reading late. The connection must terminate, and a client that pings
+/// too often must get complete frames followed by a GOAWAY.
 async fn serve_slow_client(frames: &[u8], chunk_sizes: [usize; 4], body_bytes: usize) {
     let (client, socket) = duplex(chunk_sizes[0]);
     let pings = PingEnforcer::new(Duration::from_secs(3600));

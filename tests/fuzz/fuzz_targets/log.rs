@@ -1,6 +1,7 @@
-//! The Raft log (WAL). The input holds records of the form `kind ‖ step ‖ length ‖ content`, which are written into a
-//! real segment. The low seven bits of `step` advance the sequence number of the group commit, and the high bit
-//! corrupts the checksum. A log that opens must be readable and appendable.
+//! The Raft log (WAL). The input holds records of the form `kind ‖ step ‖ length ‖ content`, which
+//! are written into a real segment. The low seven bits of `step` advance the sequence number of the
+//! group commit, and the high bit corrupts the checksum. A log that opens must be readable and
+//! appendable.
 #![no_main]
 
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Fuzzes option parsing. The first byte selects a command line with environment variables, or a configuration file.
+//! Fuzzes option parsing. The first byte selects a command line with environment variables, or a
+//! configuration file.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {

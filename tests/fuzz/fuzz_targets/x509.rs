@@ -1,10 +1,12 @@
-//! The X.509 verifier. An input is a sequence of DER certificates: the trusted CA, the leaf, then intermediates.
+//! The X.509 verifier. An input is a sequence of DER certificates: the trusted CA, the leaf, then
+//! intermediates.
 //!
-//! A one-byte signature is an index into `KEYS`. The fuzz target signs the certificate with that key, so that mutated
-//! certificates get past the signature check. The corpus files `issued-*` have real signatures of all supported kinds.
+//! A one-byte signature is an index into `KEYS`. The fuzz target signs the certificate with that
+//! key, so that mutated certificates get past the signature check. The corpus files `issued-*` have
+//! real signatures of all supported kinds.
 //!
-//! The verifier may accept a leaf only if a simple model finds a path to the CA. Errors are logged, so an anonymous
-//! peer must not be able to make them long.
+//! The verifier may accept a leaf only if a simple model finds a path to the CA. Errors are logged,
+//! so an anonymous peer must not be able to make them long.
 #![no_main]
 
 use std::sync::LazyLock;
@@ -26,8 +28,8 @@ static KEYS: LazyLock<[Ed25519KeyPair; 4]> = LazyLock::new(|| {
     [0, 1, 2, 3].map(|seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("a seed"))
 });
 
-/// The concatenated `issued-*` seeds. Their private keys were discarded, so a certificate with a valid signature from
-/// one of those keys must occur in these bytes.
+/// The concatenated `issued-*` seeds. Their private keys were discarded, so a certificate with a
+/// valid signature from one of those keys must occur in these bytes.
 static ISSUED_SEEDS: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let seeds = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/x509"));
     let seeds = seeds.expect("the seeds").map(|seed| seed.expect("a seed"));
@@ -88,7 +90,8 @@ fn sign(tag: u8, contents: &[u8]) -> InputCertificate {
     InputCertificate { der: join(&[(tag, &join(&fields))]).into(), signer: Some(signer) }
 }
 
-/// The model: a breadth-first search from the leaf that checks signers, dates, CA flags and path lengths.
+/// The model: a breadth-first search from the leaf that checks signers, dates, CA flags and path
+/// lengths.
 fn has_path(chain: &[InputCertificate]) -> bool {
     let parsed =
         chain.iter().map(|input| X509Certificate::from_der(&input.der).map(|(_, cert)| cert));
@@ -147,7 +150,8 @@ fn has_path(chain: &[InputCertificate]) -> bool {
     false
 }
 
-// Almost any insertion breaks the DER lengths, so most mutations change one element and re-encode the rest.
+// Almost any insertion breaks the DER lengths, so most mutations change one element and re-encode
+// the rest.
 fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
     let mut state = u64::from(seed);
     let mut random = |bound: usize| {
@@ -168,7 +172,8 @@ fn mutate(der: &[u8], random: &mut impl FnMut(usize) -> usize) -> Vec<u8> {
         bytes.truncate(size);
         return bytes;
     }
-    // Pick the larger of two random elements. This favors the extensions, which are a certificate's largest field.
+    // Pick the larger of two random elements. This favors the extensions, which are a certificate's
+    // largest field.
     let (first, second) = (random(elements.len()), random(elements.len()));
     let index = if elements[first].1.len() > elements[second].1.len() { first } else { second };
     let (tag, contents) = elements[index];

@@ -15,12 +15,13 @@
 //! hashkv R · status
 //! watch STREAM RANGE [start=R] [prev] [noput] [nodelete] [fragment] [notify] [id=N]
 //! cancel STREAM ID · progress STREAM · close STREAM
-//! settle                    waits until both servers' watch streams match and are idle, and compares them
+//! settle                    waits until the watch streams match and are idle, and compares them
 //! members [serializable] · add URL[,URL] [learner] · remove ID · promote ID · update ID URL
 //! move_leader ID
-//! alarm get|raise|disarm [none|nospace|corrupt|N] [ID] · downgrade validate|enable|cancel [VERSION]
+//! alarm get|raise|disarm [none|nospace|corrupt|N] [ID]
+//! downgrade validate|enable|cancel [VERSION]
 //! defragment
-//! raw PATH HEX              a unary call with any bytes as its message; only the status code is compared
+//! raw PATH HEX              a unary call with any message bytes; compares only the status code
 //! ```
 //!
 //! * OPERATION: put, get, del, txn, or `nothing` (an operation without a request).

@@ -282,7 +282,7 @@ fn check_callers(attempts: &[Attempt]) {
     for attempt in attempts.iter().filter(|attempt| attempt.response.is_some()) {
         let is_denied = match (attempt.credentials, attempt.route.callers) {
             (Credentials::Root, _) | (_, Callers::Anyone) => false,
-            // As in etcd, Observe ends without an error.
+            // As in etcd's `electionServer.Observe`, the stream ends without an error.
             _ if attempt.route.path == rpc::OBSERVE.path() => continue,
             (Credentials::None, _) => true,
             // What else these need depends on the request.

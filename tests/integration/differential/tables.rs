@@ -1,7 +1,8 @@
 //! Edge cases as `(name, script)`, one per line.
 //!
-//! The language is described in `metastore_tests::script`. Each case starts without keys or leases, but with the
-//! history of the earlier cases. `@N` is the revision at the start of the case, plus N.
+//! The language is described in `metastore_tests::script`. Each case starts without keys or leases,
+//! but with the history of the earlier cases. `@N` is the revision at the start of the case, plus
+//! N.
 
 /// Cases that need a store without history.
 pub const EMPTY_STORE: &[(&str, &str)] = &[
@@ -16,7 +17,8 @@ pub const EMPTY_STORE: &[(&str, &str)] = &[
         "put a 1; put b 2; watch w * start=1; watch w * start=2; settle",
     ),
     ("status of an empty store", "status"),
-    // This needs a fresh store: after the alarm and defragment cases, etcd exits when it lowers its cluster version.
+    // This needs a fresh store: after the alarm and defragment cases, etcd exits when it lowers its
+    // cluster version.
     (
         "a cancelled downgrade",
         "downgrade enable 3.6; downgrade enable 3.6; downgrade enable 3.5; downgrade validate 3.5; downgrade cancel",
@@ -703,8 +705,8 @@ pub const MAINTENANCE: &[(&str, &str)] = &[
     ),
 ];
 
-/// For `--quota-backend-bytes=200000`. Sizes are far below or above the quota, because the stores measure their size
-/// differently.
+/// For `--quota-backend-bytes=200000`. Sizes are far below or above the quota, because the stores
+/// measure their size differently.
 pub const QUOTA: &[(&str, &str)] = &[
     (
         "a put larger than the quota",
@@ -730,7 +732,8 @@ pub const BAD_INPUT: &[(&str, &str)] = &[
         "malformed messages inside a transaction",
         "raw /etcdserverpb.KV/Txn 1203ffffff; raw /etcdserverpb.KV/Txn 0a02ff01; raw /etcdserverpb.KV/Txn 12020aff",
     ),
-    // Not covered: a known field with the wrong wire type. Go treats it as unknown, and prost rejects it.
+    // Not covered: a known field with the wrong wire type. Go treats it as unknown, and prost
+    // rejects it.
     (
         "unknown fields are ignored",
         "raw /etcdserverpb.KV/Put 0a016112013178fa01a2060161; get a; raw /etcdserverpb.KV/Range 0a0161c03e01; get a",

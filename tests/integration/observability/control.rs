@@ -534,8 +534,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Sorts the members in an `ETCD_INITIAL_CLUSTER="a=http://…,b=http://…"` line by name. The tools print them in ID
-/// order, and the ID of a new member depends on the time.
+/// Sorts the members in an `ETCD_INITIAL_CLUSTER="a=http://…,b=http://…"` line by name. The tools
+/// print them in ID order, and the ID of a new member depends on the time.
 fn sort_initial_cluster(line: &str) -> String {
     let cluster = line
         .strip_prefix("ETCD_INITIAL_CLUSTER=\"")

@@ -261,7 +261,8 @@ async fn join_fake_peer(
     ])
 }
 
-/// As in etcd, a member does not join a cluster whose version it does not support.
+/// As in etcd's `isCompatibleWithCluster`, a member does not join a cluster whose version it does
+/// not support.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_member_does_not_join_a_cluster_with_an_incompatible_version() {
@@ -378,7 +379,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
     .await;
 }
 
-/// As in etcd, a new voter can join while another member is down.
+/// As in etcd's `mayAddMember`, a new voter can join while another member is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_voter_is_added_while_another_is_down() {
@@ -403,8 +404,8 @@ async fn a_voter_is_added_while_another_is_down() {
     .await;
 }
 
-/// As in etcd, a joining member is identified by the URLs under its name in `--initial-cluster`,
-/// not by those it advertises. All other members must be listed too.
+/// As in etcd's `ValidateClusterAndAssignIDs`, a joining member is identified by the URLs under its
+/// name in `--initial-cluster`, not by those it advertises. All other members must be listed too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_joining_member_is_identified_by_the_initial_cluster() {
@@ -506,6 +507,7 @@ async fn add_voter(client: &Client, peer_url: String) -> Result<pb::MemberAddRes
 }
 
 /// As in etcd, any member accepts membership changes five seconds after all members have connected.
+/// That is etcd's `HealthInterval`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn membership_changes_are_allowed_after_five_healthy_seconds() {

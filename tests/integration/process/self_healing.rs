@@ -1,4 +1,5 @@
-//! Members with corrupt files. Covers each row of the storage fault table in `docs/design/testing.md`.
+//! Members with corrupt files. Covers each row of the storage fault table in
+//! `docs/design/testing.md`.
 
 use std::collections::BTreeMap;
 use std::fs;

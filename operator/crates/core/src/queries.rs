@@ -24,7 +24,8 @@ const SLOW_LAG_ENTRIES: u64 = 50_000;
 const _: () = assert!(SLOW_LAG_ENTRIES > MAX_LAG_ENTRIES);
 /// A member is slow if its status request, which needs no disk I/O, takes longer than this.
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
-/// How much of the leader's log a learner needs before it can be promoted, as in etcd.
+/// How much of the leader's log a learner needs before it can be promoted, as in etcd's
+/// `isLearnerReady`.
 const CAUGHT_UP_PERCENT: u64 = 90;
 /// Waiting reasons of a container that cannot start. A replacement member would fail the same way.
 const START_FAILURE_REASONS: [&str; 8] = [
