@@ -168,16 +168,11 @@ pub(crate) async fn observe(
         .collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     members::add_waiting_reasons(client, children, &mut members).await;
+
     let nodes = context.nodes.observe();
     volumes::read_node_affinity(client, cluster.spec.replicas, &nodes, claims, &mut members)
         .await?;
-    let orphan_claims = claims
-        .values()
-        .filter(|claim| claim.metadata.deletion_timestamp.is_none())
-        .filter(|claim| !volumes::is_retired(claim))
-        .filter_map(|claim| claim.labels().get(names::MEMBER_LABEL).cloned())
-        .filter(|name| !members.iter().any(|member| &member.name == name))
-        .collect();
+    let orphan_claims = orphan_claims(claims, &members);
 
     let (serialized_template, desired_template_hash) =
         (member_template(cluster), template_hash(cluster));
@@ -243,15 +238,8 @@ pub(crate) async fn observe(
         members,
         ..Observation::default()
     };
-    let record = persisted
-        .as_ref()
-        .and_then(|persisted| persisted.restore.as_ref());
-    let in_place = record.map(|record| SeedRestore {
-        source: record.source.clone(),
-        bump_revision: DEFAULT_BUMP_REVISION,
-        min_revision: record.min_revision,
-        is_latest_or_empty: false,
-    });
+
+    let in_place = persisted.as_ref().and_then(in_place_restore);
     let restore = in_place.or(bootstrap_restore.and_then(Result::ok));
     if let Some(restore) = &restore {
         members::mark_outdated_restores(&mut observation.members, sets, restore);
@@ -266,14 +254,7 @@ pub(crate) async fn observe(
         objects::stale_objects(context, cluster, &observation, &passwords).await?;
     let orphans = orphaned_stateful_sets.iter();
     stale.extend(orphans.map(|name| format!("StatefulSet/{name} (orphaned)")));
-    let claim_patch = |member: &MemberObservation| {
-        let claim = claims.get(&names::claim(&member.name))?;
-        Some((
-            claim.name_any(),
-            claim_metadata_patch(cluster, &member.name, &claim.metadata)?,
-        ))
-    };
-    let claim_patches: Vec<_> = observation.members.iter().filter_map(claim_patch).collect();
+    let claim_patches = claim_patches(cluster, claims, &observation.members);
     stale.extend(
         claim_patches
             .iter()
@@ -291,6 +272,46 @@ pub(crate) async fn observe(
         claim_patches,
         history_store: cluster.history_store.cloned(),
         restore,
+    })
+}
+
+/// Returns the names of members that have a PVC that is not retired, but no StatefulSet.
+fn orphan_claims(
+    claims: &BTreeMap<String, PersistentVolumeClaim>,
+    members: &[MemberObservation],
+) -> Vec<String> {
+    claims
+        .values()
+        .filter(|claim| claim.metadata.deletion_timestamp.is_none())
+        .filter(|claim| !volumes::is_retired(claim))
+        .filter_map(|claim| claim.labels().get(names::MEMBER_LABEL).cloned())
+        .filter(|name| !members.iter().any(|member| &member.name == name))
+        .collect()
+}
+
+/// Returns the name of each PVC whose metadata is outdated, and the patch that updates it.
+fn claim_patches(
+    cluster: &Cluster<'_>,
+    claims: &BTreeMap<String, PersistentVolumeClaim>,
+    members: &[MemberObservation],
+) -> Vec<(String, serde_json::Value)> {
+    let claim_patch = |member: &MemberObservation| {
+        let claim = claims.get(&names::claim(&member.name))?;
+        Some((
+            claim.name_any(),
+            claim_metadata_patch(cluster, &member.name, &claim.metadata)?,
+        ))
+    };
+    members.iter().filter_map(claim_patch).collect()
+}
+
+fn in_place_restore(persisted: &PersistedState) -> Option<SeedRestore> {
+    let record = persisted.restore.as_ref()?;
+    Some(SeedRestore {
+        source: record.source.clone(),
+        bump_revision: DEFAULT_BUMP_REVISION,
+        min_revision: record.min_revision,
+        is_latest_or_empty: false,
     })
 }
 

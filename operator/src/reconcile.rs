@@ -138,7 +138,6 @@ pub async fn reconcile_once(
         tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "applying an action");
     }
 
-    let is_deleting = object.metadata.deletion_timestamp.is_some();
     if decision.action.is_destructive() && !context.leadership.is_held() {
         tracing::warn!(
             namespace,
@@ -166,30 +165,39 @@ pub async fn reconcile_once(
         observed: &observed,
         now,
     };
-    let outcome = applier.apply(&decision.action).await;
+    act_and_report(&applier, &key, &decision, &previous).await
+}
+
+/// Applies the decided action, and reports the outcome in Events, metrics and the status.
+async fn act_and_report(
+    applier: &Applier<'_>,
+    key: &ClusterName,
+    decision: &Decision,
+    previous: &ClusterStatus,
+) -> anyhow::Result<Requeue> {
+    let Applier {
+        context,
+        object,
+        cluster,
+        observed,
+        now,
+    } = *applier;
+    let (namespace, name) = (key.0.as_str(), key.1.as_str());
 
     let action = &decision.action;
-    match &outcome {
-        Ok(true) => context.backoff.lock().record_success(&key, action),
-        Err(error) if is_permanent_failure(action, error) => {
-            context.backoff.lock().record_failure(&key, action, true);
-        }
-        Err(_) if action.backs_off_on_failure() => {
-            context.backoff.lock().record_failure(&key, action, false);
-        }
-        Ok(false) | Err(_) => {}
-    }
+    let outcome = applier.apply(action).await;
+    record_backoff(context, key, action, &outcome);
 
     let in_progress = matches!(outcome, Ok(false));
     if !in_progress {
-        report_action(context, &object, &decision, outcome.as_ref().err()).await;
+        report_action(context, object, decision, outcome.as_ref().err()).await;
     }
     if outcome.is_ok()
         && let Some(note) = bootstrap_restore_result(action, &observed.observation)
     {
         publish(
             context,
-            &object,
+            object,
             EventType::Normal,
             reasons::BOOTSTRAPPED,
             note,
@@ -198,22 +206,24 @@ pub async fn reconcile_once(
     }
 
     let failure = outcome.as_ref().err().map(to_reconcile_failure);
-    let status = status_after_action(&decision, &previous, failure.as_ref(), now);
-    let is_scraped = has_pod_monitor(&cluster, context.capabilities());
+    let status = status_after_action(decision, previous, failure.as_ref(), now);
+    let is_scraped = has_pod_monitor(cluster, context.capabilities());
     context
         .telemetry
-        .record_cluster(&namespace, &name, &status, is_scraped);
+        .record_cluster(namespace, name, &status, is_scraped);
 
     // Write the status after the action. The status may differ on every reconciliation, so if it
     // were written first, an operator that crashes after each write would never reach the
     // action.
-    let should_write_status = match StatusChange::between(&previous, &status) {
+    let should_write_status = match StatusChange::between(previous, &status) {
         StatusChange::Unchanged => false,
         StatusChange::CountersOnly => should_write_counters(&object.metadata, now),
         StatusChange::Significant => true,
     };
+    let is_deleting = object.metadata.deletion_timestamp.is_some();
     if !is_deleting && should_write_status {
-        write_status(&api, &name, &status).await?;
+        let api: Api<MetaStoreCluster> = context.api(namespace);
+        write_status(&api, name, &status).await?;
         // Publish after the status update, so that a failed write does not duplicate the Events.
         for StorageEvent { reason, note } in storage_events(&observed.observation, &status) {
             let is_repaired = reason == reasons::STORAGE_REPAIRED;
@@ -222,13 +232,13 @@ pub async fn reconcile_once(
             } else {
                 EventType::Warning
             };
-            publish(context, &object, kind, reason, &note).await;
+            publish(context, object, kind, reason, &note).await;
         }
     }
 
     if matches!(decision.action, Action::Wait(_)) {
-        users::sync(&applier).await;
-        poll_for_alarms(context, &key, &observed, decision.requeue_after);
+        users::sync(applier).await;
+        poll_for_alarms(context, key, observed, decision.requeue_after);
     }
 
     let Err(error) = outcome else {
@@ -249,6 +259,24 @@ pub async fn reconcile_once(
         return Ok(Requeue::requeue(Duration::from_secs(1)));
     }
     Err(error.context(format!("{:?}", decision.action)))
+}
+
+fn record_backoff(
+    context: &Context,
+    key: &ClusterName,
+    action: &Action,
+    outcome: &anyhow::Result<bool>,
+) {
+    match outcome {
+        Ok(true) => context.backoff.lock().record_success(key, action),
+        Err(error) if is_permanent_failure(action, error) => {
+            context.backoff.lock().record_failure(key, action, true);
+        }
+        Err(_) if action.backs_off_on_failure() => {
+            context.backoff.lock().record_failure(key, action, false);
+        }
+        Ok(false) | Err(_) => {}
+    }
 }
 
 fn poll_for_alarms(

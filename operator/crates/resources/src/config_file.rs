@@ -129,6 +129,26 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         );
     }
 
+    add_tls_settings(cluster, member, &mut file);
+    add_mirror_settings(cluster, &mut file);
+
+    for (key, text) in &config.extra_config {
+        // Values that parse as JSON, such as numbers and booleans, keep their type.
+        let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
+        file.entry(key.clone()).or_insert(value);
+    }
+
+    // The server can read its memory limit from its cgroup, but not under a sandboxed container
+    // runtime.
+    if let Some(bytes) = cluster.server_memory_limit() {
+        file.entry("memory-budget-bytes".to_owned())
+            .or_insert(bytes.into());
+    }
+    file
+}
+
+fn add_tls_settings(cluster: &Cluster<'_>, member: &str, file: &mut BTreeMap<String, Value>) {
+    let spec = cluster.spec;
     if spec.tls.client.mode.is_encrypted() {
         let mut security = json!({
             "cert-file": format!("{SERVER_TLS_DIR}/tls.crt"),
@@ -156,47 +176,38 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
             }),
         );
     }
+}
 
-    if let Some(mirror) = &spec.bootstrap.mirror {
+fn add_mirror_settings(cluster: &Cluster<'_>, file: &mut BTreeMap<String, Value>) {
+    let spec = cluster.spec;
+    let Some(mirror) = &spec.bootstrap.mirror else {
+        return;
+    };
+
+    file.insert(
+        "mirror-endpoints".to_owned(),
+        Value::from(mirror.endpoints.clone()),
+    );
+    let mut set =
+        |key: &str, value: String| file.insert(format!("mirror-{key}"), Value::from(value));
+    if mirror.tls_secret_ref.is_some() {
+        set("cacert", format!("{MIRROR_TLS_DIR}/ca.crt"));
+        set("cert", format!("{MIRROR_TLS_DIR}/tls.crt"));
+        set("key", format!("{MIRROR_TLS_DIR}/tls.key"));
+    }
+    if spec.auth.enabled {
+        set("user", "root".to_owned());
+        set("password-file", format!("{MIRROR_PASSWORD_DIR}/password"));
+    }
+
+    // While peer TLS is being turned on, the members must still accept plaintext.
+    let is_enabling_peer_tls = matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
+    if mirror.allow_anonymous_clients || is_enabling_peer_tls {
         file.insert(
-            "mirror-endpoints".to_owned(),
-            Value::from(mirror.endpoints.clone()),
+            "mirror-allow-anonymous-clients".to_owned(),
+            Value::from(true),
         );
-        let mut set =
-            |key: &str, value: String| file.insert(format!("mirror-{key}"), Value::from(value));
-        if mirror.tls_secret_ref.is_some() {
-            set("cacert", format!("{MIRROR_TLS_DIR}/ca.crt"));
-            set("cert", format!("{MIRROR_TLS_DIR}/tls.crt"));
-            set("key", format!("{MIRROR_TLS_DIR}/tls.key"));
-        }
-        if spec.auth.enabled {
-            set("user", "root".to_owned());
-            set("password-file", format!("{MIRROR_PASSWORD_DIR}/password"));
-        }
-        // While peer TLS is being turned on, the members must still accept plaintext.
-        let is_enabling_peer_tls =
-            matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
-        if mirror.allow_anonymous_clients || is_enabling_peer_tls {
-            file.insert(
-                "mirror-allow-anonymous-clients".to_owned(),
-                Value::from(true),
-            );
-        }
     }
-
-    for (key, text) in &config.extra_config {
-        // Values that parse as JSON, such as numbers and booleans, keep their type.
-        let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
-        file.entry(key.clone()).or_insert(value);
-    }
-
-    // The server can read its memory limit from its cgroup, but not under a sandboxed container
-    // runtime.
-    if let Some(bytes) = cluster.server_memory_limit() {
-        file.entry("memory-budget-bytes".to_owned())
-            .or_insert(bytes.into());
-    }
-    file
 }
 
 /// Renders the complete configuration file.

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, Container, PodAffinityTerm, PodAntiAffinity, PodSpec, Probe, Toleration,
 };
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use metastore_operator_api::{BackupStore, HistorySpec, UndoTask, names};
 use serde_json::Value;
@@ -240,36 +240,7 @@ fn deployment(
     };
 
     let selector = label_selector(cluster.archiver_selector());
-    let tolerate = |key: &str| Toleration {
-        key: Some(key.to_owned()),
-        operator: Some("Exists".into()),
-        effect: Some("NoExecute".into()),
-        toleration_seconds: Some(LOST_NODE_TOLERATION_SECONDS),
-        value: None,
-    };
-    let lost_node_taints = [
-        "node.kubernetes.io/not-ready",
-        "node.kubernetes.io/unreachable",
-    ];
-    let same_node = PodAffinityTerm {
-        label_selector: Some(selector.clone()),
-        topology_key: "kubernetes.io/hostname".into(),
-        ..Default::default()
-    };
-    let pod_anti_affinity = Some(PodAntiAffinity {
-        required_during_scheduling_ignored_during_execution: Some(vec![same_node]),
-        ..Default::default()
-    });
-
-    let pod = PodSpec {
-        tolerations: Some(lost_node_taints.map(tolerate).into()),
-        affinity: Some(Affinity {
-            pod_anti_affinity,
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-
+    let pod = archiver_placement(&selector);
     let mut template = access.into_template(&pods, cluster.platform, labels, container, pod);
     annotate(
         template.metadata.get_or_insert_default(),
@@ -304,6 +275,39 @@ fn deployment(
         metadata: metadata(cluster),
         spec: Some(spec),
         status: None,
+    }
+}
+
+/// Keeps the archiver's Pods on different nodes, and moves them off a lost node quickly.
+fn archiver_placement(selector: &LabelSelector) -> PodSpec {
+    let tolerate = |key: &str| Toleration {
+        key: Some(key.to_owned()),
+        operator: Some("Exists".into()),
+        effect: Some("NoExecute".into()),
+        toleration_seconds: Some(LOST_NODE_TOLERATION_SECONDS),
+        value: None,
+    };
+    let lost_node_taints = [
+        "node.kubernetes.io/not-ready",
+        "node.kubernetes.io/unreachable",
+    ];
+    let same_node = PodAffinityTerm {
+        label_selector: Some(selector.clone()),
+        topology_key: "kubernetes.io/hostname".into(),
+        ..Default::default()
+    };
+    let pod_anti_affinity = Some(PodAntiAffinity {
+        required_during_scheduling_ignored_during_execution: Some(vec![same_node]),
+        ..Default::default()
+    });
+
+    PodSpec {
+        tolerations: Some(lost_node_taints.map(tolerate).into()),
+        affinity: Some(Affinity {
+            pod_anti_affinity,
+            ..Default::default()
+        }),
+        ..Default::default()
     }
 }
 
