@@ -965,12 +965,12 @@ fn nospace_alarm_is_resolved_while_a_member_is_down() {
     assert_waits(&spec, &observed);
 }
 
-#[test]
-fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
+/// A store that is still full after a compaction and a defragmentation.
+fn full_store_with_auto_grow(max_size: &str, step_percent: u32) -> (ClusterSpec, Observation) {
     let (mut spec, mut observed) = healthy_cluster(3);
     spec.storage.auto_grow = Some(AutoGrow {
-        max_size: "12Gi".into(),
-        step_percent: 15,
+        max_size: max_size.into(),
+        step_percent,
     });
     observed.alarms = vec![Alarm {
         member_id: 2,
@@ -981,6 +981,14 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
         member.defragmented_at = Some(now());
         let response = response_mut(member);
         response.quota_used_bytes = 9 << 30;
+    }
+    (spec, observed)
+}
+
+#[test]
+fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
+    let (mut spec, mut observed) = full_store_with_auto_grow("12Gi", 15);
+    for response in observed.members.iter_mut().map(response_mut) {
         response.db_quota_bytes = 9 << 30;
     }
     let grow_m1 = |bytes: u64| Action::ExpandVolume {
@@ -1049,21 +1057,7 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
 /// still help.
 #[test]
 fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
-    let (mut spec, mut observed) = healthy_cluster(3);
-    spec.storage.auto_grow = Some(AutoGrow {
-        max_size: "20Gi".into(),
-        step_percent: 25,
-    });
-    observed.alarms = vec![Alarm {
-        member_id: 2,
-        kind: AlarmKind::Nospace,
-    }];
-    set_recently_compacted(&mut observed);
-    for member in &mut observed.members {
-        member.defragmented_at = Some(now());
-        let response = response_mut(member);
-        response.quota_used_bytes = 9 << 30;
-    }
+    let (spec, mut observed) = full_store_with_auto_grow("20Gi", 25);
 
     let expansion = next_action(&spec, &observed);
     assert!(
