@@ -28,7 +28,9 @@ async fn main() -> Result<(), Error> {
     println!("== compare-and-swap");
     let unchanged = Compare::mod_revision(colour.as_str(), CompareOp::Equal, pair.mod_revision());
     let compare_and_swap =
-        Txn::new().when([unchanged]).and_then([TxnOp::put(colour.as_str(), "green", None)]);
+        Txn::new()
+            .when([unchanged])
+            .and_then([TxnOp::put(colour.as_str(), "green", None)]);
     assert!(client.txn(compare_and_swap.clone()).await?.succeeded());
     // The second attempt fails, because the first one changed the key.
     assert!(!client.txn(compare_and_swap).await?.succeeded());
@@ -36,7 +38,9 @@ async fn main() -> Result<(), Error> {
     println!("== one process at a time holds a lock, and loses it when its lease expires");
     let lease = client.lease_grant(30, None).await?.id();
     let lock_options = LockOptions::new().with_lease(lease);
-    let lock = client.lock(format!("{PREFIX}lock"), Some(lock_options)).await?;
+    let lock = client
+        .lock(format!("{PREFIX}lock"), Some(lock_options))
+        .await?;
     println!("locked");
     client.unlock(lock.key()).await?;
     client.lease_revoke(lease).await?;
@@ -68,7 +72,9 @@ async fn main() -> Result<(), Error> {
 /// Prints events starting at `revision` until a key is set to `white`. Returns the compact revision
 /// if `revision` has been compacted.
 async fn watch_from(client: &mut Client, revision: i64) -> Result<Option<i64>, Error> {
-    let options = WatchOptions::new().with_prefix().with_start_revision(revision);
+    let options = WatchOptions::new()
+        .with_prefix()
+        .with_start_revision(revision);
     let mut events = client.watch(PREFIX, Some(options)).await?;
     while let Some(response) = events.message().await? {
         if response.compact_revision() > 0 {

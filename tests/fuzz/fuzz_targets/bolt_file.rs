@@ -47,9 +47,11 @@ fn fix_checksums(content: &[u8]) -> Vec<u8> {
             break;
         };
         // FNV-1a.
-        let hash = hashed_bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+        let hash = hashed_bytes
+            .iter()
+            .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+                (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+            });
         let offset = meta + META_HASHED_BYTES;
         if let Some(checksum) = bytes.get_mut(offset..offset + 8) {
             checksum.copy_from_slice(&hash.to_le_bytes());

@@ -53,8 +53,11 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let run = async {
         match mode % 3 {
             0 => {
-                let repetitions =
-                    if size == u8::MAX { LARGE_BYTES / 2 / (frames.len() + 1) } else { 1 };
+                let repetitions = if size == u8::MAX {
+                    LARGE_BYTES / 2 / (frames.len() + 1)
+                } else {
+                    1
+                };
                 let sent = [PREFACE, &frames.repeat(repetitions)].concat();
                 let chunked = echo(&sent, chunk_sizes(sent.len())).await;
                 assert!(
@@ -70,8 +73,16 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         }
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
-    runtime.block_on(async { timeout(Duration::from_secs(3600), run).await.expect("deadlocked") });
+    let runtime = runtime
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime");
+    runtime.block_on(async {
+        timeout(Duration::from_secs(3600), run)
+            .await
+            .expect("deadlocked")
+    });
 });
 
 /// Sends bytes through both directions of the layer. Only the payloads of HEADERS frames may
@@ -81,7 +92,10 @@ async fn echo(sent: &[u8], chunk_sizes: [usize; 4]) -> Vec<u8> {
     let stream = FrameStream::new(socket, None);
     let mut inner = stream.clone();
     let server = stream.serve(async move {
-        inner.read_exact(&mut [0; PREFACE.len()]).await.expect("the preface");
+        inner
+            .read_exact(&mut [0; PREFACE.len()])
+            .await
+            .expect("the preface");
         let mut buffer = vec![0; chunk_sizes[1].min(PAYLOAD_BYTES_MAX)];
         while let bytes @ 1.. = inner.read(&mut buffer).await.expect("a read") {
             inner.write_all(&buffer[..bytes]).await.expect("a write");
@@ -112,8 +126,15 @@ async fn echo(sent: &[u8], chunk_sizes: [usize; 4]) -> Vec<u8> {
             break;
         }
         let echoed = rest.split_off(..frame.len()).expect("bytes are lost");
-        let unchanged_bytes = if is_headers { HEADER_BYTES } else { frame.len() };
-        assert!(echoed[..unchanged_bytes] == frame[..unchanged_bytes], "bytes have changed");
+        let unchanged_bytes = if is_headers {
+            HEADER_BYTES
+        } else {
+            frame.len()
+        };
+        assert!(
+            echoed[..unchanged_bytes] == frame[..unchanged_bytes],
+            "bytes have changed"
+        );
     }
     assert!(rest.is_empty(), "bytes were added");
     received
@@ -128,7 +149,11 @@ async fn compare_with_hyper(frames: &[u8], chunk_sizes: [usize; 4]) {
     let (layered_client, socket) = duplex(chunk_sizes[0]);
     let layered_requests = Requests::default();
     let stream = FrameStream::new(socket, None);
-    tokio::spawn(stream.clone().serve(run_hyper(stream, Arc::clone(&layered_requests), 10)));
+    tokio::spawn(
+        stream
+            .clone()
+            .serve(run_hyper(stream, Arc::clone(&layered_requests), 10)),
+    );
     let [mut to_plain, mut to_layered] = [plain_client, layered_client].map(|client| {
         let (mut reader, writer) = split(client);
         tokio::spawn(async move { receive(&mut reader).await });
@@ -136,7 +161,10 @@ async fn compare_with_hyper(frames: &[u8], chunk_sizes: [usize; 4]) {
     });
     // Send one frame at a time, or an error in a later frame could close the connection before a
     // request is recorded.
-    for frame in [PREFACE].into_iter().chain(split_frames(frames).map(|(frame, _)| frame)) {
+    for frame in [PREFACE]
+        .into_iter()
+        .chain(split_frames(frames).map(|(frame, _)| frame))
+    {
         let is_open = send(&mut to_plain, frame, &[LARGE_BYTES]).await;
         send(&mut to_layered, frame, &chunk_sizes[1..]).await;
         sleep(UNTIL_IDLE).await;
@@ -155,7 +183,9 @@ async fn serve_slow_client(frames: &[u8], chunk_sizes: [usize; 4], body_bytes: u
     let pings = PingEnforcer::new(Duration::from_secs(3600));
     let _open_request = pings.open_requests().upgrade();
     let stream = FrameStream::new(socket, Some(pings));
-    let server = stream.clone().serve(run_hyper(stream, Requests::default(), body_bytes));
+    let server = stream
+        .clone()
+        .serve(run_hyper(stream, Requests::default(), body_bytes));
     let (mut reader, mut writer) = split(client);
     let send = async {
         send(&mut writer, &[PREFACE, frames].concat(), &chunk_sizes[1..]).await;
@@ -168,7 +198,10 @@ async fn serve_slow_client(frames: &[u8], chunk_sizes: [usize; 4], body_bytes: u
     };
     let (result, (), received) = tokio::join!(server, send, receive);
     // After an error in hyper, the remaining output is not sent.
-    if result.as_ref().is_err_and(|error| error.to_string() != "too_many_pings") {
+    if result
+        .as_ref()
+        .is_err_and(|error| error.to_string() != "too_many_pings")
+    {
         return;
     }
     let (last, is_complete) = split_frames(&received).last().expect("a SETTINGS frame");
@@ -216,7 +249,10 @@ async fn send(
 
 async fn receive(reader: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {
     let mut received = Vec::new();
-    reader.read_to_end(&mut received).await.expect("a pipe does not fail");
+    reader
+        .read_to_end(&mut received)
+        .await
+        .expect("a pipe does not fail");
     received
 }
 

@@ -11,7 +11,10 @@ use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{LogEntry, LogIdentity, LogIndex, LogOptions, MemberId, RaftLog, Term};
 
 const DIRECTORY: &str = "/log";
-const IDENTITY: LogIdentity = LogIdentity { cluster_id: 1, member_id: MemberId(2) };
+const IDENTITY: LogIdentity = LogIdentity {
+    cluster_id: 1,
+    member_id: MemberId(2),
+};
 /// Must match `segment.rs`.
 const SEGMENT_HEADER_BYTES: usize = 8192;
 const RECORD_HEADER_BYTES: usize = 24;
@@ -22,7 +25,13 @@ fn open(disk: &SimulatedDisk) -> Option<RaftLog> {
         cache_bytes: 0,
         ..LogOptions::default()
     };
-    RaftLog::open_inline(Arc::new(disk.clone()), Path::new(DIRECTORY), IDENTITY, options).ok()
+    RaftLog::open_inline(
+        Arc::new(disk.clone()),
+        Path::new(DIRECTORY),
+        IDENTITY,
+        options,
+    )
+    .ok()
 }
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
@@ -32,7 +41,11 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let mut segment = disk.content(&path).expect("the first segment");
     // The first byte selects what to overwrite: the records, or the state in the segment header.
     let (selector, records) = input.split_first().unwrap_or((&0, &[]));
-    let start = if *selector % 2 == 0 { SEGMENT_HEADER_BYTES } else { 128 };
+    let start = if *selector % 2 == 0 {
+        SEGMENT_HEADER_BYTES
+    } else {
+        128
+    };
     write_records(&mut segment, start, records);
     disk.write_file(&path, segment);
     let Some(log) = open(&disk) else {
@@ -60,8 +73,15 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let next = state.last.map_or(0, |last| last.index.0.saturating_add(1));
     let term = state.last.map_or(Term(1), |last| last.term);
     if next < u64::MAX / 2 && state.purged.is_none_or(|purged| purged.index.0 < next) {
-        let entry = LogEntry { index: LogIndex(next), term, payload: vec![7; 100].into() };
-        log.append(vec![entry], Box::new(|written| written.expect("the disk has room")));
+        let entry = LogEntry {
+            index: LogIndex(next),
+            term,
+            payload: vec![7; 100].into(),
+        };
+        log.append(
+            vec![entry],
+            Box::new(|written| written.expect("the disk has room")),
+        );
         drop(log);
         let reopened = open(&disk).expect("a log that opened once opens again");
         assert_eq!(reopened.state().last.map(|last| last.index.0), Some(next));
@@ -92,7 +112,11 @@ fn write_records(segment: &mut [u8], start: usize, mut input: &[u8]) {
         record[24..24 + length].copy_from_slice(content);
         // The checksum is seeded with the segment's sequence number.
         let checksum = crc32c::crc32c_append(1, &record[4..]);
-        let checksum = if step & 0x80 == 0 { checksum } else { !checksum };
+        let checksum = if step & 0x80 == 0 {
+            checksum
+        } else {
+            !checksum
+        };
         record[..4].copy_from_slice(&checksum.to_le_bytes());
         offset += size;
     }

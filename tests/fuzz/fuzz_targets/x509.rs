@@ -46,9 +46,15 @@ struct InputCertificate {
 
 fuzz_target!(|input: &[u8]| {
     let (elements, rest) = split(input);
-    let mut chain: Vec<_> = elements.iter().map(|(tag, contents)| sign(*tag, contents)).collect();
+    let mut chain: Vec<_> = elements
+        .iter()
+        .map(|(tag, contents)| sign(*tag, contents))
+        .collect();
     if !rest.is_empty() {
-        chain.push(InputCertificate { der: rest.to_vec().into(), signer: None });
+        chain.push(InputCertificate {
+            der: rest.to_vec().into(),
+            signer: None,
+        });
     }
     let [ca, leaf, intermediates @ ..] = &chain[..] else {
         return;
@@ -58,8 +64,15 @@ fuzz_target!(|input: &[u8]| {
     let Ok(trust_store) = TrustStore::from_pem(pem.as_bytes()) else {
         return;
     };
-    let intermediates: Vec<_> = intermediates.iter().map(|input| input.der.clone()).collect();
-    let usage = if input.len() % 2 == 0 { Usage::Client } else { Usage::Server };
+    let intermediates: Vec<_> = intermediates
+        .iter()
+        .map(|input| input.der.clone())
+        .collect();
+    let usage = if input.len() % 2 == 0 {
+        Usage::Client
+    } else {
+        Usage::Server
+    };
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW.unsigned_abs()));
     match trust_store.verify(&leaf.der, &intermediates, usage, now) {
         Ok(verified_leaf) => {
@@ -82,19 +95,30 @@ fuzz_target!(|input: &[u8]| {
 fn sign(tag: u8, contents: &[u8]) -> InputCertificate {
     let (mut fields, _) = split(contents);
     let [(tbs_tag, tbs_certificate), _, (BIT_STRING, &[0, key_index])] = fields[..] else {
-        return InputCertificate { der: join(&[(tag, contents)]).into(), signer: None };
+        return InputCertificate {
+            der: join(&[(tag, contents)]).into(),
+            signer: None,
+        };
     };
     let signer = &KEYS[usize::from(key_index) % KEYS.len()];
-    let signature = [&[0], signer.sign(&join(&[(tbs_tag, tbs_certificate)])).as_ref()].concat();
+    let signature = [
+        &[0],
+        signer.sign(&join(&[(tbs_tag, tbs_certificate)])).as_ref(),
+    ]
+    .concat();
     fields[2].1 = &signature;
-    InputCertificate { der: join(&[(tag, &join(&fields))]).into(), signer: Some(signer) }
+    InputCertificate {
+        der: join(&[(tag, &join(&fields))]).into(),
+        signer: Some(signer),
+    }
 }
 
 /// The model: a breadth-first search from the leaf that checks signers, dates, CA flags and path
 /// lengths.
 fn has_path(chain: &[InputCertificate]) -> bool {
-    let parsed =
-        chain.iter().map(|input| X509Certificate::from_der(&input.der).map(|(_, cert)| cert));
+    let parsed = chain
+        .iter()
+        .map(|input| X509Certificate::from_der(&input.der).map(|(_, cert)| cert));
     let Ok(parsed) = parsed.collect::<Result<Vec<_>, _>>() else {
         // Like Go, the verifier ignores some trailing data that the model's parser rejects.
         return true;
@@ -108,7 +132,10 @@ fn has_path(chain: &[InputCertificate]) -> bool {
         _ if parsed[index].version().0 != 2 => index == 0,
         Ok(Some(constraints)) => {
             constraints.value.ca
-                && constraints.value.path_len_constraint.is_none_or(|max| depth <= max)
+                && constraints
+                    .value
+                    .path_len_constraint
+                    .is_none_or(|max| depth <= max)
         }
         Ok(None) => false,
         Err(_) => true,
@@ -117,11 +144,19 @@ fn has_path(chain: &[InputCertificate]) -> bool {
     let has_signed = |issuer: usize, child: usize| {
         let key = &*parsed[issuer].public_key().subject_public_key.data;
         let is_in_seeds = |bytes: &[u8]| {
-            !bytes.is_empty() && ISSUED_SEEDS.windows(bytes.len()).any(|window| window == bytes)
+            !bytes.is_empty()
+                && ISSUED_SEEDS
+                    .windows(bytes.len())
+                    .any(|window| window == bytes)
         };
         match chain[child].signer {
             Some(signer) => signer.public_key().as_ref() == key,
-            None if KEYS.iter().any(|key_pair| key_pair.public_key().as_ref() == key) => false,
+            None if KEYS
+                .iter()
+                .any(|key_pair| key_pair.public_key().as_ref() == key) =>
+            {
+                false
+            }
             // A mutated key may be so weak that any signature verifies.
             None => is_in_seeds(parsed[child].tbs_certificate.as_ref()) || !is_in_seeds(key),
         }
@@ -155,7 +190,9 @@ fn has_path(chain: &[InputCertificate]) -> bool {
 fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
     let mut state = u64::from(seed);
     let mut random = |bound: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         (state >> 33) as usize % bound
     };
     let mutated = mutate(&data[..size], &mut random);
@@ -175,7 +212,11 @@ fn mutate(der: &[u8], random: &mut impl FnMut(usize) -> usize) -> Vec<u8> {
     // Pick the larger of two random elements. This favors the extensions, which are a certificate's
     // largest field.
     let (first, second) = (random(elements.len()), random(elements.len()));
-    let index = if elements[first].1.len() > elements[second].1.len() { first } else { second };
+    let index = if elements[first].1.len() > elements[second].1.len() {
+        first
+    } else {
+        second
+    };
     let (tag, contents) = elements[index];
     let new_contents;
     match random(64) {
