@@ -103,6 +103,10 @@ conformance: ## run the etcd and kube-apiserver test suites against the release 
 e2e: ## run an end-to-end suite: SUITE=operator; without SUITE, list the suites
 	@tests/e2e/run.sh "$(SUITE)" $(ARGUMENTS)
 
+.PHONY: qualify
+qualify: ## run all release checks on the files of `make dist`, and record the results: PARTS="conformance seeds"
+	@.ci/scripts/qualify.sh
+
 .PHONY: bench
 bench: ## benchmark against etcd: SUITE=clientv3 (default), cacher, overload, degraded or archiver; ARGUMENTS="--nodes 20000"
 	@tests/bench/run.sh $(or $(SUITE),clientv3) $(ARGUMENTS)

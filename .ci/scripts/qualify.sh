@@ -1,0 +1,123 @@
+#!/usr/bin/env bash
+# `make qualify`: runs the release checks on the files of `make dist`, and records each result with
+# its commit in docs/design/results.md. Takes most of a day, and needs root and an idle machine.
+#
+#   make qualify                        every part that has not passed on this build yet
+#   make qualify PARTS="seeds kind"     only these parts, even if they have passed
+#
+# The logs are in target/qualify.
+set -euo pipefail
+
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+SAY_AS=qualify
+source tests/tools/common.sh
+
+results=docs/design/results.md
+benchmarks=docs/design/benchmarks.md
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+output=$target/qualify
+
+# Each part, and its command.
+parts=(
+    'conformance: make conformance'
+    'seeds: make simulate SEEDS=500'
+    'endurance: make e2e SUITE=endurance DURATION=60m'
+    'robustness: robustness 50'
+    'robustness-busy: with_busy_cores robustness 50'
+    'operator: make e2e SUITE=operator'
+    'operator-ipv6: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6'
+    'operator-chaos: make e2e SUITE=operator PARTS=chaos'
+)
+for suite in arm64 control-plane kind live-migration object-stores packages quick-start undo; do
+    parts+=("$suite: make e2e SUITE=$suite")
+done
+parts+=(
+    "upgrade: make e2e SUITE=upgrade OLD=$(git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo HEAD~)"
+    'bench: make bench ARGUMENTS="--members 3"'
+    'bench-large-cluster: make bench ARGUMENTS="--members 3 --nodes 1500"'
+    'bench-cacher: make bench SUITE=cacher'
+    'bench-overload: make bench SUITE=overload'
+    'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--cpu-limit 0.5"'
+)
+
+# robustness RUNS: repeats the test that once reported a history that was not linearizable, and
+# keeps what each failed run has saved.
+robustness() {
+    local run failures=0
+    for run in $(seq "$1"); do
+        make conformance SUITES=robustness TESTS='^TestEtcdPutDeleteLease$' && continue
+        failures=$((failures + 1))
+        cp -r "$target/conformance/results" "$output/failed-$(date +%s)-$run"
+    done
+    [ "$failures" = 0 ]
+}
+
+with_busy_cores() (
+    trap 'kill $(jobs -p)' EXIT
+    for _ in $(seq "$(nproc)"); do yes >/dev/null & done
+    "$@"
+)
+
+# Exports the binaries of `make dist`, and sets $commit to the one that they were built from.
+use_dist() {
+    local tarball
+    tarball=$(compgen -G "$target/dist/metastore-*-linux-*.tar.gz") || die "run 'make dist' first"
+    rm -rf "$output/bin"
+    mkdir -p "$output"
+    tar --extract --file "$tarball" --directory "$output" --strip-components 1 --wildcards '*/bin'
+
+    commit=$("$output/bin/metastore" --version | sed -n 's/^Git SHA: //p')
+    git diff --quiet "$commit" -- Cargo.{toml,lock} server operator proto charts crds ||
+        die "the product differs from that in target/dist ($commit): commit, and run 'make dist'"
+
+    # The operator is only released in an image, and the checker is a tool of the tests.
+    cp "$target/release/metastore-operator" "$(.ci/scripts/binaries.sh)/check-history" "$output/bin"
+    export BIN_DIR=$output/bin CHECK_HISTORY=$output/bin/check-history
+    export SERVER=$output/bin/metastore METASTORE_BENCH_SERVER=$output/bin/metastore
+}
+
+# replace_section FILE NAME: replaces what is between the markers of NAME with the standard input.
+replace_section() {
+    local begin="<!-- begin $2 -->" end="<!-- end $2 -->"
+    grep -qxF "$begin" "$1" || printf '\n## %s\n\n%s\n%s\n' "$2" "$begin" "$end" >>"$1"
+    { echo && cat && echo; } >"$output/section"
+    sed -i -e "/^$begin/r $output/section" -e "/^$begin/,/^$end/{/^<!-- /!d}" "$1"
+}
+
+# record PART COMMAND RESULT MINUTES
+record() {
+    sed -i "/^| $1 |/d" "$results"
+    echo "| $1 | \`$2\` | $commit | $(date -I) | $4 | $3 |" >>"$results"
+    [[ $1 == bench* ]] || return 0
+
+    {
+        echo "\`$2\` on commit $commit, $(date -I), with $(nproc) cores: $3."
+        echo
+        grep '^|' "$output/$1.log"
+    } | replace_section "$benchmarks" "$1"
+}
+
+names=("${parts[@]%%:*}")
+for part in ${PARTS:-}; do
+    [[ " ${names[*]} " == *" $part "* ]] || die "there is no part '$part'; choose from: ${names[*]}"
+done
+selected=${PARTS:-}
+# The operator's suite has a variable of the same name, and make passes variables on.
+unset PARTS MAKEFLAGS
+use_dist
+
+failed=()
+for part in "${parts[@]}"; do
+    name=${part%%: *} command=${part#*: }
+    if [ -n "$selected" ]; then
+        [[ " $selected " == *" $name "* ]] || continue
+    elif grep -q "^| $name | .* | $commit | .* | passed |" "$results"; then
+        continue
+    fi
+
+    say "$name: $command"
+    result=passed SECONDS=0
+    (eval "$command") &>"$output/$name.log" || { result=failed && failed+=("$name"); }
+    record "$name" "$command" "$result" $(((SECONDS + 30) / 60))
+done
+[ ${#failed[@]} = 0 ] || die "these parts failed: ${failed[*]}. See $output"
