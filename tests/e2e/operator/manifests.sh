@@ -28,7 +28,7 @@ accept_manifests() {
     local directory=$work/manifests file status=0
     mkdir -p "$directory"
     extract_manifests "$directory"
-    compgen -G "$directory/docs_operator-guide.md:*"
+    compgen -G "$directory/docs_guides_operator-guide.md:*"
 
     cp examples/kubernetes/*.yaml "$directory"
     kubectl create configmap argocd-cm --dry-run=client -o yaml |
