@@ -23,6 +23,7 @@ mod process;
 mod snapshot;
 mod support;
 mod tls;
+mod tutorials;
 mod ui;
 mod upgrade;
 mod usage;

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The README's quick start: `make run-kubernetes`, the commands that it prints, and
-# `make clean-kubernetes`. It takes the variables of .ci/scripts/run-kubernetes.sh.
+# `make clean-kubernetes`. Then docs/tutorials/kubernetes.md, on a new cluster.
+# It takes the variables of .ci/scripts/run-kubernetes.sh.
 set -euo pipefail
 
 source "$(dirname "${BASH_SOURCE[0]}")/../suite.sh"
@@ -36,6 +37,12 @@ grep -qx hello "$work/results" || die "the key was not read after the leader's P
 KUBECONFIG=$state/kubeconfig KUBECACHEDIR=$work "$state/bin/kubectl" wait --for=condition=Verified metastorebackups --all
 
 make --no-print-directory clean-kubernetes
+
+# The tutorial starts and removes Kubernetes itself.
+awk '/^```/ { inside = $0 == "```sh"; next } inside' docs/tutorials/kubernetes.md >"$work/tutorial"
+KUBECACHEDIR=$work timeout 40m bash -euxo pipefail "$work/tutorial" </dev/null | tee "$work/results"
+grep -qx green "$work/results" || die "the tutorial did not read its key after the leader's Pod was deleted"
+
 leftovers >"$work/leftovers" || true
 [ ! -s "$work/leftovers" ] || die "clean-kubernetes left this behind: $(cat "$work/leftovers")"
 cmp "$KUBECONFIG" "$work/original"
