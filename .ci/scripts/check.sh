@@ -5,6 +5,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 cargo fmt --all --check
 "$(.ci/scripts/tool.sh prettier)" --log-level warn --check server/crates/gateway/ui/*.js
+"$(.ci/scripts/tool.sh rumdl)" check .
 # These patches insert deliberate bugs that the tests must catch. Check that they still apply.
 git apply --check tests/simulation/planted-bugs/*.patch
 cargo clippy --workspace --all-targets -- -D warnings

@@ -11,3 +11,4 @@ METASTORE_WRITE_PAGES=1 cargo test --quiet --package metastore-tests --test tidy
 cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 cargo fmt --all
 "$(.ci/scripts/tool.sh prettier)" --log-level warn --write server/crates/gateway/ui/*.js
+"$(.ci/scripts/tool.sh rumdl)" fmt --silent .

@@ -2,7 +2,7 @@
 # Prints the path of a tool, building it once into the user's cache. Versions are pinned, except for
 # ShellCheck, which comes from the distribution.
 #
-#   .ci/scripts/tool.sh cargo-deny|mdbook|actionlint|kind|prettier|shellcheck
+#   .ci/scripts/tool.sh cargo-deny|mdbook|actionlint|kind|prettier|rumdl|shellcheck
 set -euo pipefail
 
 source "$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/common.sh"
@@ -12,21 +12,22 @@ cargo-deny) version=0.20.2 ;;
 mdbook) version=0.5.2 ;;
 actionlint) version=1.7.12 go_package=github.com/rhysd/actionlint/cmd/actionlint ;;
 kind) version=0.33.0 go_package=sigs.k8s.io/kind ;;
-prettier) version=3.10.3 ;;
+prettier) version=3.10.3 npm_package=prettier ;;
+rumdl) version=0.2.75 npm_package=rumdl ;;
 shellcheck)
     command -v shellcheck >/dev/null || apt_install shellcheck
     command -v shellcheck
     exit
     ;;
-*) echo "usage: tool.sh cargo-deny|mdbook|actionlint|kind|prettier|shellcheck" >&2; exit 1 ;;
+*) echo "usage: tool.sh cargo-deny|mdbook|actionlint|kind|prettier|rumdl|shellcheck" >&2; exit 1 ;;
 esac
 
 directory=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/$1-$version
 if [ ! -x "$directory/bin/$1" ]; then
     echo "tool: building $1 $version once; this takes a few minutes" >&2
-    if [ "$1" = prettier ]; then
+    if [ -n "${npm_package:-}" ]; then
         command -v npm >/dev/null || apt_install npm
-        npm install --silent --global --prefix "$directory" "prettier@$version" >&2
+        npm install --silent --global --prefix "$directory" "$npm_package@$version" >&2
     elif [ -n "${go_package:-}" ]; then
         go=$("$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/go.sh")
         GOBIN=$directory/bin "$go" install "$go_package@v$version" >&2
