@@ -106,8 +106,8 @@ spec:
                 type: object
               schedule:
                 description: |-
-                  The schedule, as a five-field cron expression or a name such as `@daily`. A failed backup is
-                  retried after a minute, with a backoff of up to six hours. Mutable.
+                  The schedule, as a five-field cron expression or a name such as `@daily`. A failed backup
+                  is retried after a minute, with a backoff of up to six hours. Mutable.
                 maxLength: 100
                 pattern: >-
                   ^(@(yearly|annually|monthly|weekly|daily|hourly)|(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?(,(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?)* +(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?(,(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?)* +(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?(,(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?)*)$
@@ -213,8 +213,8 @@ spec:
                 x-kubernetes-list-type: map
               earlierBackups:
                 description: |-
-                  Retention of the backups that were taken before the cluster was restored. Absent if it never
-                  was, and until this schedule has a successful backup of the restored cluster.
+                  Retention of the backups that were taken before the cluster was restored. Absent if it
+                  never was, and until this schedule has a successful backup of the restored cluster.
                 nullable: true
                 properties:
                   checkedAfter:

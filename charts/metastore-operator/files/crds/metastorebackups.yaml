@@ -43,9 +43,10 @@ spec:
         properties:
           spec:
             description: |-
-              A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact (the snapshot file) in the
-              backup store. The operator deletes both artifact and object when the schedule's retention rules no longer cover the
-              backup, or when you set the annotation `metastore.io/expired: "true"`.
+              A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact (the
+              snapshot file) in the backup store. The operator deletes both artifact and object when the
+              schedule's retention rules no longer cover the backup, or when you set the annotation
+              `metastore.io/expired: "true"`.
             properties:
               clusterRef:
                 description: The cluster, in the same namespace. Immutable.
@@ -149,9 +150,9 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               deletionRetryAt:
-                description: >-
-                  When deleting the artifact of an expired backup will be retried. Only set after
-                  a failed attempt.
+                description: |-
+                  When deleting the artifact of an expired backup will be retried. Only set after a failed
+                  attempt.
                 format: date-time
                 nullable: true
                 type: string
@@ -183,9 +184,9 @@ spec:
                 - Rejected
                 type: string
               pods:
-                description: >-
-                  Pod settings copied from the cluster, so that the artifact can still be deleted
-                  after the cluster is gone.
+                description: |-
+                  Pod settings copied from the cluster, so that the artifact can still be deleted after the
+                  cluster is gone.
                 nullable: true
                 properties:
                   annotations:
@@ -259,7 +260,9 @@ spec:
                     nullable: true
                     properties:
                       size:
-                        description: "Volume size. Verification needs room for the snapshot and the restored data: twice the largest database."
+                        description: |-
+                          Volume size. Verification needs room for the snapshot and the restored data: twice the
+                          largest database.
                         maxLength: 32
                         pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                         type: string
@@ -354,9 +357,9 @@ spec:
                 nullable: true
                 type: string
               unconfirmed:
-                description: >-
-                  The object was recreated, as by Velero, and its artifact has not been found in
-                  the store since.
+                description: |-
+                  The object was recreated, as by Velero, and its artifact has not been found in the store
+                  since.
                 type: boolean
             type: object
         required:

@@ -37,8 +37,8 @@ spec:
         properties:
           spec:
             description: |-
-              A backup store. Set exactly one of `s3`, `gcs`, `azure` and `pvc`. Only the endpoint, the region,
-              the credentials and the CA are mutable, because existing backups depend on the rest.
+              A backup store. Set exactly one of `s3`, `gcs`, `azure` and `pvc`. Only the endpoint, the
+              region, the credentials and the CA are mutable, because existing backups depend on the rest.
             properties:
               azure:
                 description: Azure Blob Storage.
@@ -91,8 +91,9 @@ spec:
                 type: string
               encryptionKeyRef:
                 description: |-
-                  Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
-                  restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.
+                  Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted
+                  with it and cannot be restored without it, so keep a copy elsewhere. If unset,
+                  artifacts are not encrypted.
                 nullable: true
                 properties:
                   name:
@@ -175,9 +176,9 @@ spec:
                     - name
                     type: object
                   credentialsSecretRef:
-                    description: >-
-                      Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the
-                      Pod's identity is used.
+                    description: |-
+                      Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the Pod's identity
+                      is used.
                     nullable: true
                     properties:
                       name:

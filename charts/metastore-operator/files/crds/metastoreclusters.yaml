@@ -64,13 +64,13 @@ spec:
                   enabled:
                     default: false
                     description: |-
-                      Whether clients must authenticate. Turning it on creates the `root` user and enables authentication. Turning it
-                      off keeps users and roles. Mutable.
+                      Whether clients must authenticate. Turning it on creates the `root` user and enables
+                      authentication. Turning it off keeps users and roles. Mutable.
                     type: boolean
                   rootSecretRef:
                     description: |-
-                      Secret with the `root` password under the key `password`. Defaults to `<cluster>-root`, which the operator
-                      creates with a random password.
+                      Secret with the `root` password under the key `password`. Defaults to `<cluster>-root`,
+                      which the operator creates with a random password.
                     nullable: true
                     properties:
                       name:
@@ -90,7 +90,9 @@ spec:
                   `mirror.allowAnonymousClients` may change.
                 properties:
                   mirror:
-                    description: "Live migration: mirrors a running etcd, which receives all writes until a `cutover` MetaStoreTask."
+                    description: |-
+                      Live migration: mirrors a running etcd, which receives all writes until a `cutover`
+                      MetaStoreTask.
                     nullable: true
                     properties:
                       allowAnonymousClients:
@@ -112,8 +114,9 @@ spec:
                         type: array
                       tlsSecretRef:
                         description: |-
-                          Secret with `ca.crt`, `tls.crt` and `tls.key` for connecting to etcd. If unset, etcd is verified against the
-                          image's CAs and no client certificate is sent. Not needed after the cutover.
+                          Secret with `ca.crt`, `tls.crt` and `tls.key` for connecting to etcd. If unset, etcd is
+                          verified against the image's CAs and no client certificate is sent. Not needed after
+                          the cutover.
                         nullable: true
                         properties:
                           name:
@@ -149,17 +152,17 @@ spec:
                         type: object
                       bumpRevision:
                         default: 1000000000
-                        description: >-
-                          Amount added to the revision, so that clients of the old cluster never see a
-                          revision twice.
+                        description: |-
+                          Amount added to the revision, so that clients of the old cluster never see a revision
+                          twice.
                         format: int64
                         minimum: 0.0
                         type: integer
                       latestOrEmpty:
                         description: |-
-                          The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain from an earlier
-                          cluster with this name, their data is used instead. The same manifest therefore works for the first install, a
-                          reinstall and disaster recovery.
+                          The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain
+                          from an earlier cluster with this name, their data is used instead. The same manifest
+                          therefore works for the first install, a reinstall and disaster recovery.
                         nullable: true
                         properties:
                           cluster:
@@ -199,13 +202,17 @@ spec:
                             nullable: true
                             type: string
                           at:
-                            description: "The point to restore: a quoted revision, or a time such as `2026-12-20T12:00:00Z`. Defaults to the latest."
+                            description: |-
+                              The point to restore: a quoted revision, or a time such as `2026-12-20T12:00:00Z`. Defaults
+                              to the latest.
                             maxLength: 64
                             nullable: true
                             pattern: ^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$
                             type: string
                           history:
-                            description: "`<namespace>/<cluster>` of the cluster that archived its history to this store (`spec.history`)."
+                            description: |-
+                              `<namespace>/<cluster>` of the cluster that archived its history to this store
+                              (`spec.history`).
                             maxLength: 128
                             nullable: true
                             pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-a-z0-9]*$
@@ -241,8 +248,8 @@ spec:
               clusterDomain:
                 default: ""
                 description: |-
-                  DNS domain of the Kubernetes cluster, such as `cluster.local`. If empty, addresses end in `.svc`, which any Pod
-                  can resolve. Immutable.
+                  DNS domain of the Kubernetes cluster, such as `cluster.local`. If empty, addresses end in
+                  `.svc`, which any Pod can resolve. Immutable.
                 maxLength: 253
                 pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
                 type: string
@@ -286,8 +293,9 @@ spec:
                       retention:
                         default: 1h
                         description: |-
-                          How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision. The operator compacts
-                          earlier if the database reaches 80% of its quota. `0` disables compaction until the store is full.
+                          How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision.
+                          The operator compacts earlier if the database reaches 80% of its quota. `0` disables
+                          compaction until the store is full.
                         maxLength: 32
                         pattern: ^(0|[1-9][0-9]{0,11}|[1-9][0-9]{0,5}(ms|s|m|h)|[1-9][0-9]{0,3}d)$
                         type: string
@@ -308,8 +316,8 @@ spec:
                       type: string
                     default: {}
                     description: |-
-                      Additional keys for the server's config file. Keys that are unknown, have no effect or are set by
-                      the operator are rejected.
+                      Additional keys for the server's config file. Keys that are unknown, have no effect or are
+                      set by the operator are rejected.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -373,9 +381,9 @@ spec:
                     type: string
                   quota:
                     description: |-
-                      Store size above which writes are rejected. Defaults to 20% of the smallest volume, because the
-                      files on disk can reach five times the quota. A higher quota waits until the volumes are large
-                      enough. A lower one is rejected if the data does not fit.
+                      Store size above which writes are rejected. Defaults to 20% of the smallest volume, because
+                      the files on disk can reach five times the quota. A higher quota waits until the
+                      volumes are large enough. A lower one is rejected if the data does not fit.
                     maxLength: 32
                     nullable: true
                     pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
@@ -405,8 +413,8 @@ spec:
                   policy:
                     default: Retain
                     description: |-
-                      Retain keeps the PVCs, the `<cluster>-identity` ConfigMap and the CA, and a new cluster with the same name
-                      reuses them. Delete removes everything.
+                      Retain keeps the PVCs, the `<cluster>-identity` ConfigMap and the CA, and a new cluster
+                      with the same name reuses them. Delete removes everything.
                     enum:
                     - Retain
                     - Delete
@@ -418,14 +426,16 @@ spec:
                 type: boolean
               history:
                 description: |-
-                  Archives every change, for point-in-time recovery and the `undo` task. If unset, compaction discards old
-                  changes. Mutable. Removing this field or the cluster does not delete the archive.
+                  Archives every change, for point-in-time recovery and the `undo` task. If unset, compaction
+                  discards old changes. Mutable. Removing this field or the cluster does not delete the
+                  archive.
                 nullable: true
                 properties:
                   cacheSize:
                     description: |-
-                      Size of the archiver's cache of current values. Load on the members is lower while all keys fit in the cache.
-                      Defaults to 128Mi or an eighth of the Pod's memory limit, whichever is less. `0` disables the cache.
+                      Size of the archiver's cache of current values. Load on the members is lower while all keys
+                      fit in the cache. Defaults to 128Mi or an eighth of the Pod's memory limit, whichever
+                      is less. `0` disables the cache.
                     maxLength: 32
                     nullable: true
                     pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
@@ -433,8 +443,8 @@ spec:
                   interval:
                     default: 5s
                     description: |-
-                      Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the changes since the last
-                      upload.
+                      Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the
+                      changes since the last upload.
                     maxLength: 32
                     minLength: 1
                     pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -455,15 +465,15 @@ spec:
                     type: string
                   shortenRetention:
                     default: false
-                    description: >-
-                      Allows a `retention` shorter than the one recorded in the archive. Older files
-                      are deleted immediately.
+                    description: |-
+                      Allows a `retention` shorter than the one recorded in the archive. Older files are deleted
+                      immediately.
                     type: boolean
                   storeRef:
                     description: |-
-                      The MetaStoreBackupStore. The archive is under `<prefix>/<namespace>/<cluster>/history`, always compressed. With `pvc`,
-                      several Pods mount the PVC at once, so it must be ReadWriteMany or bound to a local PV. Changing this field
-                      starts a new archive.
+                      The MetaStoreBackupStore. The archive is under `<prefix>/<namespace>/<cluster>/history`,
+                      always compressed. With `pvc`, several Pods mount the PVC at once, so it must be
+                      ReadWriteMany or bound to a local PV. Changing this field starts a new archive.
                     properties:
                       name:
                         description: Name of the object.
@@ -548,7 +558,7 @@ spec:
                         type: string
                       whenFreePercent:
                         default: 45
-                        description: >-
+                        description: |-
                           Defragment when at least this percentage of the database is free. 0 disables
                           defragmentation.
                         maximum: 100.0
@@ -556,9 +566,9 @@ spec:
                         type: integer
                     type: object
                   window:
-                    description: >-
-                      When the operator may restart and defragment members on its own initiative.
-                      Defaults to any time.
+                    description: |-
+                      When the operator may restart and defragment members on its own initiative. Defaults to any
+                      time.
                     nullable: true
                     properties:
                       duration:
@@ -605,9 +615,9 @@ spec:
                       pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
                       type: string
                     default: {}
-                    description: >-
-                      Additional PodMonitor labels for Prometheus to select on. They override the
-                      operator's `monitoring.labels`.
+                    description: |-
+                      Additional PodMonitor labels for Prometheus to select on. They override the operator's
+                      `monitoring.labels`.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -667,8 +677,9 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Whether to create a NetworkPolicy. If the network plugin enforces it, only members can reach the
-                      peer port. The other ports are open to all Pods, unless a field below restricts them.
+                      Whether to create a NetworkPolicy. If the network plugin enforces it, only members can
+                      reach the peer port. The other ports are open to all Pods, unless a field below
+                      restricts them.
                     type: boolean
                   metricsNamespaces:
                     default: []
@@ -690,7 +701,9 @@ spec:
                     self.metricsNamespaces.size() == 0
               paused:
                 default: false
-                description: "Pauses reconciliation: the operator only updates the status and renews certificates. Mutable."
+                description: |-
+                  Pauses reconciliation: the operator only updates the status and renews certificates.
+                  Mutable.
                 type: boolean
               pdb:
                 default:
@@ -700,8 +713,8 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single-member cluster gets a
-                      PDB only if its volume is local to a node.
+                      Whether to create a PodDisruptionBudget, which protects the quorum during drains. A
+                      single-member cluster gets a PDB only if its volume is local to a node.
                     type: boolean
                 type: object
               pods:
@@ -1592,8 +1605,9 @@ spec:
                   jobs:
                     default: {}
                     description: |-
-                      Where backup Pods and archiver Pods differ from members. The first member of a restored cluster
-                      also uses `resources` and `scratch` during the restore. A change restarts no member.
+                      Where backup Pods and archiver Pods differ from members. The first member of a restored
+                      cluster also uses `resources` and `scratch` during the restore. A change restarts no
+                      member.
                     properties:
                       nodeSelector:
                         additionalProperties:
@@ -1609,9 +1623,9 @@ spec:
                             self.all(key,
                             key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                       resources:
-                        description: >-
-                          CPU and memory. Defaults to a member's limits with small requests, so the Pods
-                          fit next to members.
+                        description: |-
+                          CPU and memory. Defaults to a member's limits with small requests, so the Pods fit next to
+                          members.
                         nullable: true
                         properties:
                           claims:
@@ -1657,7 +1671,9 @@ spec:
                         nullable: true
                         properties:
                           size:
-                            description: "Volume size. Verification needs room for the snapshot and the restored data: twice the largest database."
+                            description: |-
+                              Volume size. Verification needs room for the snapshot and the restored data: twice the
+                              largest database.
                             maxLength: 32
                             pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                             type: string
@@ -1748,8 +1764,8 @@ spec:
                         key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                   overlay:
                     description: |-
-                      A partial PodTemplateSpec that is merged into the members' template, for settings that have no
-                      field here. The server's container is named `metastore`.
+                      A partial PodTemplateSpec that is merged into the members' template, for settings that have
+                      no field here. The server's container is named `metastore`.
                     nullable: true
                     properties:
                       metadata:
@@ -5245,8 +5261,8 @@ spec:
                   rebalanceAfter:
                     default: 10m
                     description: |-
-                      How long one node or zone may hold a quorum before the operator replaces a member there, if another node is
-                      available. The new member is added first. `0s` disables rebalancing.
+                      How long one node or zone may hold a quorum before the operator replaces a member there, if
+                      another node is available. The new member is added first. `0s` disables rebalancing.
                     maxLength: 32
                     minLength: 1
                     pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5343,9 +5359,9 @@ spec:
                             key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                       name:
                         default: ""
-                        description: >-
-                          An existing ServiceAccount. If empty, the operator creates `<cluster>`, without
-                          any permissions.
+                        description: |-
+                          An existing ServiceAccount. If empty, the operator creates `<cluster>`, without any
+                          permissions.
                         maxLength: 253
                         pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
                         type: string
@@ -5406,9 +5422,9 @@ spec:
                     default:
                     - topology.kubernetes.io/zone
                     - kubernetes.io/hostname
-                    description: >-
-                      Node labels that define failure domains. With `Required`, nodes missing any of
-                      them are not used.
+                    description: |-
+                      Node labels that define failure domains. With `Required`, nodes missing any of them are not
+                      used.
                     items:
                       maxLength: 317
                       pattern: >-
@@ -5419,9 +5435,9 @@ spec:
                 type: object
               progressDeadline:
                 default: 10m
-                description: >-
-                  Time without progress before the Stalled condition becomes True. The operation
-                  is not aborted.
+                description: |-
+                  Time without progress before the Stalled condition becomes True. The operation is not
+                  aborted.
                 maxLength: 32
                 minLength: 1
                 pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5475,9 +5491,9 @@ spec:
                         type: boolean
                       learnerStuckAfter:
                         default: 1h
-                        description: >-
-                          How long a learner may take to catch up, or a member to repair its storage,
-                          before it is replaced.
+                        description: |-
+                          How long a learner may take to catch up, or a member to repair its storage, before it is
+                          replaced.
                         maxLength: 32
                         minLength: 1
                         pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5485,26 +5501,27 @@ spec:
                       maxPerHour:
                         default: 1
                         description: |-
-                          Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned or deleted node does
-                          not count towards the limit, but a limit of 0 prevents those replacements too.
+                          Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned
+                          or deleted node does not count towards the limit, but a limit of 0 prevents those
+                          replacements too.
                         maximum: 100.0
                         minimum: 0.0
                         type: integer
                       slowAfter:
                         default: 30m
                         description: |-
-                          How long a member may stay slow before it is replaced. A member is slow if, at every check, it lags by more
-                          than 50000 log entries or takes over a second to report its status, while the other voters do not. The new
-                          member is added first. `0s` disables this.
+                          How long a member may stay slow before it is replaced. A member is slow if, at every check,
+                          it lags by more than 50000 log entries or takes over a second to report its status,
+                          while the other voters do not. The new member is added first. `0s` disables this.
                         maxLength: 32
                         minLength: 1
                         pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                         type: string
                       unhealthyAfter:
                         default: 5m
-                        description: >-
-                          How long a member may be down before it is replaced. Also the timeout for a new
-                          member's Pod to start.
+                        description: |-
+                          How long a member may be down before it is replaced. Also the timeout for a new member's
+                          Pod to start.
                         maxLength: 32
                         minLength: 1
                         pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5514,8 +5531,8 @@ spec:
               replicas:
                 default: 3
                 description: |-
-                  Number of voting members: 1, 3, 5 or 7. Three tolerate one failure, five tolerate two. Mutable; members are
-                  added and removed one at a time.
+                  Number of voting members: 1, 3, 5 or 7. Three tolerate one failure, five tolerate two.
+                  Mutable; members are added and removed one at a time.
                 format: int32
                 maximum: 2147483647.0
                 minimum: -2147483648.0
@@ -5700,15 +5717,15 @@ spec:
                   size:
                     default: 10Gi
                     description: |-
-                      Volume size. Increasing it requires a storage class that allows expansion. Volumes cannot shrink: a smaller
-                      size sets the Accepted condition to False.
+                      Volume size. Increasing it requires a storage class that allows expansion. Volumes cannot
+                      shrink: a smaller size sets the Accepted condition to False.
                     maxLength: 32
                     pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                     type: string
                   storageClassName:
                     description: |-
-                      Storage class. If unset, the Kubernetes default is used. Mutable: members with another class are replaced one
-                      at a time, each after its replacement has become a voter.
+                      Storage class. If unset, the Kubernetes default is used. Mutable: members with another
+                      class are replaced one at a time, each after its replacement has become a voter.
                     maxLength: 253
                     nullable: true
                     pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
@@ -5747,8 +5764,8 @@ spec:
                       altNames:
                         default: []
                         description: |-
-                          Additional subject alternative names for the server certificate, such as a load balancer's name or address.
-                          Mutable; members reload the certificate without a restart.
+                          Additional subject alternative names for the server certificate, such as a load balancer's
+                          name or address. Mutable; members reload the certificate without a restart.
                         items:
                           maxLength: 253
                           pattern: ^(\*\.)?[-.:A-Za-z0-9]+$
@@ -5757,15 +5774,15 @@ spec:
                         type: array
                       clientAuth:
                         default: false
-                        description: >-
-                          Whether clients must present a certificate signed by the CA. Applies only to
-                          TLS connections.
+                        description: |-
+                          Whether clients must present a certificate signed by the CA. Applies only to TLS
+                          connections.
                         type: boolean
                       mode:
                         default: Disabled
                         description: |-
-                          Whether clients must use TLS. A change triggers a rolling restart. For a cluster in use, set `Permissive`
-                          first, switch the clients, then set `Required`.
+                          Whether clients must use TLS. A change triggers a rolling restart. For a cluster in use,
+                          set `Permissive` first, switch the clients, then set `Required`.
                         enum:
                         - Disabled
                         - Permissive
@@ -5792,8 +5809,8 @@ spec:
                     type: string
                   issuer:
                     description: |-
-                      Issuer of the certificates for client connections. Peer certificates are always signed by the operator's own
-                      CA, unless `secrets` is set.
+                      Issuer of the certificates for client connections. Peer certificates are always signed by
+                      the operator's own CA, unless `secrets` is set.
                     nullable: true
                     properties:
                       certManager:
@@ -5826,16 +5843,17 @@ spec:
                           rotation:
                             default: 0
                             description: |-
-                              Increment to rotate the CA. The operator also rotates it a year before it expires. Members first trust both
-                              CAs, then get certificates from the new one, and finally stop trusting the old one.
+                              Increment to rotate the CA. The operator also rotates it a year before it expires. Members
+                              first trust both CAs, then get certificates from the new one, and finally stop trusting
+                              the old one.
                             format: int64
                             minimum: 0.0
                             type: integer
                           rotationPause:
                             default: 24h
                             description: |-
-                              Delay between rotation steps. It must exceed both the time a kubelet takes to update a mounted Secret (two
-                              minutes) and the time your clients take to reload their CAs.
+                              Delay between rotation steps. It must exceed both the time a kubelet takes to update a
+                              mounted Secret (two minutes) and the time your clients take to reload their CAs.
                             maxLength: 32
                             minLength: 1
                             pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5854,8 +5872,9 @@ spec:
                             type: string
                           peer:
                             description: |-
-                              Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both server and client. Its
-                              CA must not issue this name to clients: such a certificate grants full access to the cluster.
+                              Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both
+                              server and client. Its CA must not issue this name to clients: such a certificate
+                              grants full access to the cluster.
                             maxLength: 253
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
@@ -5883,9 +5902,9 @@ spec:
                       mode:
                         default: Required
                         description: |-
-                          Whether peer connections use TLS. With `Disabled`, anyone who can reach port 2380 has full access, so
-                          `auth.enabled` is rejected. It can be changed to `Required`, but not back. The change takes two rolling
-                          restarts, without downtime.
+                          Whether peer connections use TLS. With `Disabled`, anyone who can reach port 2380 has full
+                          access, so `auth.enabled` is rejected. It can be changed to `Required`, but not back.
+                          The change takes two rolling restarts, without downtime.
                         enum:
                         - Disabled
                         - Required
@@ -5931,8 +5950,9 @@ spec:
                 type: object
               version:
                 description: |-
-                  MetaStore version, used as the image tag. Defaults to the version of the operator that created the cluster, even
-                  after an operator upgrade. Mutable: it can change to another patch release or to the next minor version.
+                  MetaStore version, used as the image tag. Defaults to the version of the operator that
+                  created the cluster, even after an operator upgrade. Mutable: it can change to another
+                  patch release or to the next minor version.
                 maxLength: 64
                 nullable: true
                 pattern: ^v?[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]+)?$
@@ -6103,9 +6123,9 @@ spec:
                     type: string
                   gaps:
                     default: 0
-                    description: >-
-                      Number of gaps in the archive. A gap arises when unarchived changes are
-                      compacted, or the cluster is restored.
+                    description: |-
+                      Number of gaps in the archive. A gap arises when unarchived changes are compacted, or the
+                      cluster is restored.
                     format: int64
                     type: integer
                   lastGap:
@@ -6124,9 +6144,9 @@ spec:
                     nullable: true
                     type: integer
                   unknownSince:
-                    description: >-
-                      The time since which no archiver Pod has reported a restorable point in time.
-                      Unset while a Pod reports one.
+                    description: |-
+                      The time since which no archiver Pod has reported a restorable point in time. Unset while a
+                      Pod reports one.
                     format: date-time
                     nullable: true
                     type: string
@@ -6243,8 +6263,8 @@ spec:
                   directWrites:
                     default: 0
                     description: |-
-                      Number of recent writes that went directly to the source, bypassing this cluster. 0 if there were none in the
-                      last minute.
+                      Number of recent writes that went directly to the source, bypassing this cluster. 0 if
+                      there were none in the last minute.
                     format: int64
                     type: integer
                   lagRevisions:

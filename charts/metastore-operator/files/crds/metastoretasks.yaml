@@ -34,9 +34,9 @@ spec:
         description: A one-off operation on a MetaStoreCluster, and the record of its outcome.
         properties:
           spec:
-            description: >-
-              A one-off operation on a cluster. Set exactly one field besides `clusterRef`
-              and `ttlSecondsAfterFinished`.
+            description: |-
+              A one-off operation on a cluster. Set exactly one field besides `clusterRef` and
+              `ttlSecondsAfterFinished`.
             properties:
               clusterRef:
                 description: The cluster, in the same namespace.
@@ -62,8 +62,8 @@ spec:
                 type: object
               cutover:
                 description: |-
-                  Cuts over from the source etcd, briefly pausing writes. If a check fails, the task fails and etcd remains
-                  authoritative.
+                  Cuts over from the source etcd, briefly pausing writes. If a check fails, the task fails
+                  and etcd remains authoritative.
                 nullable: true
                 properties:
                   acceptDataLoss:
@@ -101,9 +101,9 @@ spec:
                     type: string
                 type: object
               recoverQuorum:
-                description: >-
-                  Recovers from permanent quorum loss using one surviving member. Writes it has
-                  not received are lost.
+                description: |-
+                  Recovers from permanent quorum loss using one surviving member. Writes it has not received
+                  are lost.
                 nullable: true
                 properties:
                   acceptDataLoss:
@@ -121,15 +121,15 @@ spec:
                 - survivor
                 type: object
               redirectService:
-                description: >-
-                  Points a Service of the source etcd at this cluster. Open connections stay on
-                  etcd until its Pods restart.
+                description: |-
+                  Points a Service of the source etcd at this cluster. Open connections stay on etcd until
+                  its Pods restart.
                 nullable: true
                 properties:
                   service:
-                    description: >-
-                      Name of the Service, in the same namespace. It must not be headless or created
-                      by the operator.
+                    description: |-
+                      Name of the Service, in the same namespace. It must not be headless or created by the
+                      operator.
                     maxLength: 63
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
@@ -150,14 +150,14 @@ spec:
                 type: object
               restoreInPlace:
                 description: |-
-                  Restores a backup into this cluster. Names, addresses, certificates and the root password are preserved. Writes
-                  made after the backup are lost, but the old volumes are retained.
+                  Restores a backup into this cluster. Names, addresses, certificates and the root password
+                  are preserved. Writes made after the backup are lost, but the old volumes are retained.
                 nullable: true
                 properties:
                   acceptDataLoss:
-                    description: >-
-                      The cluster ID from `status.clusterID`, to confirm that you accept losing the
-                      writes made after the backup.
+                    description: |-
+                      The cluster ID from `status.clusterID`, to confirm that you accept losing the writes made
+                      after the backup.
                     maxLength: 32
                     minLength: 1
                     type: string
@@ -176,8 +176,8 @@ spec:
                   safetyBackup:
                     default: true
                     description: |-
-                      Backs up the current data to the same backup store first. This is skipped if the cluster has no quorum
-                      or is hibernated.
+                      Backs up the current data to the same backup store first. This is skipped if the cluster
+                      has no quorum or is hibernated.
                     type: boolean
                   source:
                     description: >-
@@ -194,13 +194,17 @@ spec:
                         nullable: true
                         type: string
                       at:
-                        description: "The point to restore: a quoted revision, or a time such as `2026-12-20T12:00:00Z`. Defaults to the latest."
+                        description: |-
+                          The point to restore: a quoted revision, or a time such as `2026-12-20T12:00:00Z`. Defaults
+                          to the latest.
                         maxLength: 64
                         nullable: true
                         pattern: ^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$
                         type: string
                       history:
-                        description: "`<namespace>/<cluster>` of the cluster that archived its history to this store (`spec.history`)."
+                        description: |-
+                          `<namespace>/<cluster>` of the cluster that archived its history to this store
+                          (`spec.history`).
                         maxLength: 128
                         nullable: true
                         pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-a-z0-9]*$
@@ -233,14 +237,14 @@ spec:
                   rule: has(self.backupRef) != has(self.source)
               revertService:
                 description: |-
-                  Reverts `redirectService`, pointing the Service back at etcd. Rejected after the cutover, because etcd's data
-                  is then stale.
+                  Reverts `redirectService`, pointing the Service back at etcd. Rejected after the cutover,
+                  because etcd's data is then stale.
                 nullable: true
                 properties:
                   service:
-                    description: >-
-                      Name of the Service, in the same namespace. It must not be headless or created
-                      by the operator.
+                    description: |-
+                      Name of the Service, in the same namespace. It must not be headless or created by the
+                      operator.
                     maxLength: 63
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
@@ -250,20 +254,23 @@ spec:
               ttlSecondsAfterFinished:
                 default: 86400
                 description: |-
-                  Seconds until a finished task is deleted. Tasks with `restoreInPlace`, `recoverQuorum`, `cutover`, or `undo`
-                  without `dryRun` are kept until you delete them.
+                  Seconds until a finished task is deleted. Tasks with `restoreInPlace`, `recoverQuorum`,
+                  `cutover`, or `undo` without `dryRun` are kept until you delete them.
                 format: int64
                 minimum: 0.0
                 type: integer
               undo:
                 description: |-
-                  Restores deleted or changed keys in the running cluster. Without `spec.history`, only uncompacted changes can be undone.
-                  Requires a quorum, but does not wait for other tasks.
+                  Restores deleted or changed keys in the running cluster. Without `spec.history`, only
+                  uncompacted changes can be undone. Requires a quorum, but does not wait for other
+                  tasks.
                 nullable: true
                 properties:
                   allowDelete:
                     default: []
-                    description: "The protected Kubernetes objects that may be deleted: `claims`, `volumes`, `namespaces`, `crds`, `nodes`, `finalizers`."
+                    description: |-
+                      The protected Kubernetes objects that may be deleted: `claims`, `volumes`, `namespaces`,
+                      `crds`, `nodes`, `finalizers`.
                     items:
                       maxLength: 16
                       minLength: 1
@@ -280,9 +287,9 @@ spec:
                     type: string
                   controllersStopped:
                     default: false
-                    description: >-
-                      States that every kube-controller-manager is stopped, for a control plane whose
-                      leader Lease cannot stop them.
+                    description: |-
+                      States that every kube-controller-manager is stopped, for a control plane whose leader
+                      Lease cannot stop them.
                     type: boolean
                   dryRun:
                     default: false
@@ -290,14 +297,14 @@ spec:
                     type: boolean
                   exact:
                     default: false
-                    description: >-
-                      Also changes and deletes keys to match the restore point exactly. By default,
-                      only missing keys are written.
+                    description: |-
+                      Also changes and deletes keys to match the restore point exactly. By default, only missing
+                      keys are written.
                     type: boolean
                   expiresAt:
-                    description: >-
-                      Deadline for starting, so that a stale manifest cannot undo newer changes.
-                      Required except for a dry run.
+                    description: |-
+                      Deadline for starting, so that a stale manifest cannot undo newer changes. Required except
+                      for a dry run.
                     format: date-time
                     nullable: true
                     type: string
@@ -324,8 +331,9 @@ spec:
                     type: boolean
                   plannedAt:
                     description: |-
-                      Set this to `status.undo.plannedAt` of a dry run, so that the undo reverts the same changes and skips keys that
-                      were written after the dry run. If unset, it skips only keys that clients write while the task is running.
+                      Set this to `status.undo.plannedAt` of a dry run, so that the undo reverts the same changes
+                      and skips keys that were written after the dry run. If unset, it skips only keys that
+                      clients write while the task is running.
                     format: int64
                     minimum: 1.0
                     nullable: true
@@ -340,16 +348,17 @@ spec:
                     type: string
                   target:
                     description: |-
-                      What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an earlier undo. For
-                      Kubernetes data, also `namespace/NAME`, `crd/NAME`, or objects such as `deployment/front`.
+                      What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an
+                      earlier undo. For Kubernetes data, also `namespace/NAME`, `crd/NAME`, or objects such
+                      as `deployment/front`.
                     maxLength: 4096
                     pattern: ^([A-Za-z][A-Za-z0-9.-]*(/.|$)|key=.|prefix=|revert=[0-9])
                     type: string
                   trustEncryptionKeys:
                     default: false
                     description: |-
-                      Writes encrypted Kubernetes objects even if no current value uses their encryption key. An API server without
-                      that key will fail to list their resource.
+                      Writes encrypted Kubernetes objects even if no current value uses their encryption key. An
+                      API server without that key will fail to list their resource.
                     type: boolean
                   with:
                     default: []
@@ -368,9 +377,9 @@ spec:
                     type: boolean
                   withUnchecked:
                     default: false
-                    description: >-
-                      Also writes Kubernetes objects that the safety checks cannot read, usually
-                      because they are encrypted.
+                    description: |-
+                      Also writes Kubernetes objects that the safety checks cannot read, usually because they are
+                      encrypted.
                     type: boolean
                   without:
                     default: []
@@ -417,9 +426,9 @@ spec:
                 type: array
               conditions:
                 default: []
-                description: >-
-                  The conditions Ready, Reconciling, Stalled and, once finished, Complete. A test
-                  restore adds Verified.
+                description: |-
+                  The conditions Ready, Reconciling, Stalled and, once finished, Complete. A test restore
+                  adds Verified.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -516,9 +525,9 @@ spec:
                     format: int64
                     type: integer
                   notWritten:
-                    description: >-
-                      Number of keys that the plan omits for safety, or that could not be written.
-                      `text` has the reasons.
+                    description: |-
+                      Number of keys that the plan omits for safety, or that could not be written. `text` has the
+                      reasons.
                     format: int64
                     type: integer
                   plannedAt:

@@ -96,9 +96,9 @@ spec:
                 type: array
               roles:
                 default: []
-                description: >-
-                  Additional roles, which must exist in the cluster. `root` always exists and
-                  grants full access.
+                description: |-
+                  Additional roles, which must exist in the cluster. `root` always exists and grants full
+                  access.
                 items:
                   type: string
                 maxItems: 64
@@ -177,9 +177,9 @@ spec:
                 nullable: true
                 properties:
                   clusterID:
-                    description: >-
-                      ID of the cluster that the password was applied to. A restore changes the ID
-                      and reverts the passwords.
+                    description: |-
+                      ID of the cluster that the password was applied to. A restore changes the ID and reverts
+                      the passwords.
                     type: string
                   secretVersion:
                     description: Resource version of the Secret that held the password.
