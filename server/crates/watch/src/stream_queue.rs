@@ -19,10 +19,11 @@ const CONTROL_OUTPUTS_MAX: usize = 1024;
 /// A drained buffer is shrunk to this capacity before it is reused.
 const RETAINED_CAPACITY: usize = 64;
 
-/// A response and the bytes charged for it.
+/// A response, its size, and what it counts against the limit.
 #[derive(Debug)]
 pub(crate) struct QueuedOutput {
     output: WatchOutput,
+    bytes: usize,
     cost: usize,
 }
 
@@ -44,8 +45,10 @@ pub(crate) struct Charge {
 #[derive(Debug)]
 pub(crate) struct StreamQueue {
     state: Mutex<QueueState>,
-    /// The cost of all responses not yet returned, including those in the consumer's buffer.
+    /// The size of all responses not yet returned, including those in the consumer's buffer.
     bytes: AtomicUsize,
+    /// What they count against the limit.
+    cost: AtomicUsize,
     control_count: AtomicUsize,
     /// A watcher is waiting for the queue to drain.
     paused: AtomicBool,
@@ -64,6 +67,7 @@ impl StreamQueue {
         Self {
             state: Mutex::default(),
             bytes: AtomicUsize::new(0),
+            cost: AtomicUsize::new(0),
             control_count: AtomicUsize::new(0),
             paused: AtomicBool::new(false),
             limit,
@@ -101,9 +105,9 @@ impl StreamQueue {
         wakers: &mut Vec<Waker>,
     ) -> bool {
         let mut state = self.state.lock();
-        let bytes = self.bytes.load(Ordering::SeqCst);
-        if bytes > self.low_watermark()
-            && bytes + OUTPUT_OVERHEAD_BYTES + weight * output.events.len()
+        let cost = self.cost.load(Ordering::SeqCst);
+        if cost > self.low_watermark()
+            && cost + OUTPUT_OVERHEAD_BYTES + weight * output.events.len()
                 > self.limit + extra_bytes
         {
             return false;
@@ -134,8 +138,15 @@ impl StreamQueue {
         });
         let event_bytes = if is_shared { 0 } else { output.events.len() };
         let cost = OUTPUT_OVERHEAD_BYTES + weight * event_bytes;
-        self.bytes.fetch_add(cost, Ordering::SeqCst);
-        state.outputs.push_back(QueuedOutput { output, cost });
+        let bytes = OUTPUT_OVERHEAD_BYTES + event_bytes;
+
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.cost.fetch_add(cost, Ordering::SeqCst);
+        state.outputs.push_back(QueuedOutput {
+            output,
+            bytes,
+            cost,
+        });
         wakers.extend(state.waker.take());
     }
 
@@ -143,14 +154,14 @@ impl StreamQueue {
     /// already has room.
     pub(crate) fn pause(&self) -> bool {
         self.paused.store(true, Ordering::SeqCst);
-        // The consumer decrements `bytes` and then reads `paused`. We do the reverse, so no wakeup
+        // The consumer decrements `cost` and then reads `paused`. We do the reverse, so no wakeup
         // is lost.
         self.has_room() && self.paused.swap(false, Ordering::SeqCst)
     }
 
     /// Whether the queue would accept a response of any size.
     pub(crate) fn has_room(&self) -> bool {
-        self.bytes() <= self.low_watermark()
+        self.cost.load(Ordering::SeqCst) <= self.low_watermark()
     }
 
     /// The number of events that the connection has not taken.
@@ -193,9 +204,10 @@ impl StreamQueue {
         if !next.output.has_events() {
             self.control_count.fetch_sub(1, Ordering::Relaxed);
         }
-        let queued_bytes = self.bytes.fetch_sub(next.cost, Ordering::SeqCst) - next.cost;
+        self.bytes.fetch_sub(next.bytes, Ordering::Relaxed);
+        let cost = self.cost.fetch_sub(next.cost, Ordering::SeqCst) - next.cost;
         let drained = self.paused.load(Ordering::SeqCst)
-            && queued_bytes <= self.low_watermark()
+            && cost <= self.low_watermark()
             && self.paused.swap(false, Ordering::SeqCst);
         Poll::Ready(Some((next.output, drained)))
     }
@@ -208,7 +220,7 @@ impl StreamQueue {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::SeqCst)
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Whether there is room for another control response.

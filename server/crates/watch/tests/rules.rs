@@ -1118,7 +1118,7 @@ fn a_catch_up_scan_split_among_many_watchers_counts_against_the_memory_budget() 
 #[test]
 fn stalled_streams_catch_up_in_small_steps_once_the_budget_is_used() {
     let mut store = Fixture::with(HubOptions {
-        inbox_bytes_max: 1 << 20,
+        inbox_bytes_max: 500_000,
         ..HubOptions::default()
     });
     store.commit((0..3000).map(|_| put("k", &"v".repeat(1000))));
@@ -1127,10 +1127,13 @@ fn stalled_streams_catch_up_in_small_steps_once_the_budget_is_used() {
     let mut first = store.client();
     first.create(&starting_at(watch("k"), 2));
     store.run_until_idle();
+    let events_before = store.hub.statistics().queued_events;
+    assert!(events_before >= 1000, "{events_before}");
+
     let mut stalled = store.client();
     stalled.create(&starting_at(watch("k"), 2));
     store.run_until_idle();
 
-    let events = std::iter::from_fn(|| stalled.next()).map(|response| response.events.len());
-    assert!((1..=48).contains(&events.sum::<usize>()));
+    let events = store.hub.statistics().queued_events - events_before;
+    assert!((1..=48).contains(&events), "{events}");
 }
