@@ -20,9 +20,11 @@ use super::frames::{self, FrameQueue};
 use super::pings::PingEnforcer;
 use crate::protocol::PREFACE;
 
-/// The read budget of one poll: a few hundred small requests. Without it, a client that keeps
-/// sending would starve the other connections on its thread.
+/// The read budget of one poll. Without it, a client that keeps sending would starve the other
+/// connections on its thread.
 const READ_BUDGET_BYTES: usize = 128 * 1024;
+/// What starting a request takes from that budget, besides its bytes.
+const REQUEST_COST_BYTES: usize = 1024;
 /// Backpressure threshold: writes wait once this many bytes are unsent. The buffer may exceed it by
 /// one frame.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
@@ -124,13 +126,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
             return Poll::Pending;
         };
         let bytes = result?;
-        self.read_budget = self.read_budget.saturating_sub(bytes);
-        if self.read_budget == 0 {
-            context.waker().wake_by_ref();
-        }
+        let mut cost = bytes;
         let (pings, last_stream) = (&mut self.pings, &mut self.last_stream);
         self.incoming.inspect(|header, payload| match header.kind {
             frames::HEADERS => {
+                cost += REQUEST_COST_BYTES;
                 *last_stream = header.stream.max(*last_stream);
                 authority::replace_invalid(header.flags, payload);
             }
@@ -141,6 +141,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
             }
             _ => {}
         });
+
+        self.read_budget = self.read_budget.saturating_sub(cost);
+        if self.read_budget == 0 {
+            context.waker().wake_by_ref();
+        }
         Poll::Ready(Ok(bytes))
     }
 
