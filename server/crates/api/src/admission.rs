@@ -129,6 +129,12 @@ impl Services {
         Ok((Requests::new(body, bytes_max).single().await?, memory))
     }
 
+    /// Reserves memory for each gRPC message of `body` while it is incomplete. The body fails with
+    /// `too many requests` if there is none.
+    pub fn meter_messages(&self, body: RequestBody, remote: Option<SocketAddr>) -> RequestBody {
+        self.throttle().meter_messages(body, remote)
+    }
+
     /// Reserves memory for an HTTP request, and for the response that `handler` converts from that
     /// of an RPC.
     pub async fn throttle_http<F: Future<Output = HttpResponse>>(
@@ -155,7 +161,7 @@ impl Services {
         };
 
         if request.body().size_hint().exact().is_none() {
-            request = request.map(|body| self.meter_bytes(body, remote, bytes_max));
+            request = request.map(|body| self.throttle().meter_bytes(body, remote, bytes_max));
         }
 
         let slot = ResponseSlot::default();
@@ -319,11 +325,13 @@ impl Call {
             ..
         } = self;
         Client {
-            services,
+            member: services.member(),
+            throttle: services.throttle(),
             connection: self.remote,
             headers,
             extensions,
             arrived: self.started,
+            ready: Instant::now(),
         }
     }
 
@@ -355,7 +363,18 @@ impl Call {
         if cost.operations() > OPERATIONS_INCLUDED {
             let mut memory = self.request_memory.lock();
             let bytes = memory.amount() + cost.operations() * size_of::<RequestOp>() as u64;
-            memory.resize(bytes);
+            let amount_max = self
+                .services
+                .throttle()
+                .pool(Resource::RequestMemory)
+                .amount_max();
+            if !memory.try_resize(bytes.min(amount_max)) {
+                return Err(self
+                    .services
+                    .throttle()
+                    .reject(Resource::RequestMemory)
+                    .into());
+            }
         }
         let (in_flight, memory) = self.client().admit_write(cost, self.request_bytes).await?;
         *self.response_memory.lock() = memory;
@@ -484,11 +503,13 @@ impl StreamCall {
             ..
         } = self;
         Client {
-            services,
+            member: services.member(),
+            throttle: services.throttle(),
             connection: self.remote,
             headers,
             extensions,
             arrived: Instant::now(),
+            ready: Instant::now(),
         }
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use metastore_proto::EncodedKeyValue;
+use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{ResponseHeader, TxnRequest, range_request};
 use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::v3electionpb::{
@@ -79,9 +80,14 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     let wait_result = session
         .wait_for_predecessors(&prefix, create_revision - 1)
         .await;
-    // As in etcd's `Election.Campaign`, keep the candidate's key even if the wait failed. The guard
-    // deletes the key only if the client disconnects during the wait.
-    guard.disarm();
+    if response.succeeded && wait_result.as_ref().is_err_and(is_throttled) {
+        // A throttled request must have no effect.
+        guard.remove_now().await;
+    } else {
+        // As in etcd's `Election.Campaign`, keep the candidate's key even if the wait failed. The guard
+        // deletes the key only if the client disconnects during the wait.
+        guard.disarm();
+    }
     wait_result?;
 
     Ok(CampaignResponse {
@@ -95,24 +101,33 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     })
 }
 
-/// Yields the election's leader on each change. As in etcd's `Election.observe`, a failed read or
-/// watch ends the stream without an error.
-fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse> + Send {
+fn is_throttled(status: &Status) -> bool {
+    status
+        .message()
+        .contains(EtcdError::RequestTooManyRequests.text())
+}
+
+/// Yields the election's leader on each change.
+fn leaders(
+    session: Session,
+    prefix: Bytes,
+) -> impl Stream<Item = Result<LeaderResponse, Status>> + Send {
     let get_leader = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
-    async_stream::stream! {
+    async_stream::try_stream! {
         loop {
-            let Ok(range) = session.range(get_leader.clone()).await else { return };
+            let range = session.range(get_leader.clone()).await?;
             let leader = match range.kvs.first() {
                 Some(pair) => Some((range.header, pair.clone())),
-                None => first_candidate(&session, &prefix, range.header.as_ref()).await,
+                None => first_candidate(&session, &prefix, range.header.as_ref()).await?,
             };
             let Some((header, pair)) = leader else { return };
-            let Ok(key) = concurrency::decode(&pair).map(|pair| pair.key) else { return };
+            let key = concurrency::decode(&pair)?.key;
             let revision = header.as_ref().map_or(0, |header| header.revision);
             yield LeaderResponse { header, kv: Some(pair) };
+
             let mut watch = session.watch(key, Bytes::new(), revision + 1).await;
             'leadership: loop {
-                let Ok(Some(response)) = watch.next().await else { return };
+                let Some(response) = watch.next().await? else { return };
                 for event in response.events {
                     if event.r#type == EventType::Delete as i32 {
                         break 'leadership;
@@ -129,24 +144,26 @@ async fn first_candidate(
     session: &Session,
     prefix: &Bytes,
     read_header: Option<&ResponseHeader>,
-) -> Option<(Option<ResponseHeader>, EncodedKeyValue)> {
+) -> Result<Option<(Option<ResponseHeader>, EncodedKeyValue)>, Status> {
     let revision = read_header.map_or(0, |header| header.revision);
     let mut watch = session
         .watch(prefix.clone(), prefix_end(prefix), revision)
         .await;
     loop {
-        let response = watch.next().await.ok()??;
+        let Some(response) = watch.next().await? else {
+            return Ok(None);
+        };
         // Deletions are skipped, as in etcd's `Election.observe`.
         let put = response
             .events
             .into_iter()
             .find(|event| event.r#type == EventType::Put as i32);
         if let Some(pair) = put.and_then(|event| event.kv) {
-            let revision = concurrency::decode(&pair).ok()?.mod_revision;
+            let revision = concurrency::decode(&pair)?.mod_revision;
             let header = response
                 .header
                 .map(|header| ResponseHeader { revision, ..header });
-            return Some((header, pair));
+            return Ok(Some((header, pair)));
         }
     }
 }
@@ -216,7 +233,10 @@ pub async fn observe(
         loop {
             tokio::select! {
                 leader = leaders.next() => match leader {
-                    Some(leader) => yield Ok(leader),
+                    Some(Ok(leader)) => yield Ok(leader),
+                    Some(Err(status)) if is_throttled(&status) => yield Err(status),
+                    // As in etcd's `Election.observe`, other failures end the stream silently.
+                    Some(Err(_)) => return,
                     None => return,
                 },
                 error = &mut interrupted => {

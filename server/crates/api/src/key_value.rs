@@ -371,7 +371,13 @@ async fn read_chunk(
         let ((chunk, advanced, bytes), _memory) = call.client().read(ReadKind::Range, read).await?;
 
         // The previous chunk may still be in the connection's buffer.
-        if call.memory.lock().try_resize(STREAM_BYTES + 2 * bytes) {
+        let needed = STREAM_BYTES + 2 * bytes;
+        // Large chunks must leave room for watches and other streams.
+        let pool = call.services.throttle().pool(Resource::StreamMemory);
+        let is_small = bytes <= 2 * SMALL_CHUNK_BYTES as u64 || chunk.kvs.len() <= 1;
+        if (is_small || pool.used() + needed <= pool.capacity() / 2)
+            && call.memory.lock().try_resize(needed)
+        {
             *cursor = advanced;
             return Ok(chunk);
         }

@@ -72,7 +72,7 @@ pub async fn time_to_live(
             .map(|keys| keys.is_none())
     };
     let _thread = if request.keys && has_many_keys().map_err(RequestError::from)? {
-        Some(call.client().acquire(Resource::LongReads, 1).await?)
+        Some(call.client().acquire(Resource::LeaseKeys, 1).await?)
     } else {
         None
     };

@@ -43,7 +43,7 @@ struct Inner {
     mirror: Option<Arc<Mirror>>,
     options: ServicesOptions,
     early_progress: Option<EarlyProgress>,
-    throttle: Throttle,
+    throttle: Arc<Throttle>,
 }
 
 impl Services {
@@ -54,7 +54,7 @@ impl Services {
             mirror,
             options,
             early_progress: options.early_progress.then(EarlyProgress::default),
-            throttle: Throttle::new(&options.throttle),
+            throttle: Arc::new(Throttle::new(&options.throttle)),
         }))
     }
 
@@ -72,7 +72,7 @@ impl Services {
         self.0.early_progress.as_ref()
     }
 
-    pub(crate) fn throttle(&self) -> &Throttle {
+    pub(crate) fn throttle(&self) -> &Arc<Throttle> {
         &self.0.throttle
     }
 

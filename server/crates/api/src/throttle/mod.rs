@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use http::{Extensions, HeaderMap};
 use metastore_grpc::precheck;
+use metastore_member::Member;
 use metastore_proto::error_text::EtcdError;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
@@ -29,7 +30,7 @@ pub(crate) use self::reads::{Read, ReadKind};
 pub(crate) use self::responses::{ResponseSlot, STALL_TIMEOUT, hold};
 use self::writes::WriteLimit;
 pub(crate) use self::writes::{InFlight, WriteCost};
-use crate::Services;
+
 use crate::policy::credentials;
 
 /// The memory that each connection may use even if a pool is exhausted. So a connection with a few
@@ -80,6 +81,8 @@ pub(crate) enum Resource {
     LongReads,
     /// The cost of the writes that have been proposed and are not applied yet.
     Writes,
+    /// Lists of the many keys of a lease, which may also wait for the leader.
+    LeaseKeys,
     /// Password checks.
     Logins,
     /// Snapshot downloads.
@@ -87,7 +90,7 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::RequestMemory,
         Self::StreamMemory,
         Self::ResponseMemory,
@@ -96,6 +99,7 @@ impl Resource {
         Self::ShortReads,
         Self::LongReads,
         Self::Writes,
+        Self::LeaseKeys,
         Self::Logins,
         Self::Snapshots,
     ];
@@ -110,6 +114,7 @@ impl Resource {
             Self::ShortReads => "short_reads",
             Self::LongReads => "long_reads",
             Self::Writes => "writes",
+            Self::LeaseKeys => "lease_keys",
             Self::Logins => "logins",
             Self::Snapshots => "snapshots",
         }
@@ -126,7 +131,7 @@ impl Resource {
             Self::ListMemory => Pool::new(options.budget_bytes / 4, ALLOWANCE_BYTES),
             // These mostly wait for the disk.
             Self::PointReads => Pool::new(4 * threads, 0),
-            Self::ShortReads | Self::LongReads => Pool::new(threads, 0),
+            Self::ShortReads | Self::LongReads | Self::LeaseKeys => Pool::new(threads, 0),
             Self::Writes => Pool::new(writes::LIMIT_MIN, 0),
             Self::Logins | Self::Snapshots => Pool::new(2 * threads, 0),
         }
@@ -236,26 +241,25 @@ pub(crate) struct Exempt;
 /// The sender of a request, on whose account permits are taken.
 #[derive(Clone, Copy)]
 pub(crate) struct Client<'a> {
-    pub services: &'a Services,
+    pub member: &'a Arc<Member>,
+    pub throttle: &'a Arc<Throttle>,
     pub connection: Connection,
     pub headers: &'a HeaderMap,
     pub extensions: &'a Extensions,
     pub arrived: Instant,
+    /// When the request was ready to run. Waiting for a leader before that is not overload.
+    pub ready: Instant,
 }
 
 impl Client<'_> {
-    fn throttle(&self) -> &Throttle {
-        self.services.throttle()
-    }
-
     /// When the client stops waiting for its response.
     fn deadline(&self) -> Option<Instant> {
         self.arrived.checked_add(precheck::timeout(self.headers)?)
     }
 
     fn end_of_patience(&self, resource: Resource) -> Option<Instant> {
-        self.arrived
-            .checked_add(resource.patience(precheck::timeout(self.headers)?))
+        let time_left = self.deadline()?.saturating_duration_since(self.ready);
+        Some(self.ready + resource.patience(time_left))
     }
 
     /// Waits for a permit.
@@ -264,7 +268,7 @@ impl Client<'_> {
     /// `too many requests` if too little of the request's timeout is left.
     pub async fn acquire(&self, resource: Resource, amount: u64) -> Result<Permit, EtcdError> {
         match self
-            .throttle()
+            .throttle
             .pool(resource)
             .try_acquire(self.connection, amount)
         {
@@ -280,19 +284,19 @@ impl Client<'_> {
     ) -> Result<Permit, EtcdError> {
         let permit =
             with_deadline(self.end_of_patience(resource), self.wait(resource, amount)).await;
-        permit.ok_or_else(|| self.throttle().reject(resource))
+        permit.ok_or_else(|| self.throttle.reject(resource))
     }
 
     async fn wait(&self, resource: Resource, amount: u64) -> Permit {
-        let auth = self.services.member().keyspace.auth();
+        let auth = self.member.keyspace.auth();
         let user = || auth.try_resolve_user(&credentials(self.headers, self.extensions));
         let user = auth.is_enabled().then(user).flatten();
 
-        let (pool, started) = (self.throttle().pool(resource), Instant::now());
+        let (pool, started) = (self.throttle.pool(resource), Instant::now());
         let permit = pool
             .acquire(self.connection, user, self.arrived, amount)
             .await;
-        self.throttle().record_wait(resource, started.elapsed());
+        self.throttle.record_wait(resource, started.elapsed());
         permit
     }
 }

@@ -21,6 +21,8 @@ pub(crate) type Connection = Option<SocketAddr>;
 const CONNECTION_FACTOR: u64 = 3;
 /// The same for all connections from one address, unless they wait for their turn.
 const ADDRESS_FACTOR: u64 = 15;
+/// A connection that holds less than one of this many parts is exempt from its address's limit.
+const LIGHT_CONNECTION_PARTS: u64 = 256;
 
 /// Whose share a waiting connection uses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -97,6 +99,10 @@ impl Pool {
     pub fn is_busy(&self) -> bool {
         let state = self.state.lock();
         state.used > state.capacity / 4
+    }
+
+    pub fn used(&self) -> u64 {
+        self.state.lock().used
     }
 
     pub fn held(&self, connection: Connection) -> u64 {
@@ -361,7 +367,8 @@ impl Permit {
             (self.has_waited || state.queues.is_empty())
                 && amount <= state.amount_max()
                 && state.fits(held, more, CONNECTION_FACTOR)
-                && state.fits(by_address.copied().unwrap_or(0), more, ADDRESS_FACTOR)
+                && (held + more <= state.capacity / LIGHT_CONNECTION_PARTS
+                    || state.fits(by_address.copied().unwrap_or(0), more, ADDRESS_FACTOR))
         };
 
         if is_allowed {
@@ -381,6 +388,19 @@ impl Permit {
         state.change(self.connection, self.amount, amount);
         self.amount = amount;
         self.pool.dispatch(state, self.connection);
+    }
+
+    /// Moves the connection's waiters back, as if this permit had been larger by `cost`. For work
+    /// whose cost is known only afterwards.
+    pub fn charge(&self, cost: u64) {
+        let state = &mut *self.pool.state.lock();
+        let Some(queue) = state.queues.get_mut(&self.connection) else {
+            return;
+        };
+
+        state.order.remove(&(queue.finish_time, self.connection));
+        queue.finish_time += cost * state.owners[&queue.owner];
+        state.order.insert((queue.finish_time, self.connection));
     }
 
     /// Whether another connection is waiting for this permit's pool.
@@ -450,6 +470,25 @@ mod tests {
     }
 
     #[test]
+    fn a_connection_whose_work_was_expensive_waits_longer() {
+        let pool = Pool::new(1, 0);
+        let expensive = pool
+            .try_acquire(connection(1, 1), 1)
+            .expect("the pool is unused");
+        let mut next = wait(&pool, connection(1, 1), 1);
+        let cheap = [(); 20].map(|()| wait(&pool, connection(1, 2), 1));
+
+        expensive.charge(100);
+        drop(expensive);
+        assert!(
+            cheap
+                .into_iter()
+                .all(|waiter| waiter.now_or_never().is_some())
+        );
+        assert!((&mut next).now_or_never().is_some());
+    }
+
+    #[test]
     fn more_connections_do_not_give_a_larger_share() {
         let flood = (0..400).map(|number| (connection(1, number % 20), 10));
         let requests: Vec<_> = flood.chain([(connection(2, 1), 10); 100]).collect();
@@ -465,11 +504,13 @@ mod tests {
         let first = take_all(connection(1, 0));
         assert_eq!(first.len(), 1200);
 
-        let more: Vec<_> = (1..100)
+        let more: Vec<_> = (1..10)
             .flat_map(|port| take_all(connection(1, port)))
             .collect();
-        assert_eq!(first.len() + more.len(), 1500);
-        assert!(pool.try_acquire(connection(2, 0), 100).is_some());
+        assert!((1500..1550).contains(&(first.len() + more.len())));
+        assert!(pool.try_acquire(connection(1, 99), 5).is_some());
+        assert!(pool.try_acquire(connection(1, 99), 50).is_none());
+        assert!(pool.try_acquire(connection(2, 0), 50).is_some());
     }
 
     #[test]

@@ -22,6 +22,10 @@ const INLINE_FREE: Duration = Duration::from_micros(50);
 const INLINE_BURST: Duration = Duration::from_millis(5);
 /// A long read reserves memory in steps of this size.
 const RESERVE_STEP_BYTES: u64 = ALLOWANCE_BYTES;
+/// In the queue for threads, a short read costs 1, and 1 more for each this many bytes.
+const BYTES_PER_COST: u64 = 4096;
+/// The cost of a short read that has used up its budget.
+const OVER_BUDGET_COST: u64 = 256;
 
 thread_local! {
     /// When this thread will have made up for the time that it spent on inline reads.
@@ -93,13 +97,17 @@ impl Client<'_> {
         work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, RequestError> + Send + 'static,
     ) -> Result<T, RequestError> {
         let thread = self.acquire(Resource::LongReads, 1).await?;
-        let outcome = with_deadline(self.deadline(), run_blocking(thread, work)).await;
+        let work = run_blocking(move |is_cancelled| {
+            let _thread = thread;
+            work(is_cancelled)
+        });
+        let outcome = with_deadline(self.deadline(), work).await;
         outcome.ok_or(EtcdError::DeadlineExceeded)??
     }
 
     /// Returns `None` if this thread cannot afford the attempt, or might block on the disk.
     fn try_inline<T>(&self, kind: ReadKind, read: &impl Read<T>) -> Option<Attempt<T>> {
-        let latency = self.services.member().keyspace.read_latency();
+        let latency = self.member.keyspace.read_latency();
         let (started, repaid_at) = (Instant::now(), INLINE_REPAID_AT.get());
         if latency.is_high() || repaid_at > started + INLINE_BURST {
             return None;
@@ -121,7 +129,7 @@ impl Client<'_> {
         if bytes <= CALL_BYTES / 2 {
             return Ok(None);
         }
-        let pool = self.throttle().pool(Resource::ResponseMemory);
+        let pool = self.throttle.pool(Resource::ResponseMemory);
         pool.try_acquire(self.connection, bytes)
             .map(Some)
             .ok_or(bytes)
@@ -143,16 +151,17 @@ impl Client<'_> {
             let (memory, thread) = self
                 .wait_for_turn(Resource::ResponseMemory, memory_needed, threads)
                 .await?;
-            let (read, keyspace) = (
-                Arc::clone(read),
-                Arc::clone(&self.services.member().keyspace),
-            );
-            let attempt = run_blocking(thread, move |_| {
+            let (read, keyspace) = (Arc::clone(read), Arc::clone(&self.member.keyspace));
+            let attempt = run_blocking(move |_| {
                 let started = Instant::now();
                 let attempt = attempt_short(&*read);
                 if kind == ReadKind::Point {
                     keyspace.read_latency().record(started.elapsed());
                 }
+                thread.charge(match &attempt {
+                    Ok(Some((_, bytes))) => bytes / BYTES_PER_COST,
+                    _ => OVER_BUDGET_COST,
+                });
                 (attempt, memory)
             });
 
@@ -183,8 +192,8 @@ impl Client<'_> {
             1
         };
         let limits = ListLimits {
-            permit_bytes: self.throttle().pool(Resource::ListMemory).amount_max(),
-            response_bytes: self.throttle().response_bytes_max / copies,
+            permit_bytes: self.throttle.pool(Resource::ListMemory).amount_max(),
+            response_bytes: self.throttle.response_bytes_max / copies,
         };
 
         let mut memory_needed = 0;
@@ -194,10 +203,11 @@ impl Client<'_> {
                 .await?;
             let read = Arc::clone(read);
             let attempt = move |is_cancelled: &dyn Fn() -> bool| {
+                let _thread = thread;
                 attempt_long(&*read, memory, limits, is_cancelled)
             };
 
-            match run_blocking(thread, attempt).await?? {
+            match run_blocking(attempt).await?? {
                 Ok(done) => return Ok(done),
                 Err(bytes) => memory_needed = bytes,
             }
@@ -212,7 +222,7 @@ impl Client<'_> {
         threads: Resource,
     ) -> Result<(Permit, Permit), EtcdError> {
         if bytes == 0 {
-            let memory = self.throttle().pool(memory).empty_permit(self.connection);
+            let memory = self.throttle.pool(memory).empty_permit(self.connection);
             return Ok((memory, self.acquire(threads, 1).await?));
         }
 
@@ -273,15 +283,15 @@ fn attempt_long<T>(
     }
 }
 
-/// Runs `work` on the blocking pool. Its argument tells whether this future has been dropped.
+/// Runs `work` on the blocking pool. It must own a thread's permit. Its argument tells whether this
+/// future has been dropped.
 async fn run_blocking<T: Send + 'static>(
-    thread: Permit,
     work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, EtcdError> {
     let (sender, receiver) = oneshot::channel();
     tokio::task::spawn_blocking(move || {
         let output = work(&|| sender.is_closed());
-        drop(thread);
+
         // This only fails if the request has been cancelled.
         let _ = sender.send(output);
     });

@@ -1,6 +1,7 @@
 //! Reserves memory for request bodies that do not announce their size, while they arrive.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
@@ -12,20 +13,22 @@ use metastore_grpc::frame::PREFIX_BYTES;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{CALL_BYTES, Resource};
-use crate::Services;
+use super::{CALL_BYTES, Resource, Throttle};
 
-impl Services {
-    /// Reserves memory for each gRPC message of `body` while it is incomplete. The body fails with
-    /// `too many requests` if there is none.
-    pub fn meter_messages(&self, body: RequestBody, remote: Option<SocketAddr>) -> RequestBody {
+impl Throttle {
+    /// Reserves memory for each gRPC message of `body` while it is incomplete.
+    pub fn meter_messages(
+        self: &Arc<Self>,
+        body: RequestBody,
+        remote: Option<SocketAddr>,
+    ) -> RequestBody {
         let mut message = PartialMessage::default();
         self.meter(body, remote, move |data| message.advance(data))
     }
 
     /// The same for an HTTP body, of which a handler buffers at most `bytes_max`.
-    pub(crate) fn meter_bytes(
-        &self,
+    pub fn meter_bytes(
+        self: &Arc<Self>,
         body: RequestBody,
         remote: Option<SocketAddr>,
         bytes_max: u64,
@@ -39,16 +42,13 @@ impl Services {
 
     /// `buffered_after` returns how many bytes the reader holds once it has this data too.
     fn meter(
-        &self,
+        self: &Arc<Self>,
         body: RequestBody,
         remote: Option<SocketAddr>,
         mut buffered_after: impl FnMut(&[u8]) -> u64 + Send + 'static,
     ) -> RequestBody {
-        let services = self.clone();
-        let mut memory = self
-            .throttle()
-            .pool(Resource::RequestMemory)
-            .empty_permit(remote);
+        let throttle = Arc::clone(self);
+        let mut memory = self.pool(Resource::RequestMemory).empty_permit(remote);
 
         let frames = BodyStream::new(body).map(move |frame| -> Result<Frame<Bytes>, BoxError> {
             let frame = frame?;
@@ -57,7 +57,7 @@ impl Services {
                 .data_ref()
                 .map(|data| buffered_after(data).saturating_sub(CALL_BYTES));
             if bytes.is_some_and(|bytes| !memory.try_resize(bytes)) {
-                let error = services.throttle().reject(Resource::RequestMemory);
+                let error = throttle.reject(Resource::RequestMemory);
                 return Err(Status::from(error).into());
             }
             Ok(frame)

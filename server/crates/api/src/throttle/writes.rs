@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_auth::{AuthState, Identity};
+use metastore_member::Member;
 use metastore_proto::RequestError;
 
 use metastore_proto::etcdserverpb::request_op::Request;
@@ -20,11 +21,10 @@ use metastore_store::ReadBudget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{CALL_BYTES, Client, Exempt, Permit, ReadKind, Resource, with_deadline};
-use crate::Services;
+use super::{CALL_BYTES, Client, Exempt, Permit, ReadKind, Resource, Throttle, with_deadline};
 
-/// The cost of a proposal besides its operations. One small put costs 1.
-const PROPOSAL_COST: u64 = 2;
+/// The cost of a request and its proposal, besides its operations. One small put costs 1.
+const PROPOSAL_COST: u64 = 5;
 /// Writing or returning this many bytes costs 1.
 const BYTES_PER_COST: u64 = 2048;
 /// Scanning or deleting this many keys costs 1.
@@ -36,7 +36,7 @@ const BUSY_CONNECTION_BYTES: u64 = 64 * CALL_BYTES;
 pub(super) const LIMIT_MIN: u64 = 1024;
 /// The queueing delay at which the limit stops growing.
 const DELAY_TARGET: Duration = Duration::from_millis(30);
-/// How often the latency without queueing is measured again.
+/// How often the latency without queueing is measured again, unless 100 round trips take longer.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a write's request says about its cost.
@@ -162,7 +162,7 @@ impl Client<'_> {
         request_bytes: u64,
     ) -> Result<(InFlight, Option<Permit>), RequestError> {
         let is_busy = || {
-            self.throttle()
+            self.throttle
                 .pool(Resource::RequestMemory)
                 .held(self.connection)
                 > BUSY_CONNECTION_BYTES
@@ -177,16 +177,17 @@ impl Client<'_> {
             (total, memory) = (total + read_cost, permit);
         }
 
-        let pool = self.throttle().pool(Resource::Writes);
+        let pool = self.throttle.pool(Resource::Writes);
         let permit = match pool.try_acquire(self.connection, total) {
             Some(permit) => permit,
             None if self.extensions.get::<Exempt>().is_some() => pool.empty_permit(self.connection),
             None => Box::pin(self.wait_for_write(total)).await?,
         };
-        let services = self.services.clone();
+
         Ok((
             InFlight {
-                services,
+                throttle: Arc::clone(self.throttle),
+                member: Arc::clone(self.member),
                 permit: Some(permit),
                 admitted: Instant::now(),
             },
@@ -195,7 +196,7 @@ impl Client<'_> {
     }
 
     async fn wait_for_write(&self, cost: u64) -> Result<Permit, RequestError> {
-        let replication = &self.services.member().replication;
+        let replication = &self.member.replication;
         let timeout = Instant::now() + replication.request_timeout();
         let patience = self
             .end_of_patience(Resource::Writes)
@@ -205,7 +206,7 @@ impl Client<'_> {
         match with_deadline(Some(patience), &mut wait).await {
             Some(permit) => Ok(permit),
             None if replication.leader().is_some() => {
-                Err(self.throttle().reject(Resource::Writes).into())
+                Err(self.throttle.reject(Resource::Writes).into())
             }
             // This is not overload, so fail as etcd does.
             None => with_deadline(Some(timeout), wait)
@@ -220,7 +221,7 @@ impl Client<'_> {
         mut reads: Vec<RangeRequest>,
     ) -> Result<(u64, Option<Permit>), RequestError> {
         // A client must not learn the size of what it may not read.
-        let keyspace = &self.services.member().keyspace;
+        let keyspace = &self.member.keyspace;
         let credentials = crate::policy::credentials(self.headers, self.extensions);
         let keep_permitted = |state: &AuthState, identity: Option<&Identity>| {
             state.check_authenticated(identity)?;
@@ -259,7 +260,8 @@ impl Client<'_> {
 
 /// An admitted write. Call [`InFlight::finish`] when its proposal has ended.
 pub(crate) struct InFlight {
-    services: Services,
+    throttle: Arc<Throttle>,
+    member: Arc<Member>,
     permit: Option<Permit>,
     admitted: Instant,
 }
@@ -268,7 +270,7 @@ impl InFlight {
     /// `was_applied` tells whether the write's latency says anything about the log.
     pub fn finish(mut self, was_applied: bool) {
         if was_applied {
-            observe(&self.services, self.admitted);
+            observe(&self.throttle, self.admitted);
         }
         self.permit = None;
     }
@@ -284,7 +286,7 @@ impl Drop for InFlight {
             return;
         };
 
-        let replication = Arc::clone(&self.services.member().replication);
+        let replication = Arc::clone(&self.member.replication);
         runtime.spawn(async move {
             // A follower's log may not have the write yet. An error is a timeout, or the shutdown.
             if replication.catch_up_with_leader().await.is_ok()
@@ -297,10 +299,13 @@ impl Drop for InFlight {
     }
 }
 
-fn observe(services: &Services, admitted: Instant) {
-    let throttle = services.throttle();
+fn observe(throttle: &Throttle, admitted: Instant) {
     let pool = throttle.pool(Resource::Writes);
-    let usage = || (pool.capacity(), pool.has_waiters());
+    let usage = || Usage {
+        limit: pool.capacity(),
+        used: pool.used(),
+        has_waiters: pool.has_waiters(),
+    };
 
     if let Some(limit) = throttle
         .write_limit
@@ -318,16 +323,26 @@ pub(super) struct WriteLimit {
 
 struct LimitState {
     /// The lowest latency since the last probe.
-    base_latency: Duration,
+    lowest_latency: Duration,
+    /// The moving average of the latency under light load. On a disk whose syncs vary, it is far
+    /// above the lowest one.
+    idle_latency: Duration,
     probed: Instant,
     adjusted: Instant,
+}
+
+struct Usage {
+    limit: u64,
+    used: u64,
+    has_waiters: bool,
 }
 
 impl WriteLimit {
     pub fn new(budget_bytes: u64) -> Self {
         let now = Instant::now();
         let state = LimitState {
-            base_latency: Duration::MAX,
+            lowest_latency: Duration::MAX,
+            idle_latency: Duration::ZERO,
             probed: now,
             adjusted: now,
         };
@@ -338,42 +353,63 @@ impl WriteLimit {
         }
     }
 
-    /// Records an applied write, and returns the new limit if it is time to adjust it. `usage`
-    /// returns the current limit, and whether writes are waiting.
+    /// Records an applied write, and returns the new limit if it is time to adjust it.
     fn observe(
         &self,
         admitted: Instant,
         now: Instant,
-        usage: impl FnOnce() -> (u64, bool),
+        usage: impl FnOnce() -> Usage,
     ) -> Option<u64> {
         let latency = now - admitted;
         let mut state = self.state.lock();
-        state.base_latency = state.base_latency.min(latency);
+        state.lowest_latency = state.lowest_latency.min(latency);
         // A write that was admitted before the last adjustment does not show its effect.
         if admitted < state.adjusted {
             return None;
         }
         state.adjusted = now;
 
+        let Usage {
+            limit,
+            used,
+            has_waiters,
+        } = usage();
+        if used <= LIMIT_MIN / 4 && !has_waiters {
+            state.idle_latency = (15 * state.idle_latency + latency) / 16;
+        }
+        let base_latency = state.lowest_latency.max(state.idle_latency);
+
         // Under constant load, only a drained queue shows the latency without queueing.
-        if now - state.probed > PROBE_INTERVAL {
-            (state.base_latency, state.probed) = (latency, now);
+        if now - state.probed > PROBE_INTERVAL.max(100 * base_latency) {
+            (state.lowest_latency, state.probed) = (latency, now);
             return Some(LIMIT_MIN);
         }
 
         // With group commit, a write also waits for the group before its own.
-        let is_queueing = latency > 2 * state.base_latency + DELAY_TARGET;
-        match usage() {
-            (limit, _) if is_queueing => Some((limit / 2).max(LIMIT_MIN)),
-            (limit, true) => Some((limit * 2).min(self.limit_max)),
-            (_, false) => None,
+        if latency > 2 * base_latency + DELAY_TARGET {
+            return Some((limit / 2).max(LIMIT_MIN));
         }
+        // A step shows its effect only in the round after the next, so a large one can overshoot.
+        let step = if base_latency > 2 * DELAY_TARGET {
+            limit
+        } else {
+            limit / 4
+        };
+        has_waiters.then(|| (limit + step).min(self.limit_max))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn busy(limit: u64) -> Usage {
+        Usage {
+            limit,
+            used: limit,
+            has_waiters: true,
+        }
+    }
 
     /// Floods a log that applies 100 units per millisecond for ten minutes. Returns the highest
     /// latency, and the share of the log's throughput that was used.
@@ -386,7 +422,7 @@ mod tests {
             let latency = base_latency.max(Duration::from_micros(limit * 10));
             (applied, slowest) = (applied + limit, slowest.max(latency));
             limit = limiter
-                .observe(now, now + latency, || (limit, true))
+                .observe(now, now + latency, || busy(limit))
                 .unwrap_or(limit);
             now += latency;
         }
@@ -409,6 +445,30 @@ mod tests {
     async fn a_slow_link_is_no_reason_to_throttle() {
         let (_, throughput) = flood(Duration::from_millis(100));
         assert!(throughput > 0.95, "{throughput}");
+    }
+
+    #[tokio::test]
+    async fn a_disk_whose_syncs_vary_is_no_reason_to_throttle() {
+        let limiter = WriteLimit::new(512 << 20);
+        let (mut now, mut limit) = (Instant::now(), LIMIT_MIN);
+
+        for round in 0..60 {
+            let latency = Duration::from_millis(if round % 10 == 0 { 2 } else { 100 });
+            let usage = || {
+                if round < 50 {
+                    Usage {
+                        limit,
+                        used: 3,
+                        has_waiters: false,
+                    }
+                } else {
+                    busy(limit)
+                }
+            };
+            limit = limiter.observe(now, now + latency, usage).unwrap_or(limit);
+            now += latency;
+        }
+        assert_eq!(limit, limiter.limit_max);
     }
 
     #[test]
