@@ -20,6 +20,9 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/experimental"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -53,12 +56,24 @@ func repeat(operation clientv3.Op) func(context.Context, *clientv3.Client) error
 	return do(func() clientv3.Op { return operation })
 }
 
-func manyPuts() clientv3.Op {
-	puts, first := make([]clientv3.Op, 128), rand.IntN(100_000)
-	for i := range puts {
-		puts[i] = clientv3.OpPut(key("flood/", first+i), randomValue(256))
+// encodedTxns are transactions of 128 puts, which together cover 100,000 keys. Encoding ten times
+// what the cluster can serve would take half of the machine, so they are encoded only once.
+var encodedTxns = sync.OnceValue(func() (requests []*etcdserverpb.TxnRequest) {
+	for first := 0; first < 100_000; first += 128 {
+		txn, encoded := &etcdserverpb.TxnRequest{}, &etcdserverpb.TxnRequest{}
+		for i := range 128 {
+			put := &etcdserverpb.PutRequest{Key: []byte(key("flood/", first+i)), Value: []byte(randomValue(256))}
+			txn.Success = append(txn.Success, &etcdserverpb.RequestOp{Request: &etcdserverpb.RequestOp_RequestPut{RequestPut: put}})
+		}
+		encoded.ProtoReflect().SetUnknown(must(proto.Marshal(txn)))
+		requests = append(requests, encoded)
 	}
-	return clientv3.OpTxn(nil, puts, nil)
+	return requests
+})
+
+func manyPuts(ctx context.Context, client *clientv3.Client) error {
+	_, err := clientv3.RetryKVClient(client).Txn(ctx, encodedTxns()[rand.IntN(len(encodedTxns()))])
+	return err
 }
 
 // replayHistory opens a stream of its own, and reads a tenth of the history.
@@ -81,11 +96,16 @@ var (
 		{"lists", 5000, 4096, 2, 200, 10 * time.Second, repeat(clientv3.OpGet("data/", withPrefix))},
 		{"scans", 100_000, 100, 2, 2000, time.Second, repeat(scan)},
 		{"pages", 100_000, 100, 8, 2000, 5 * time.Second, repeat(clientv3.OpGet("data/", withPrefix, clientv3.WithLimit(500)))},
+		{"gets", 10_000, 256, 200, 5000, 5 * time.Second, do(func() clientv3.Op { return clientv3.OpGet(key("data/", rand.IntN(10_000))) })},
 		{"large-gets", 1, mebibyte, 4, 1000, 5 * time.Second, repeat(clientv3.OpGet(key("data/", 0)))},
 		{"puts", 1, 1, 200, 5000, 5 * time.Second, do(func() clientv3.Op { return clientv3.OpPut(key("flood/", rand.IntN(100_000)), randomValue(256)) })},
-		{"txns", 1, 1, 8, 5000, 5 * time.Second, do(manyPuts)},
+		{"txns", 1, 1, 8, 5000, 5 * time.Second, manyPuts},
 		{"large-puts", 1, 1, 4, 500, 5 * time.Second, do(func() clientv3.Op { return clientv3.OpPut("flood", randomPool[:mebibyte]) })},
 		{"scanning-txns", 20_000, 100, 2, 2000, 5 * time.Second, repeat(clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut("flood", ""), scan}, nil))},
+		{"leases", 1, 1, 200, 5000, 5 * time.Second, func(ctx context.Context, client *clientv3.Client) error {
+			_, err := client.Grant(ctx, 3600)
+			return err
+		}},
 		{"watches", 20_000, 1000, 2, 500, 5 * time.Second, replayHistory},
 		{"hashes", 100_000, 100, 2, 2000, 5 * time.Second, func(ctx context.Context, client *clientv3.Client) error {
 			_, err := etcdserverpb.NewMaintenanceClient(client.ActiveConnection()).HashKV(ctx, &etcdserverpb.HashKVRequest{})
@@ -203,8 +223,8 @@ func (c *cluster) probe(client *clientv3.Client, target *member, lease clientv3.
 				start := time.Now()
 				ctx, cancel := context.WithTimeout(c.ctx, probeTimeout)
 				defer cancel()
-				if probe(ctx) != nil {
-					failed.Add(1)
+				if err := probe(ctx); err != nil && failed.Add(1) == 1 {
+					log.Printf("%s: another client's request failed: %v", c.server.name, err)
 				}
 				latencies[i].add(time.Since(start))
 			})
@@ -239,6 +259,9 @@ func runFlood(args []string) {
 	name, endpoint := flags.String("name", "", "the flood"), flags.String("endpoint", "", "the member")
 	rate, connections := flags.Float64("rate", 0, "requests per second"), flags.Int("connections", 1, "connections")
 	check(flags.Parse(args))
+
+	// gRPC's pool clears 1 MiB for each message above 32 KiB, which would take the members' cores.
+	experimental.SetDefaultBufferPool(mem.NopBufferPool{})
 
 	var f flood
 	for _, candidate := range floods {
