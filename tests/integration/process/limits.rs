@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 const MEBIBYTE: usize = 1 << 20;
 
-/// A connection gets 12 MiB each for requests, for watches and for lists.
+/// A connection gets 12 MiB each for requests and for watches, and 19 MiB for lists.
 async fn start_small_member() -> Member {
     MemberBuilder::new(Binary::MetaStore)
         .flag("--memory-budget-bytes=67108864")
@@ -209,7 +209,7 @@ async fn reads_over_the_memory_budget_wait_and_return_all_keys() {
         let member = start_small_member().await;
         let client = member.client();
         // Larger than all the memory for lists.
-        let list = put_values(&client, 40, MEBIBYTE / 2).await;
+        let list = put_values(&client, 40, MEBIBYTE).await;
         let kv = || client.kv.clone().max_decoding_message_size(usize::MAX);
 
         let lists = join_all((0..4).map(|_| async { kv().range(list.clone()).await }));

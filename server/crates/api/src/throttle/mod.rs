@@ -22,7 +22,7 @@ use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::pool::Permit;
 use self::pool::{Connection, Pool};
@@ -42,6 +42,10 @@ pub(crate) const CALL_BYTES: u64 = 8 << 10;
 
 /// The memory of a stream besides its watches.
 pub(crate) const STREAM_BYTES: u64 = 16 << 10;
+
+/// A request without a deadline waits as if it had this one. Otherwise it would hang if its client
+/// reads the responses that hold the memory only after this request's.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A request that waits longer than this counts as delayed.
 const DELAY_COUNTED: Duration = Duration::from_millis(100);
@@ -128,7 +132,10 @@ impl Resource {
                 Pool::new(options.request_bytes, ALLOWANCE_BYTES)
             }
             Self::ResponseMemory => Pool::new(options.budget_bytes / 16, ALLOWANCE_BYTES),
-            Self::ListMemory => Pool::new(options.budget_bytes / 4, ALLOWANCE_BYTES),
+            Self::ListMemory => {
+                let bytes = (options.budget_bytes / 5 * 2).min(options.limit_bytes / 4);
+                Pool::new(bytes, ALLOWANCE_BYTES)
+            }
             // These mostly wait for the disk.
             Self::PointReads => Pool::new(4 * threads, 0),
             Self::ShortReads | Self::LongReads | Self::LeaseKeys => Pool::new(threads, 0),
@@ -257,9 +264,11 @@ impl Client<'_> {
         self.arrived.checked_add(precheck::timeout(self.headers)?)
     }
 
-    fn end_of_patience(&self, resource: Resource) -> Option<Instant> {
-        let time_left = self.deadline()?.saturating_duration_since(self.ready);
-        Some(self.ready + resource.patience(time_left))
+    fn end_of_patience(&self, resource: Resource) -> Instant {
+        let time_left = self.deadline().map_or(DEFAULT_TIMEOUT, |deadline| {
+            deadline.saturating_duration_since(self.ready)
+        });
+        self.ready + resource.patience(time_left)
     }
 
     /// Waits for a permit.
@@ -282,9 +291,8 @@ impl Client<'_> {
         resource: Resource,
         amount: u64,
     ) -> Result<Permit, EtcdError> {
-        let permit =
-            with_deadline(self.end_of_patience(resource), self.wait(resource, amount)).await;
-        permit.ok_or_else(|| self.throttle.reject(resource))
+        let permit = timeout_at(self.end_of_patience(resource), self.wait(resource, amount)).await;
+        permit.map_err(|_| self.throttle.reject(resource))
     }
 
     async fn wait(&self, resource: Resource, amount: u64) -> Permit {
@@ -304,7 +312,7 @@ impl Client<'_> {
 /// Returns `None` if `work` is still pending at the deadline.
 async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
     match deadline {
-        Some(deadline) => tokio::time::timeout_at(deadline, work).await.ok(),
+        Some(deadline) => timeout_at(deadline, work).await.ok(),
         None => Some(work.await),
     }
 }
