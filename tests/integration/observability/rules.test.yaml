@@ -390,7 +390,7 @@ tests:
       - eval_time: 15m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="MetaStoreThrottling",job="metastore",instance="a"}', value: 1}
+          - {labels: '{alertname="MetaStoreThrottling",job="metastore",instance="a",resource="writes"}', value: 1}
   - name: the disk and the network of a member are slow
     interval: 1m
     input_series:
