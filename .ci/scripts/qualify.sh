@@ -86,15 +86,25 @@ replace_section() {
 
 # record PART COMMAND RESULT MINUTES
 record() {
+    local log=$output/$1.log page conditions
+    conditions="\`$2\` on commit $commit, $(date -I), with $(nproc) cores."
     sed -i "/^| $1 |/d" "$results"
     echo "| $1 | \`$2\` | $commit | $(date -I) | $4 | $3 |" >>"$results"
-    [[ $1 == bench* ]] || return 0
+    [[ $1 == bench* ]] && grep -q '^|' "$log" || return 0
 
-    {
-        echo "\`$2\` on commit $commit, $(date -I), with $(nproc) cores: $3."
-        echo
-        grep '^|' "$output/$1.log"
-    } | replace_section "$benchmarks" "$1"
+    printf '%s\n\n%s\n' "$conditions" "$(grep '^|' "$log")" | replace_section "$benchmarks" "$1"
+    case $1 in
+    bench)
+        for page in README.md docs/design/performance.md; do
+            printf '%s\n\n%s\n' "$(awk -f tests/bench/summary.awk "$log")" "$conditions" |
+                replace_section "$page" summary
+        done
+        ;;
+    bench-overload)
+        ensure_packages gnuplot=gnuplot-nox
+        gnuplot -c tests/bench/overload.gnuplot "$log" >docs/images/overload.svg
+        ;;
+    esac
 }
 
 names=("${parts[@]%%:*}")
