@@ -34,7 +34,7 @@ done
 parts+=(
     "upgrade: make e2e SUITE=upgrade OLD=$(git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo HEAD~)"
     'bench: make bench ARGUMENTS="--members 3"'
-    'bench-large-cluster: make bench ARGUMENTS="--members 3 --nodes 1500"'
+    'bench-large-cluster: make bench ARGUMENTS="--members 3 --nodes 2000"'
     'bench-cacher: make bench SUITE=cacher'
     'bench-overload: make bench SUITE=overload'
     'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--cpu-limit 0.5"'
@@ -98,6 +98,7 @@ record() {
         for page in README.md docs/design/performance.md; do
             printf '%s\n\n%s\n' "$(awk -f tests/bench/summary.awk "$log")" "$conditions" |
                 replace_section "$page" summary
+            "$(.ci/scripts/tool.sh rumdl)" fmt --silent "$page"
         done
         ;;
     bench-overload)
