@@ -62,7 +62,7 @@ with_busy_cores() (
 use_dist() {
     local tarball
     tarball=$(compgen -G "$target/dist/metastore-*-linux-*.tar.gz") || die "run 'make dist' first"
-    rm -rf "$output/bin"
+    rm -rf "${output:?}/bin"
     mkdir -p "$output"
     tar --extract --file "$tarball" --directory "$output" --strip-components 1 --wildcards '*/bin'
 
