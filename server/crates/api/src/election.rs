@@ -84,8 +84,8 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
         // A throttled request must have no effect.
         guard.remove_now().await;
     } else {
-        // As in etcd's `Election.Campaign`, keep the candidate's key even if the wait failed. The guard
-        // deletes the key only if the client disconnects during the wait.
+        // As in etcd's `Election.Campaign`, keep the candidate's key even if the wait failed. The
+        // guard deletes the key only if the client disconnects during the wait.
         guard.disarm();
     }
     wait_result?;
