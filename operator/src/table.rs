@@ -11,8 +11,10 @@ pub fn format<const N: usize>(
         .into_iter()
         .chain(rows)
         .collect();
-    let widths: [usize; N] =
-        std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        let widths = rows.iter().map(|row| row[column].chars().count());
+        widths.max().unwrap_or(0)
+    });
     let line = |row: &[String; N]| {
         let cells: Vec<_> = row
             .iter()
@@ -31,4 +33,15 @@ pub fn conditions(conditions: &[Condition]) -> String {
         .cloned()
         .map(|row| [row.type_, row.status, row.reason, row.message]);
     format(["CONDITION", "STATUS", "REASON", "MESSAGE"], rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_measured_in_characters() {
+        let table = format(["A", "B"], [["5µs", "x"].map(str::to_owned)]);
+        assert_eq!(table, "A     B\n5µs   x\n");
+    }
 }

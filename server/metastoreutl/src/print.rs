@@ -109,7 +109,7 @@ pub(super) fn print(format: Format, columns: &[Column]) {
 fn print_table(columns: &[Column]) {
     let (mut lines, mut headings, mut cells) = (Vec::new(), Vec::new(), Vec::new());
     for Column { heading, text, .. } in columns {
-        let width = heading.len().max(text.len());
+        let width = heading.chars().count().max(text.chars().count());
         lines.push("─".repeat(width + 2));
         headings.push(format!("{:^width$}", heading.to_uppercase()));
         cells.push(format!("{text:>width$}"));
