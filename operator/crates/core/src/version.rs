@@ -41,7 +41,7 @@ pub(crate) fn is_version_change_allowed(
         return false;
     }
     if desired >= running {
-        return desired.minor <= running.minor + 1;
+        return desired.minor <= running.minor.saturating_add(1);
     }
     allow_downgrade && desired.minor == running.minor
 }
@@ -66,6 +66,8 @@ mod tests {
         assert!(!is_allowed("1.4.2", "1.4.1", false));
         assert!(is_allowed("1.4.2", "1.4.1", true));
         assert!(!is_allowed("1.4.2", "1.3.9", true));
+        let largest = format!("1.{}.0", u64::MAX);
+        assert!(is_allowed(&largest, &largest, false));
     }
 
     #[test]
