@@ -4,6 +4,9 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 cargo fmt --all --check
+# These packages are not in the workspace.
+cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
+cargo fmt --manifest-path examples/rust/Cargo.toml --check
 "$(.ci/scripts/tool.sh prettier)" --log-level warn --check server/crates/gateway/ui/*.js
 "$(.ci/scripts/tool.sh rumdl)" check .
 # These patches insert deliberate bugs that the tests must catch. Check that they still apply.

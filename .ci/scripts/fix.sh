@@ -10,5 +10,8 @@ cp crds/*.yaml charts/metastore-operator/files/crds/
 METASTORE_WRITE_PAGES=1 cargo test --quiet --package metastore-tests --test tidy generated
 cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 cargo fmt --all
+# These packages are not in the workspace.
+cargo fmt --manifest-path tests/fuzz/Cargo.toml
+cargo fmt --manifest-path examples/rust/Cargo.toml
 "$(.ci/scripts/tool.sh prettier)" --log-level warn --write server/crates/gateway/ui/*.js
 "$(.ci/scripts/tool.sh rumdl)" fmt --silent .
