@@ -101,6 +101,8 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     })
 }
 
+/// Searches the text, because a rejected watch has no status of its own: its cancel reason only
+/// quotes the error.
 fn is_throttled(status: &Status) -> bool {
     status
         .message()
