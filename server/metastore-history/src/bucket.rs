@@ -193,6 +193,13 @@ impl Bucket {
             .await
     }
 
+    /// Whether the timeline has a `timeline.json` that cannot be decoded.
+    pub async fn is_timeline_start_damaged(&self, timeline: u32) -> anyhow::Result<bool> {
+        let content = self.fetch(&format!("{timeline:06}/timeline.json")).await?;
+        Ok(content
+            .is_some_and(|content| serde_json::from_slice::<TimelineStart>(&content).is_err()))
+    }
+
     /// Starts a timeline, unless its number is taken. Returns whether it was created.
     pub async fn create_timeline(
         &self,

@@ -124,11 +124,22 @@ impl Timeline {
     /// empty.
     pub async fn open_selected(bucket: &Bucket, number: Option<u32>) -> anyhow::Result<Vec<Self>> {
         let mut timelines = Self::open_all(bucket).await?;
+        let is_archive = !timelines.is_empty();
+        let is_selected = |other: u32| number.is_none_or(|number| other == number);
+        timelines.retain(|timeline| is_selected(timeline.number));
+        if timelines.is_empty() {
+            for other in bucket.timeline_numbers().await? {
+                ensure!(
+                    !(is_selected(other) && bucket.is_timeline_start_damaged(other).await?),
+                    "timeline {other} has a damaged timeline.json, and no snapshots or changes; \
+                     use another timeline, or another copy of the archive"
+                );
+            }
+        }
         ensure!(
-            !timelines.is_empty(),
+            is_archive,
             "--from is not an archive; use the location that was passed to `archive --to`"
         );
-        timelines.retain(|timeline| number.is_none_or(|number| timeline.number == number));
         ensure!(
             !timelines.is_empty(),
             "there is no such timeline; `status` lists the timelines"
@@ -585,4 +596,32 @@ pub async fn locate(
         }
     }
     bail!(TOO_OLD)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::{Bucket, Timeline};
+
+    async fn open_error(bucket: &Bucket, number: Option<u32>) -> String {
+        let result = Timeline::open_selected(bucket, number).await;
+        result.map(drop).unwrap_err().to_string()
+    }
+
+    #[tokio::test]
+    async fn a_damaged_timeline_is_not_reported_as_missing() {
+        let bucket = Bucket {
+            store: Arc::new(object_store::memory::InMemory::new()),
+            age_key: None,
+        };
+        assert!(open_error(&bucket, None).await.contains("not an archive"));
+
+        let created = bucket.create("000001/timeline.json", "{".into()).await;
+        assert!(created.unwrap());
+        for number in [None, Some(1)] {
+            let error = open_error(&bucket, number).await;
+            assert!(error.contains("damaged timeline.json"), "{error}");
+        }
+    }
 }
