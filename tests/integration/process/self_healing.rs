@@ -816,9 +816,11 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
         assert!(member.client().get("key39").await.unwrap().0.is_some());
         let output = scrub(&member);
         assert!(!output.status.success());
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("checksum"), "{output:?}");
         assert!(
-            String::from_utf8_lossy(&output.stderr).contains("checksum"),
-            "{output:?}"
+            error.contains("member/store/") && !error.contains("unfinished-"),
+            "{error}"
         );
 
         // Flip the bit back, to simulate a transient error or a restored file.

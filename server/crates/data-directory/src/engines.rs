@@ -258,9 +258,23 @@ impl EngineDirectory {
         }
         let checkpoint = self.unfinished_directory();
         let verified = (engine.checkpoint(&checkpoint, Table::Meta, APPLIED_KEY))
-            .and_then(|_| self.verify(&checkpoint, throttle));
+            .and_then(|_| self.verify(&checkpoint, throttle))
+            .map_err(|error| self.with_live_paths(error, &checkpoint));
         let removed = remove_directory(&checkpoint);
         verified.and(removed)
+    }
+
+    /// Makes a corruption error name the live store instead of its temporary `checkpoint`, whose
+    /// files are hard links or copies with the same names.
+    fn with_live_paths(&self, error: EngineError, checkpoint: &Path) -> EngineError {
+        match (error, self.generation()) {
+            (EngineError::Corrupt(reason), Ok(generation)) => {
+                let live = self.store().join(generation.unwrap_or(0).to_string());
+                let (from, to) = (checkpoint.display().to_string(), live.display().to_string());
+                EngineError::Corrupt(reason.replace(from.as_str(), &to))
+            }
+            (error, _) => error,
+        }
     }
 
     fn unfinished_directory(&self) -> PathBuf {
