@@ -192,6 +192,17 @@ impl Throttle {
             .ok_or_else(|| self.reject(resource))
     }
 
+    /// Awaits `permit` until the request's patience ends.
+    async fn wait_or_reject(
+        &self,
+        resource: Resource,
+        timing: Timing,
+        permit: impl Future<Output = Permit>,
+    ) -> Result<Permit, EtcdError> {
+        let permit = timeout_at(timing.end_of_patience(resource), permit).await;
+        permit.map_err(|_| self.reject(resource))
+    }
+
     /// Counts and logs a rejection, and returns its error.
     pub fn reject(&self, resource: Resource) -> EtcdError {
         METRICS
@@ -258,17 +269,39 @@ pub(crate) struct Client<'a> {
     pub ready: Instant,
 }
 
-impl Client<'_> {
+/// What decides how long a request may wait. See [`Client`] for the instants.
+#[derive(Clone, Copy)]
+struct Timing {
+    arrived: Instant,
+    ready: Instant,
+    timeout: Option<Duration>,
+}
+
+impl Timing {
     /// When the client stops waiting for its response.
-    fn deadline(&self) -> Option<Instant> {
-        self.arrived.checked_add(precheck::timeout(self.headers)?)
+    fn deadline(self) -> Option<Instant> {
+        self.arrived.checked_add(self.timeout?)
     }
 
-    fn end_of_patience(&self, resource: Resource) -> Instant {
+    fn end_of_patience(self, resource: Resource) -> Instant {
         let time_left = self.deadline().map_or(DEFAULT_TIMEOUT, |deadline| {
             deadline.saturating_duration_since(self.ready)
         });
         self.ready + resource.patience(time_left)
+    }
+}
+
+impl Client<'_> {
+    fn timing(&self) -> Timing {
+        Timing {
+            arrived: self.arrived,
+            ready: self.ready,
+            timeout: precheck::timeout(self.headers),
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.timing().deadline()
     }
 
     /// Waits for a permit.
@@ -291,8 +324,10 @@ impl Client<'_> {
         resource: Resource,
         amount: u64,
     ) -> Result<Permit, EtcdError> {
-        let permit = timeout_at(self.end_of_patience(resource), self.wait(resource, amount)).await;
-        permit.map_err(|_| self.throttle.reject(resource))
+        let permit = self.wait(resource, amount);
+        self.throttle
+            .wait_or_reject(resource, self.timing(), permit)
+            .await
     }
 
     async fn wait(&self, resource: Resource, amount: u64) -> Permit {

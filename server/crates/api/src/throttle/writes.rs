@@ -198,7 +198,7 @@ impl Client<'_> {
     async fn wait_for_write(&self, cost: u64) -> Result<Permit, RequestError> {
         let replication = &self.member.replication;
         let timeout = Instant::now() + replication.request_timeout();
-        let patience = self.end_of_patience(Resource::Writes).min(timeout);
+        let patience = self.timing().end_of_patience(Resource::Writes).min(timeout);
 
         let mut wait = pin!(self.wait(Resource::Writes, cost));
         match with_deadline(Some(patience), &mut wait).await {
