@@ -351,3 +351,61 @@ async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = 
         None => Some(work.await),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    /// How many seconds a request waits for a permit that never comes, after it has waited
+    /// `leaderless` for a leader.
+    async fn seconds_until_rejection(
+        resource: Resource,
+        request_timeout: Option<Duration>,
+        leaderless: Duration,
+    ) -> u64 {
+        let throttle = Throttle::new(&ThrottleOptions {
+            budget_bytes: 64 << 20,
+            limit_bytes: 1 << 30,
+            request_bytes: 16 << 20,
+            cores: 2,
+        });
+        let arrived = Instant::now();
+        sleep(leaderless).await;
+        let timing = Timing {
+            arrived,
+            ready: Instant::now(),
+            timeout: request_timeout,
+        };
+
+        let wait = throttle.wait_or_reject(resource, timing, pending::<Permit>());
+        let outcome = timeout(Duration::from_secs(3600), wait).await;
+        assert!(matches!(
+            outcome,
+            Ok(Err(EtcdError::RequestTooManyRequests))
+        ));
+        timing.ready.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_without_a_deadline_waits_as_if_it_had_two_minutes() {
+        for (resource, seconds) in [(Resource::ListMemory, 60), (Resource::ResponseMemory, 90)] {
+            let waited = seconds_until_rejection(resource, None, Duration::ZERO).await;
+            assert_eq!(waited, seconds, "{resource:?}");
+        }
+    }
+
+    /// Counted from its arrival, this request's patience would have ended before it was ready.
+    #[tokio::test(start_paused = true)]
+    async fn time_without_a_leader_does_not_count_as_time_in_a_queue() {
+        let (request_timeout, leaderless) = (Duration::from_secs(20), Duration::from_secs(16));
+
+        for (resource, seconds) in [(Resource::ListMemory, 2), (Resource::ResponseMemory, 3)] {
+            let waited = seconds_until_rejection(resource, Some(request_timeout), leaderless).await;
+            assert_eq!(waited, seconds, "{resource:?}");
+        }
+    }
+}
