@@ -6,13 +6,15 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use metastore_proto::etcdserverpb as pb;
+use metastore_proto::v3electionpb::election_client::ElectionClient;
+use metastore_proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use metastore_tests::{Binary, Client, Member, MemberBuilder, http, scaled_timeout};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::with_test_timeout;
-use crate::support::{compact, retry};
+use crate::support::{compact, grant, retry, revoke};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
@@ -300,6 +302,84 @@ async fn incomplete_messages_of_streams_and_compressed_calls_are_bounded() {
                 .unwrap();
             connection.abort();
         }
+    })
+    .await;
+}
+
+/// Until the result is dropped, `client` gets no memory for another stream.
+async fn use_up_stream_memory(member: &Member, client: &Client) -> [WatchStream; 2] {
+    let mut own = WatchStream::open(client).await;
+    own.fill().await;
+
+    // A connection may hold three times what is free, so this takes the rest of its share.
+    let mut other = WatchStream::open(&member.client()).await;
+    for _ in 0..2 {
+        other.create(0).await.unwrap();
+    }
+    [own, other]
+}
+
+/// Campaigns with the key `e/<lease>`.
+async fn campaign(client: &Client, lease: i64) -> Result<(), tonic::Status> {
+    let request = CampaignRequest {
+        name: "e".into(),
+        lease,
+        value: "v".into(),
+    };
+    let mut election = ElectionClient::new(client.channel.clone());
+    election.campaign(request).await.map(drop)
+}
+
+/// A key that is left behind would win the election for a client that has given up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_throttled_campaign_removes_its_key_only_if_it_created_it() {
+    with_test_timeout(async {
+        let member = start_small_member().await;
+        let (throttled, other) = (member.client(), member.client());
+        for lease in 1..=3 {
+            grant(&other, lease, 3600).await;
+        }
+        campaign(&other, 1).await.unwrap();
+        // As if an earlier call had queued this candidate.
+        let queued = pb::PutRequest {
+            key: "e/2".into(),
+            value: "v".into(),
+            lease: 2,
+            ..Default::default()
+        };
+        other.kv.clone().put(queued).await.unwrap();
+
+        // Neither candidate can watch its predecessor.
+        let _streams = use_up_stream_memory(&member, &throttled).await;
+        for lease in [2, 3] {
+            let status = campaign(&throttled, lease).await.unwrap_err();
+            assert_eq!(status.message(), TOO_MANY_REQUESTS);
+        }
+
+        assert!(other.get("e/2").await.unwrap().0.is_some());
+        assert!(other.get("e/3").await.unwrap().0.is_none());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_throttled_observer_gets_an_error() {
+    with_test_timeout(async {
+        let member = start_small_member().await;
+        let (throttled, other) = (member.client(), member.client());
+        grant(&other, 1, 3600).await;
+        campaign(&other, 1).await.unwrap();
+
+        let mut election = ElectionClient::new(throttled.channel.clone());
+        let request = LeaderRequest { name: "e".into() };
+        let mut leaders = election.observe(request).await.unwrap().into_inner();
+        assert!(leaders.message().await.unwrap().is_some());
+
+        // The observer needs a new watch to wait for the next leader.
+        let _streams = use_up_stream_memory(&member, &throttled).await;
+        revoke(&other, 1).await;
+        let status = leaders.message().await.unwrap_err();
+        assert_eq!(status.message(), TOO_MANY_REQUESTS);
     })
     .await;
 }
