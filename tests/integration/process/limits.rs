@@ -383,3 +383,24 @@ async fn a_throttled_observer_gets_an_error() {
     })
     .await;
 }
+
+/// A stream reserves twice the size of its chunk. All five values would take 10 of the 16 MiB,
+/// which is within the connection's share.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_chunk_leaves_half_of_the_stream_memory_for_watches() {
+    with_test_timeout(async {
+        let member = start_small_member().await;
+        let client = member.client();
+        let list = put_values(&client, 5, MEBIBYTE).await;
+
+        let chunks = client.kv.clone().range_stream(list).await.unwrap();
+        let keys: Vec<usize> = chunks
+            .into_inner()
+            .map(|chunk| chunk.unwrap().range_response.unwrap().kvs.len())
+            .collect()
+            .await;
+        assert_eq!(keys.iter().sum::<usize>(), 5);
+        assert!(keys.iter().all(|count| *count < 4), "{keys:?}");
+    })
+    .await;
+}
