@@ -8,13 +8,15 @@ use futures::future::join_all;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::v3electionpb::election_client::ElectionClient;
 use metastore_proto::v3electionpb::{CampaignRequest, LeaderRequest};
-use metastore_tests::{Binary, Client, Member, MemberBuilder, http, scaled_timeout};
+use metastore_tests::{
+    Binary, Client, Cluster, Member, MemberBuilder, exposition, http, scaled_timeout,
+};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::with_test_timeout;
-use crate::support::{compact, grant, retry, revoke};
+use crate::support::{compact, ensure, grant, retry, revoke};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
@@ -401,6 +403,54 @@ async fn a_large_chunk_leaves_half_of_the_stream_memory_for_watches() {
             .await;
         assert_eq!(keys.iter().sum::<usize>(), 5);
         assert!(keys.iter().all(|count| *count < 4), "{keys:?}");
+    })
+    .await;
+}
+
+/// How many requests have been delayed or rejected for `resource`.
+fn throttled_for(member: &Member, resource: &str) -> f64 {
+    let families = exposition::parse(&http::get(&member.address(), "/metrics").text());
+    let family = families.get("metastore_throttled_requests_total");
+    family
+        .into_iter()
+        .flat_map(|family| &family.samples)
+        .filter(|((_, labels), _)| labels["resource"] == resource)
+        .map(|(_, value)| value)
+        .sum()
+}
+
+/// These calls keep their permits while they wait for a leader, which must not block lists.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn listing_the_keys_of_a_large_lease_has_its_own_limit() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
+        cluster.leader().await;
+        let client = cluster.members[0].client();
+        grant(&client, 1, 3600).await;
+        // A lease is large if its keys take more than 8 KiB.
+        let put = pb::PutRequest {
+            key: vec![b'k'; 16 << 10].into(),
+            lease: 1,
+            ..Default::default()
+        };
+        client.kv.clone().put(put).await.unwrap();
+        cluster.members[1].kill();
+
+        let (member, client) = (&cluster.members[0], &client);
+        let list_keys = move || async move {
+            let mut request = tonic::Request::new(pb::LeaseTimeToLiveRequest { id: 1, keys: true });
+            request.set_timeout(Duration::from_millis(500));
+            client.lease.clone().lease_time_to_live(request).await
+        };
+        // There is one permit more than there are cores.
+        let calls = std::thread::available_parallelism().unwrap().get() + 2;
+
+        retry("a call waits for a permit", TIMEOUT, move || async move {
+            join_all((0..calls).map(|_| list_keys())).await;
+            ensure(throttled_for(member, "lease_keys") > 0.0, "none waited")
+        })
+        .await;
+        assert_eq!(throttled_for(member, "long_reads"), 0.0);
     })
     .await;
 }
