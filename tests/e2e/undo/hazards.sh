@@ -158,7 +158,8 @@ incident_finalizer() {
 incident_killed() {
     local number resource undo_pid
     { object v1/Namespace "" killed && database killed 3 Delete; } | apply_stdin
-    for number in $(seq 400); do object v1/ConfigMap killed "map-$number"; done | kubectl create -f - >/dev/null
+    # Restoring these must take an optimised build longer than it takes to kill it.
+    for number in $(seq 900); do object v1/ConfigMap killed "map-$number"; done | kubectl create -f - >/dev/null
     eventually "the StatefulSet owns its PVCs" is_owned killed 3
     record_state killed
     {
