@@ -76,8 +76,14 @@ expect_rollback() {
 }
 step "a wrong image is rolled back" expect_rollback '{"spec":{"image":{"repository":"nowhere"}}}' '{"spec":{"image":{"repository":""}}}'
 step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraConfig":{"max-txn-ops":"many"}}}}' '{"spec":{"config":{"extraConfig":null}}}'
-memory_limit() { echo '{"spec":{"pods":{"resources":{"requests":{"memory":"8Mi"},"limits":{"memory":"'"$1"'"}}}}}'; }
-step "a memory limit that is too low is rolled back" expect_rollback "$(memory_limit 8Mi)" "$(memory_limit 1Gi)"
+# memory_limit LIMIT [EXTRA_CONFIG]
+memory_limit() {
+    echo '{"spec": {"config": {"extraConfig": '"${2:-null}"'},
+        "pods": {"resources": {"requests": {"memory": "8Mi"}, "limits": {"memory": "'"$1"'"}}}}}'
+}
+# An optimised member with few threads may fit into 8 MiB. With less, the Pod itself may not start.
+step "a memory limit that is too low is rolled back" expect_rollback \
+    "$(memory_limit 8Mi '{"client-threads": "256"}')" "$(memory_limit 1Gi)"
 step "a Pod that the ResourceQuota rejects is rolled back" expect_rollback "$(memory_limit 30Gi)" "$(memory_limit 1Gi)"
 
 revert_unknown_storage_class() {
