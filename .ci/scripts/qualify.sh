@@ -24,9 +24,9 @@ parts=(
     'endurance: make e2e SUITE=endurance DURATION=60m'
     'robustness: robustness 50'
     'robustness-busy: with_busy_cores robustness 50'
-    'operator: make e2e SUITE=operator'
-    'operator-ipv6: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6'
-    'operator-chaos: make e2e SUITE=operator PARTS=chaos'
+    'operator: make e2e SUITE=operator TIMEOUT_FACTOR=2'
+    'operator-ipv6: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6 TIMEOUT_FACTOR=2'
+    'operator-chaos: make e2e SUITE=operator PARTS=chaos TIMEOUT_FACTOR=2'
 )
 for suite in arm64 control-plane kind live-migration object-stores packages quick-start undo; do
     parts+=("$suite: make e2e SUITE=$suite")

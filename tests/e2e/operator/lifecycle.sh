@@ -195,7 +195,7 @@ free_space() {
     timeout_seconds=$((30 * ${TIMEOUT_FACTOR:-1})) eventually "the store accepts writes again" in_shell full metastorectl put small one
     eventually "three members serve" has_converged full 3
 }
-step "writes resume within 30 s after a user frees space" free_space
+step "writes resume within $((30 * ${TIMEOUT_FACTOR:-1})) s after a user frees space" free_space
 run_maintenance_tasks() {
     local task
     for task in defrag compact move-leader verify; do kubectl metastore "$task" full --wait; done

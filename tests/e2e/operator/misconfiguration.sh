@@ -148,7 +148,7 @@ delete_namespace() {
     eventually "a backup exists" output_is_not "" last_backup team
     kubectl delete namespace team --timeout="$((60 * ${TIMEOUT_FACTOR:-1}))s"
 }
-step "a namespace with a cluster and its backups is deleted within a minute" delete_namespace
+step "a namespace with a cluster and its backups is deleted within $((60 * ${TIMEOUT_FACTOR:-1})) s" delete_namespace
 pkill -P "$operator_killer_pid" || true
 operator_killer_pid=
 say "the operator was killed $(wc -l <"$work/kills") times"
