@@ -71,7 +71,9 @@ use_dist() {
         die "the product differs from that in target/dist ($commit): commit, and run 'make dist'"
 
     # The operator is only released in an image, and the checker is a tool of the tests.
-    cp "$target/release/metastore-operator" "$(.ci/scripts/binaries.sh)/check-history" "$output/bin"
+    tar --extract --to-stdout --file "${tarball%.tar.gz}-images.tar" metastore-operator.tar |
+        tar --extract --directory "$output" --strip-components 3 ./usr/local/bin/metastore-operator
+    cp "$(.ci/scripts/binaries.sh)/check-history" "$output/bin"
     export BIN_DIR=$output/bin CHECK_HISTORY=$output/bin/check-history
     export SERVER=$output/bin/metastore METASTORE_BENCH_SERVER=$output/bin/metastore
 }
