@@ -16,6 +16,8 @@ results=docs/design/results.md
 benchmarks=docs/design/benchmarks.md
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 output=$target/qualify
+# Each run has its own binaries, so that starting one does not disturb another.
+unpacked=$output/run-$$
 
 # Each part, and its command.
 parts=(
@@ -62,20 +64,21 @@ with_busy_cores() (
 use_dist() {
     local tarball
     tarball=$(compgen -G "$target/dist/metastore-*-linux-*.tar.gz") || die "run 'make dist' first"
-    rm -rf "${output:?}/bin"
-    mkdir -p "$output"
-    tar --extract --file "$tarball" --directory "$output" --strip-components 1 --wildcards '*/bin'
+    trap 'rm -rf "$unpacked"' EXIT
+    mkdir -p "$unpacked"
+    tar --extract --file "$tarball" --directory "$unpacked" --strip-components 1 --wildcards '*/bin'
 
-    commit=$("$output/bin/metastore" --version | sed -n 's/^Git SHA: //p')
+    commit=$("$unpacked/bin/metastore" --version | sed -n 's/^Git SHA: //p')
     git diff --quiet "$commit" -- Cargo.{toml,lock} server operator proto charts crds ||
         die "the product differs from that in target/dist ($commit): commit, and run 'make dist'"
 
     # The operator is only released in an image, and the checker is a tool of the tests.
     tar --extract --to-stdout --file "${tarball%.tar.gz}-images.tar" metastore-operator.tar |
-        tar --extract --directory "$output" --strip-components 3 ./usr/local/bin/metastore-operator
-    cp "$(.ci/scripts/binaries.sh)/check-history" "$output/bin"
-    export BIN_DIR=$output/bin CHECK_HISTORY=$output/bin/check-history
-    export SERVER=$output/bin/metastore METASTORE_BENCH_SERVER=$output/bin/metastore
+        tar --extract --directory "$unpacked" --strip-components 3 \
+            ./usr/local/bin/metastore-operator
+    cp "$(.ci/scripts/binaries.sh)/check-history" "$unpacked/bin"
+    export BIN_DIR=$unpacked/bin CHECK_HISTORY=$unpacked/bin/check-history
+    export SERVER=$unpacked/bin/metastore METASTORE_BENCH_SERVER=$unpacked/bin/metastore
 }
 
 # replace_section FILE NAME: replaces what is between the markers of NAME with the standard input.
