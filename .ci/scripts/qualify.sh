@@ -29,6 +29,8 @@ parts=(
     'operator: make e2e SUITE=operator TIMEOUT_FACTOR=2'
     'operator-ipv6: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6 TIMEOUT_FACTOR=2'
     'operator-chaos: make e2e SUITE=operator PARTS=chaos TIMEOUT_FACTOR=2'
+    'released-chart: make e2e SUITE=kind PROVIDER=nodes ARGUMENTS=charts'
+    'released-manifest: make e2e SUITE=kind PROVIDER=nodes ARGUMENTS=manifest'
 )
 for suite in arm64 control-plane kind live-migration object-stores packages quick-start undo; do
     parts+=("$suite: make e2e SUITE=$suite")

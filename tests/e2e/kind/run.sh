@@ -3,13 +3,25 @@
 # and reads the data back. Needs Docker. On failure, saves logs to target/kind.
 #
 #   ARGUMENTS=charts|manifest   what to install (default: charts)
-#   REGISTRY                    as for `make dist`
+#   PROVIDER=nodes              uses the nodes of ../cluster instead of kind, and needs root
+#   REGISTRY                    as for `make dist`; only on kind
 set -euo pipefail
 
-cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../suite.sh"
+case ${PROVIDER:=kind} in
+kind)
+    docker info >/dev/null 2>&1 || die "kind needs Docker, but 'docker info' fails. Try PROVIDER=nodes."
+    kind=$(.ci/scripts/tool.sh kind)
+    ;;
+nodes)
+    CLUSTER_DIR=$(mktemp --dry-run "${XDG_CACHE_HOME:-$HOME/.cache}/metastore/release-test-XXXXXX")
+    export CLUSTER_DIR
+    ;;
+*) die "PROVIDER is '$PROVIDER': set it to kind or nodes" ;;
+esac
+
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
-kind=$(.ci/scripts/tool.sh kind)
 tools=$(tests/tools/install-kubernetes.sh client)
 work=$(mktemp -d)
 # kubectl finds its plugin in the unpacked tarball.
@@ -19,9 +31,9 @@ finish() {
     local status=$?
     if [ "$status" != 0 ]; then
         kubectl get metastoreclusters,pods,events --all-namespaces --request-timeout=30s || true
-        "$kind" export logs "$target/kind" || true
+        [ "$PROVIDER" != kind ] || "$kind" export logs "$target/kind" || true
     fi
-    "$kind" delete cluster
+    if [ "$PROVIDER" = kind ]; then "$kind" delete cluster; else tests/e2e/cluster/down.sh; fi
     rm -rf "$work"
 }
 trap finish EXIT
@@ -37,9 +49,9 @@ ctl() { timeout 60 kubectl metastore shell example -- metastorectl "$@"; }
 has_value() { [ "$(ctl get --print-value-only "$1")" = "$2" ]; }
 is_pod_recreated_and_ready() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].ready}' | grep -v "$2" | grep -q true; }
 
-load_release() {
+start_kind() {
     local image
-    tar --extract --file "$target"/dist/*-linux-*.tar.gz --strip-components 1 --directory "$work"
+    "$kind" create cluster --wait 5m
     docker load --input "$target"/dist/*-images.tar
     for image in metastore{,-operator}:"$version"; do
         docker tag "$image" "${REGISTRY:+$REGISTRY/}$image"
@@ -47,15 +59,20 @@ load_release() {
     done
 }
 
-"$kind" create cluster --wait 5m
+start_nodes() {
+    NODES=3 tests/e2e/cluster/up.sh "$work/bin/metastore"
+    tests/e2e/cluster/load.sh "$target"/dist/*-images.tar
+    cp "$CLUSTER_DIR/admin.kubeconfig" "$KUBECONFIG"
+}
+
+tar --extract --file "$target"/dist/*-linux-*.tar.gz --strip-components 1 --directory "$work"
+"start_$PROVIDER"
 case ${1:-charts} in
 charts)
-    load_release
     helm install metastore-operator "$target/dist/metastore-operator-$version.tgz" \
         --namespace metastore-system --create-namespace
     ;;
 manifest)
-    load_release
     kubectl apply --server-side -f "$target/dist/metastore-operator-$version.yaml"
     ;;
 *) echo "usage: run.sh [charts|manifest]" >&2; exit 1 ;;
@@ -74,4 +91,4 @@ eventually is_pod_recreated_and_ready "$leader" "$uid"
 eventually has_value before 1
 eventually has_value after 2
 kubectl wait --for=condition=AllMembersReady metastorecluster/example --timeout=5m
-echo "kind: passed"
+say "passed with PROVIDER=$PROVIDER"
