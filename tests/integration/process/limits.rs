@@ -8,6 +8,8 @@ use futures::future::join_all;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::v3electionpb::election_client::ElectionClient;
 use metastore_proto::v3electionpb::{CampaignRequest, LeaderRequest};
+use metastore_proto::v3lockpb::LockRequest;
+use metastore_proto::v3lockpb::lock_client::LockClient;
 use metastore_tests::{
     Binary, Client, Cluster, Member, MemberBuilder, exposition, http, scaled_timeout,
 };
@@ -334,7 +336,7 @@ async fn campaign(client: &Client, lease: i64) -> Result<(), tonic::Status> {
 
 /// A key that is left behind would win the election for a client that has given up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_throttled_campaign_removes_its_key_only_if_it_created_it() {
+async fn a_throttled_campaign_or_lock_removes_its_key_only_if_it_created_it() {
     with_test_timeout(async {
         let member = start_small_member().await;
         let (throttled, other) = (member.client(), member.client());
@@ -355,6 +357,15 @@ async fn a_throttled_campaign_removes_its_key_only_if_it_created_it() {
         let _streams = use_up_stream_memory(&member, &throttled).await;
         for lease in [2, 3] {
             let status = campaign(&throttled, lease).await.unwrap_err();
+            assert_eq!(status.message(), TOO_MANY_REQUESTS);
+
+            // A lock of the same name has the same keys.
+            let request = LockRequest {
+                name: "e".into(),
+                lease,
+            };
+            let mut locks = LockClient::new(throttled.channel.clone());
+            let status = locks.lock(request).await.unwrap_err();
             assert_eq!(status.message(), TOO_MANY_REQUESTS);
         }
 

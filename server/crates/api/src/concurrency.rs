@@ -290,6 +290,16 @@ pub fn first_pair_of_range_op(
     }
 }
 
+/// Whether overload protection rejected the request, which must then have no effect.
+///
+/// Searches the text, because a rejected watch has no status of its own: its cancel reason only
+/// quotes the error.
+pub fn is_throttled(status: &Status) -> bool {
+    status
+        .message()
+        .contains(EtcdError::RequestTooManyRequests.text())
+}
+
 /// A guard that removes a waiter's key if its client disconnects while waiting.
 ///
 /// The handler is dropped when the client cancels the call. Without this guard, the key would block

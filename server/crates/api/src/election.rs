@@ -4,7 +4,6 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use metastore_proto::EncodedKeyValue;
-use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{ResponseHeader, TxnRequest, range_request};
 use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::v3electionpb::{
@@ -15,7 +14,7 @@ use metastore_revision_model::prefix_end;
 use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
-use crate::concurrency::{self, Session, WaiterGuard};
+use crate::concurrency::{self, Session, WaiterGuard, is_throttled};
 
 const MISSING_LEADER_KEY: &str = r#""leader" field must be provided"#;
 
@@ -71,7 +70,9 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
             && let Err(status) =
                 update_candidate_value(session, &key, create_revision, lease, request.value).await
         {
-            let _ = session.txn(resign_txn(&key, create_revision)).await;
+            if !is_throttled(&status) {
+                let _ = session.txn(resign_txn(&key, create_revision)).await;
+            }
             return Err(status);
         }
     }
@@ -81,7 +82,6 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
         .wait_for_predecessors(&prefix, create_revision - 1)
         .await;
     if response.succeeded && wait_result.as_ref().is_err_and(is_throttled) {
-        // A throttled request must have no effect.
         guard.remove_now().await;
     } else {
         // As in etcd's `Election.Campaign`, keep the candidate's key even if the wait failed. The
@@ -99,14 +99,6 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
             lease,
         }),
     })
-}
-
-/// Searches the text, because a rejected watch has no status of its own: its cancel reason only
-/// quotes the error.
-fn is_throttled(status: &Status) -> bool {
-    status
-        .message()
-        .contains(EtcdError::RequestTooManyRequests.text())
 }
 
 /// Yields the election's leader on each change.

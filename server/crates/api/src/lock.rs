@@ -6,7 +6,7 @@ use metastore_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, Unlock
 use tonic::Status;
 
 use crate::admission::Call;
-use crate::concurrency::{self, Session, WaiterGuard};
+use crate::concurrency::{self, Session, WaiterGuard, is_throttled};
 
 /// Joins the queue and waits until the caller holds the lock.
 pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Status> {
@@ -43,7 +43,7 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
     let header = if is_owner {
         response.header
     } else {
-        wait_for_lock(&session, &prefix, &key, create_revision).await?
+        wait_for_lock(&session, &prefix, &key, create_revision, response.succeeded).await?
     };
     Ok(LockResponse { header, key })
 }
@@ -53,6 +53,7 @@ async fn wait_for_lock(
     prefix: &Bytes,
     key: &Bytes,
     create_revision: i64,
+    created_key: bool,
 ) -> Result<Option<ResponseHeader>, Status> {
     let guard = WaiterGuard::new(
         session,
@@ -82,6 +83,11 @@ async fn wait_for_lock(
                 return Err(Status::unknown("mutex: session is expired"));
             }
             Ok(response.header)
+        }
+        // The key is that of an earlier call, which may hold the lock by now.
+        Err(status) if !created_key && is_throttled(&status) => {
+            guard.disarm();
+            Err(status)
         }
         Err(status) => {
             guard.remove_now().await;
