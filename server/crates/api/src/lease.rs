@@ -71,13 +71,20 @@ pub async fn time_to_live(
             .try_lease_keys(LeaseId(request.id))
             .map(|keys| keys.is_none())
     };
-    let _thread = if request.keys && has_many_keys().map_err(RequestError::from)? {
-        Some(call.client().acquire(Resource::LeaseKeys, 1).await?)
+    let mut response = if request.keys && has_many_keys().map_err(RequestError::from)? {
+        let permit = call.client().acquire(Resource::LeaseKeys, 1).await?;
+        let keyspace = Arc::clone(keyspace);
+        // The scan cannot be cancelled, so its permit must outlive a client that gives up.
+        let read = tokio::spawn(async move {
+            let _permit = permit;
+            keyspace.lease_time_to_live(&request).await
+        });
+        read.await
+            .map_err(|_| RequestError::from(EtcdError::Stopped))??
     } else {
-        None
+        keyspace.lease_time_to_live(&request).await?
     };
 
-    let mut response = keyspace.lease_time_to_live(&request).await?;
     if request.keys {
         // Check permissions on the keys in the response, because the lease's keys may have changed
         // since the read.
