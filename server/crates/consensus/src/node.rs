@@ -809,9 +809,15 @@ impl PeriodicWork {
             return;
         }
         self.last_ping = Instant::now();
-        for (member, _) in self.leadership.membership().nodes() {
-            if *member != self.options.member_id.0 {
-                let (peers, member) = (self.peers.clone(), *member);
+
+        let membership = self.leadership.membership();
+        let mut members: Vec<u64> = membership.nodes().map(|(member, _)| *member).collect();
+        if members.is_empty() {
+            members.extend(self.peers.seeds());
+        }
+        for member in members {
+            if member != self.options.member_id.0 {
+                let peers = self.peers.clone();
                 tokio::spawn(async move { peers.ping(member).await });
             }
         }

@@ -49,6 +49,10 @@ pub trait PeerResolver: Send + Sync + 'static {
     /// A member's peer addresses, tried in order. Empty if unknown.
     fn addresses(&self, member: MemberId) -> Vec<PeerAddress>;
 
+    /// The members that were known at first startup. Until this member has a log, it asks them
+    /// whether it was removed.
+    fn seeds(&self) -> Vec<MemberId>;
+
     /// Whether the member was removed from the cluster. A removed member that connects is rejected
     /// and told why.
     fn is_removed(&self, member: MemberId) -> bool;

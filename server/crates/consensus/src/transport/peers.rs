@@ -189,6 +189,11 @@ impl Peers {
         }
     }
 
+    /// See [`crate::PeerResolver::seeds`].
+    pub(crate) fn seeds(&self) -> impl Iterator<Item = u64> {
+        self.dialer.resolver.seeds().into_iter().map(|seed| seed.0)
+    }
+
     /// Whether `voter` has also detected the exit of the leader named in `request`.
     pub(crate) async fn confirms_leader_loss(
         &self,

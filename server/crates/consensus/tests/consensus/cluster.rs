@@ -140,6 +140,10 @@ impl PeerResolver for Resolver {
         self.network.address(member.0).into_iter().collect()
     }
 
+    fn seeds(&self) -> Vec<MemberId> {
+        vec![MemberId(1)]
+    }
+
     fn is_removed(&self, member: MemberId) -> bool {
         self.state_machine.is_removed(member.0)
     }

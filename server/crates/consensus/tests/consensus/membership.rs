@@ -161,6 +161,16 @@ async fn a_removed_learner_is_notified() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_is_removed_before_it_has_a_log_is_notified() {
+    let mut cluster = Cluster::with_voters(1, test_options()).await;
+    cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
+    cluster.change(1, Remove(MemberId(2))).await.unwrap();
+
+    cluster.start(2);
+    wait_for_removal_notice(&cluster, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_removes_itself_steps_down() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;

@@ -48,6 +48,10 @@ impl PeerResolver for Peers {
             .collect()
     }
 
+    fn seeds(&self) -> Vec<MemberId> {
+        self.seeds.iter().map(|seed| seed.id).collect()
+    }
+
     fn is_removed(&self, member: MemberId) -> bool {
         self.member_list.current().removed.contains(&member)
     }
