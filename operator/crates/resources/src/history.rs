@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use metastore_operator_api::{BackupStore, HistorySpec, UndoTask, names};
+use k8s_openapi::jiff::SignedDuration;
+use metastore_operator_api::{BackupStore, DurationText, HistorySpec, UndoTask, names};
 use serde_json::Value;
 
 use crate::config_file::CLIENT_TLS_DIR;
@@ -190,6 +191,14 @@ fn metadata(cluster: &Cluster<'_>) -> ObjectMeta {
     }
 }
 
+/// The CRD accepts durations that the archiver does not, such as `1.5h30m`, so normalise them.
+fn archiver_duration(text: &DurationText) -> String {
+    let duration = text
+        .parse()
+        .and_then(|it| SignedDuration::try_from(it).ok());
+    duration.map_or_else(|| text.0.clone(), |duration| format!("{duration:#}"))
+}
+
 fn deployment(
     cluster: &Cluster<'_>,
     history: &HistorySpec,
@@ -199,8 +208,8 @@ fn deployment(
     let access = history_access(cluster, "--to", uses_tls);
     let mut arguments = vec![
         "archive".to_owned(),
-        format!("--retention={}", history.retention.go_notation()),
-        format!("--interval={}", history.interval.go_notation()),
+        format!("--retention={}", archiver_duration(&history.retention)),
+        format!("--interval={}", archiver_duration(&history.interval)),
         format!("--scratch-dir={SCRATCH_DIR}"),
         format!("--spool-dir={SCRATCH_DIR}/spool"),
         format!("--listen=0.0.0.0:{}", names::METRICS_PORT),

@@ -694,6 +694,19 @@ fn archiver_cache_size_comes_from_the_spec_or_the_memory_limit() {
 }
 
 #[test]
+fn archiver_gets_each_unit_of_a_duration_once() {
+    for (retention, expected) in [("30d", "720h"), ("1d12h", "36h"), ("1.5h30m", "2h")] {
+        let history = json!({"storeRef": {"name": "s"}, "retention": retention});
+        let spec = spec(json!({"history": history}));
+        let text = history_objects(&archiving_cluster(&spec), false, "")[0].to_string();
+        assert!(
+            text.contains(&format!("\"--retention={expected}\"")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn each_store_type_maps_to_an_archive_location() {
     for (settings, location) in [
         (json!({"gcs": {"bucket": "b"}}), "gs://b"),
