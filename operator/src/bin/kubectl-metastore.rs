@@ -1630,6 +1630,11 @@ impl ClientSecrets {
 /// Converts a relative age to a timestamp, so that the plan and the undo use the same point in
 /// time.
 fn resolve_age(point_in_time: String) -> String {
+    // A number is a revision, although 0 is also a duration.
+    if point_in_time.parse::<i64>().is_ok() {
+        return point_in_time;
+    }
+
     let age = DurationText(point_in_time.clone()).parse();
     let time = age.and_then(|age| Timestamp::now().checked_sub(age).ok());
     time.map_or(point_in_time, |time| time.to_string())
