@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/backoff"
 )
 
-// failed is set once a run has failed.
+// failed is set once MetaStore has failed a run or missed a target, or a cluster has not started.
 var failed bool
 
 type member struct {
@@ -75,6 +75,7 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) (suc
 	c := &cluster{server: s, dir: must(os.MkdirTemp(*dataRoot, "clientv3-bench-")), flags: flags}
 	c.ctx, c.fail = context.WithCancelCause(ctx)
 	defer c.fail(nil)
+	started := false
 	c.try(func() {
 		scheme, peerScheme := "http://", "http://"
 		if slices.Contains(flags, "--auto-tls") {
@@ -93,6 +94,7 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) (suc
 		}
 		c.Client = c.connect()
 		c.waitReady()
+		started = true
 		run(c)
 	})
 	for _, m := range c.members {
@@ -102,7 +104,7 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) (suc
 		}
 	}
 	if err := context.Cause(c.ctx); err != nil {
-		failed = true
+		failed = failed || !started || !s.isBaseline
 		log.Printf("%s failed on %s: %v; the logs are in %s", name, s.name, err, c.dir)
 		return false
 	}

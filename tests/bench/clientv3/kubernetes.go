@@ -103,9 +103,12 @@ func compareLargeCluster(servers []server) {
 	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Longest stall ms | Cores | Memory MiB | Disk MiB |" +
 		" Per member and 1,000 nodes: cores, memory MiB, disk MiB | Steal median, max (%) | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|---|")
 	for _, s := range servers {
-		withCluster(s, "the large cluster", []string{"--client-cert-auth"}, func(c *cluster) {
+		succeeded := withCluster(s, "the large cluster", []string{"--client-cert-auth"}, func(c *cluster) {
 			(&largeCluster{cluster: c, clients: c.connectClients(apiServers)}).run()
 		})
+		if !succeeded {
+			fmt.Printf("| %s | %d | %d | | | | | | | | | fail: aborted |\n", s.name, *memberCount, *nodes)
+		}
 	}
 }
 
@@ -386,7 +389,8 @@ func (l *largeCluster) printResult(memory, disk, cores, steal []float64) {
 	}
 	result := "pass"
 	if slices.Sort(failedChecks); len(failedChecks) > 0 {
-		result, failed = "fail: "+strings.Join(failedChecks, ", "), true
+		result = "fail: " + strings.Join(failedChecks, ", ")
+		failed = failed || !l.server.isBaseline
 	}
 	meanCores := 0.0
 	for _, sample := range cores {

@@ -43,6 +43,8 @@ type server struct {
 	name, binary, flags string
 	// storeDir is the part of the data directory that is not the Raft log.
 	storeDir string
+	// isBaseline means that its failures appear in the table, but do not fail the benchmark.
+	isBaseline bool
 	// keepFiles keeps the data directories and logs after a run.
 	keepFiles bool
 	// separateGIDs gives each member its own group ID, which firewall rules can match. It requires root.
@@ -66,7 +68,7 @@ func main() {
 		workloads = overloadWorkloads()
 	}
 	servers := slices.DeleteFunc([]server{
-		{name: "etcd", binary: *etcdBinary, storeDir: "member/snap"},
+		{name: "etcd", binary: *etcdBinary, storeDir: "member/snap", isBaseline: true},
 		{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, storeDir: "member/store"},
 	}, func(s server) bool { return s.binary == "" })
 	namePattern, err := regexp.Compile(*only)
@@ -106,7 +108,6 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 		values := map[row]map[string][]float64{}
 		for range *rounds {
 			for _, s := range servers {
-				hadFailed := failed
 				succeeded := withCluster(s, w.name, w.flags, func(c *cluster) {
 					c.report = func(r row, value float64) {
 						if values[r] == nil {
@@ -117,10 +118,6 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 					c.measurePeak("peak memory", c.memoryBytes, func() { w.run(c, max(1, int(float64(w.size)**scale))) })
 					c.report(row{"peak resident memory", "MiB"}, c.largest("VmHWM")/mebibyte)
 				})
-				if *overload && s.name == "etcd" {
-					// Floods are expected to take etcd down.
-					failed = hadFailed
-				}
 				if !succeeded {
 					fmt.Printf("| %s | **a run failed on %s** | | | | |\n", w.name, s.name)
 				}
