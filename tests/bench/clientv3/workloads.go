@@ -216,8 +216,9 @@ func deletedKeys(c *cluster, keys int) {
 }
 
 func watchedDelete(c *cluster, keys int) {
-	c.load("/watched/", keys, 100)
-	watch := c.watch(c.Client, "/watched/", withPrefix, clientv3.WithPrevKV())
+	revision := c.load("/watched/", keys, 100)
+	// Without a revision, a member that lags would also send the last puts.
+	watch := c.watch(c.Client, "/watched/", withPrefix, clientv3.WithPrevKV(), clientv3.WithRev(revision+1))
 	c.measureDelete("delete by prefix, under a watch with prev_kv", "/watched/", keys)
 	receive(watch, keys)
 }
@@ -483,6 +484,10 @@ func million(c *cluster, keys int) {
 		}
 		// Wait for the deletion with a put, which is applied after it. A read might overtake the deletion.
 		retry(c, func(ctx context.Context) (any, error) { return c.Put(ctx, "/other", "") })
-		expect("keys left", int(must(c.Get(c.ctx, "/million/", withPrefix, clientv3.WithCountOnly())).Count), 0)
+		// The read may reach another member, which is still deleting.
+		left := retry(c, func(ctx context.Context) (*clientv3.GetResponse, error) {
+			return c.Get(ctx, "/million/", withPrefix, clientv3.WithCountOnly())
+		})
+		expect("keys left", int(left.Count), 0)
 	})
 }
