@@ -12,4 +12,4 @@ set style fill solid noborder
 set datafile separator "|"
 
 rows = "<sed -n 's/[*]//g; /worst p99/s,/leader,,p' " . ARG1
-plot rows using 5:xtic(2) title "etcd" linecolor "gray", "" using 6 title "MetaStore" linetype 6
+plot rows using 5 title "etcd" linecolor "gray", "" using 6:xtic(2) title "MetaStore" linetype 6
