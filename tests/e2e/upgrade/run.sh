@@ -3,7 +3,11 @@
 #
 #   OLD=REVISION   builds this git revision once, in target/upgrade (default: HEAD)
 #   OLD=FILE       uses this metastore binary
+#   BIN_DIR=DIR    upgrades to the metastore in DIR instead of the working tree
 set -euo pipefail
+
+[ -z "${BIN_DIR:-}" ] || METASTORE_BIN=$(realpath --canonicalize-existing "$BIN_DIR/metastore")
+export METASTORE_BIN
 
 old=${OLD:-HEAD}
 [ ! -f "$old" ] || old=$(realpath "$old")
