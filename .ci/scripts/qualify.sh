@@ -22,7 +22,7 @@ unpacked=$output/run-$$
 # Each part, and its command.
 parts=(
     'conformance: make conformance'
-    'seeds: make simulate SEEDS=500'
+    'seeds: make simulate SEEDS=500 PROFILE=dev'
     'endurance: make e2e SUITE=endurance DURATION=60m'
     'robustness: robustness 50'
     'robustness-busy: with_busy_cores robustness 50'
