@@ -4,6 +4,8 @@
 #
 #   make qualify                        every part that has not passed on this build yet
 #   make qualify PARTS="seeds kind"     only these parts, even if they have passed
+#   make qualify OLD=REVISION           upgrades from this revision or binary instead of the last
+#                                       release, or the previous commit if there is none
 #
 # The logs are in target/qualify.
 set -euo pipefail
@@ -11,6 +13,10 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 SAY_AS=qualify
 source tests/tools/common.sh
+
+previous_release() {
+    git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || git rev-parse --short=12 HEAD~
+}
 
 results=docs/design/results.md
 benchmarks=docs/design/benchmarks.md
@@ -36,7 +42,7 @@ for suite in arm64 control-plane kind live-migration object-stores packages quic
     parts+=("$suite: make e2e SUITE=$suite")
 done
 parts+=(
-    "upgrade: make e2e SUITE=upgrade OLD=$(git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo HEAD~)"
+    "upgrade: make e2e SUITE=upgrade OLD=${OLD:-$(previous_release)}"
     'bench: make bench ARGUMENTS="--members 3"'
     'bench-large-cluster: make bench ARGUMENTS="--members 3 --nodes 2000"'
     'bench-cacher: make bench SUITE=cacher'
