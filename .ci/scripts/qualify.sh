@@ -126,8 +126,8 @@ for part in ${PARTS:-}; do
     [[ " ${names[*]} " == *" $part "* ]] || die "there is no part '$part'; choose from: ${names[*]}"
 done
 selected=${PARTS:-}
-# The operator's suite has a variable of the same name, and make passes variables on.
-unset PARTS MAKEFLAGS
+# make passes variables on, and these would narrow the parts. The operator's suite has PARTS, too.
+unset PARTS ARGUMENTS DURATION SEED SUITE SUITES TESTS MAKEFLAGS MAKELEVEL
 use_dist
 
 failed=()
