@@ -106,6 +106,8 @@ record() {
     [[ $1 == bench* ]] && grep -q '^|' "$log" || return 0
 
     printf '%s\n\n%s\n' "$conditions" "$(grep '^|' "$log")" | replace_section "$benchmarks" "$1"
+    [ "$3" = passed ] || return 0
+
     case $1 in
     bench)
         for page in README.md docs/design/performance.md; do
