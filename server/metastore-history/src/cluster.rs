@@ -57,7 +57,7 @@ impl std::fmt::Display for RpcError {
         let advice = match EtcdError::from_text(self.0.message()) {
             Some(EtcdError::UserEmpty) => "; use --user",
             Some(EtcdError::PermissionDenied) => {
-                "; `log` needs read permission, `undo` needs readwrite, and `archive` needs the root role"
+                "; `incidents`, `log` and `show` need read permission on the keys, `undo` needs readwrite, and `archive` needs the root role"
             }
             _ if metastore_client::is_unsent(&self.0) => "; check --endpoints, --cacert and --cert",
             _ => "",
