@@ -128,10 +128,101 @@ pub async fn reconcile_backup_once(
     if backup.metadata.deletion_timestamp.is_some() {
         return Ok(Requeue::await_change());
     }
+
+    let BackupView {
+        observation: observed,
+        awaited_purpose,
+        store,
+        cluster,
+        spec,
+        persisted,
+    } = observe_backup(backup, context).await?;
+    let cluster = cluster.as_ref().zip(spec.as_ref());
+    let api: Api<MetaStoreBackup> = context.api(&observed.namespace);
+
+    let mut decision = decide_backup(&backup.spec, &observed, Timestamp::now());
+    let requeue_after = match &decision.action {
+        BackupAction::Wait(interval) => *interval,
+        BackupAction::Delete => {
+            tracing::info!(backup = observed.name, "deleting expired backup");
+            let parameters = DeleteParams::background();
+            ignore_not_found(api.delete(&observed.name, &parameters).await)?;
+            None
+        }
+        BackupAction::StartJob {
+            purpose,
+            artifact,
+            member,
+        } => {
+            let origin = spec
+                .as_ref()
+                .map(|spec| backup_origin(backup, spec, persisted));
+            let start = async {
+                let store = store.map_err(|error| error.to_string())?;
+                let source = RestoreSource::from_artifact(store, artifact);
+                let job = build_job(
+                    context,
+                    &observed,
+                    *purpose,
+                    &source,
+                    cluster.zip(origin),
+                    member,
+                );
+                apply(&context.client, &job)
+                    .await
+                    .map_err(|error| error_text(&error))
+            };
+
+            let mut delay = JOB_POLL_INTERVAL;
+            if let Err(rejection) = start.await {
+                let now = Timestamp::now();
+                (decision.status, delay) =
+                    status_after_rejected_job(&backup.spec, &observed, *purpose, &rejection, now);
+            }
+            Some(delay)
+        }
+    };
+
+    let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
+    let new_outcome = serialize_backup_outcome(&decision.status).filter(|new| Some(new) != outcome);
+    if let Some(new) = new_outcome.filter(|_| !observed.is_expired) {
+        merge_annotations(
+            &api,
+            &observed.name,
+            string_map([(names::OUTCOME_ANNOTATION, &new)]),
+        )
+        .await?;
+    }
+    if backup.status.as_ref() != Some(&decision.status) {
+        write_status(&api, &observed.name, &decision.status).await?;
+    }
+    let is_finished = matches!(observed.job, JobState::Succeeded(_) | JobState::Failed(_));
+    if let Some(purpose) = awaited_purpose.filter(|_| is_finished) {
+        let job = job_name(&observed.name, purpose);
+        delete_lingering_job(&context.client, &observed.namespace, &job).await?;
+    }
+    Ok(requeue_after.map_or_else(Requeue::await_change, Requeue::requeue))
+}
+
+/// The observed state of a backup, with the objects needed to start its Job.
+struct BackupView {
+    observation: BackupObservation,
+    /// The purpose of the Job that the next step depends on. Without one, neither the store nor the
+    /// cluster is read.
+    awaited_purpose: Option<JobPurpose>,
+    store: Result<BackupStore, BackupUnavailable>,
+    cluster: Option<MetaStoreCluster>,
+    /// The cluster's spec: the effective one if the Job has yet to be started.
+    spec: Option<ClusterSpec>,
+    /// The cluster's persisted state. Only read if the Job has yet to be started.
+    persisted: Option<PersistedState>,
+}
+
+async fn observe_backup(backup: &MetaStoreBackup, context: &Context) -> anyhow::Result<BackupView> {
     let name = backup.name_any();
     let namespace = backup.namespace().unwrap_or_default();
-    let api: Api<MetaStoreBackup> = context.api(&namespace);
     let clusters: Api<MetaStoreCluster> = context.api(&namespace);
+
     let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
     let status_from_annotation =
         || recreated_backup_status(outcome?, &namespace, &name, Timestamp::now());
@@ -176,84 +267,32 @@ pub async fn reconcile_backup_once(
         }
         (cluster, _) => (cluster.as_ref().map(|object| object.spec.clone()), None),
     };
-    let cluster = cluster.as_ref().zip(spec.as_ref());
 
+    let cluster_and_spec = cluster.as_ref().zip(spec.as_ref());
     let source = store
         .as_ref()
         .map_err(|error| (error.reason(), error.to_string()));
-    let observed = BackupObservation {
+    let observation = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
         schedule,
         artifact_suffix: store.as_ref().map_or("", BackupStore::artifact_suffix),
-        source: source.and_then(|_| select_source_member(&backup.spec.cluster_ref.name, cluster)),
+        source: source
+            .and_then(|_| select_source_member(&backup.spec.cluster_ref.name, cluster_and_spec)),
         job,
         status,
         name,
         namespace,
         uid,
     };
-    let mut decision = decide_backup(&backup.spec, &observed, Timestamp::now());
-    let requeue_after = match &decision.action {
-        BackupAction::Wait(interval) => *interval,
-        BackupAction::Delete => {
-            tracing::info!(backup = observed.name, "deleting expired backup");
-            let parameters = DeleteParams::background();
-            ignore_not_found(api.delete(&observed.name, &parameters).await)?;
-            None
-        }
-        BackupAction::StartJob {
-            purpose,
-            artifact,
-            member,
-        } => {
-            let origin = spec
-                .as_ref()
-                .map(|spec| backup_origin(backup, spec, persisted));
-            let start = async {
-                let store = store.map_err(|error| error.to_string())?;
-                let source = RestoreSource::from_artifact(store, artifact);
-                let job = build_job(
-                    context,
-                    &observed,
-                    *purpose,
-                    &source,
-                    cluster.zip(origin),
-                    member,
-                );
-                apply(&context.client, &job)
-                    .await
-                    .map_err(|error| error_text(&error))
-            };
-
-            let mut delay = JOB_POLL_INTERVAL;
-            if let Err(rejection) = start.await {
-                let now = Timestamp::now();
-                (decision.status, delay) =
-                    status_after_rejected_job(&backup.spec, &observed, *purpose, &rejection, now);
-            }
-            Some(delay)
-        }
-    };
-
-    let new_outcome = serialize_backup_outcome(&decision.status).filter(|new| Some(new) != outcome);
-    if let Some(new) = new_outcome.filter(|_| !is_expired) {
-        merge_annotations(
-            &api,
-            &observed.name,
-            string_map([(names::OUTCOME_ANNOTATION, &new)]),
-        )
-        .await?;
-    }
-    if backup.status.as_ref() != Some(&decision.status) {
-        write_status(&api, &observed.name, &decision.status).await?;
-    }
-    let is_finished = matches!(observed.job, JobState::Succeeded(_) | JobState::Failed(_));
-    if let Some(purpose) = awaited_purpose.filter(|_| is_finished) {
-        let job = job_name(&observed.name, purpose);
-        delete_lingering_job(&context.client, &observed.namespace, &job).await?;
-    }
-    Ok(requeue_after.map_or_else(Requeue::await_change, Requeue::requeue))
+    Ok(BackupView {
+        observation,
+        awaited_purpose,
+        store,
+        cluster,
+        spec,
+        persisted,
+    })
 }
 
 fn backup_origin(

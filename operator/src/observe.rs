@@ -20,7 +20,9 @@ use kube::{Client, ResourceExt};
 use metastore_operator_api::{
     BackupStore, ClusterSpec, DEFAULT_BUMP_REVISION, MetaStoreCluster, names,
 };
-use metastore_operator_core::{MemberObservation, Observation, PersistedState, SpecContext};
+use metastore_operator_core::{
+    MemberObservation, NodeObservation, Observation, PersistedState, SpecContext,
+};
 use metastore_operator_resources::{
     Cluster, SeedRestore, claim_metadata_patch, member_template, template_hash,
 };
@@ -162,24 +164,11 @@ pub(crate) async fn observe(
         persisted,
         unlabelled_members,
     } = children;
-    let mut members: Vec<_> = sets
-        .iter()
-        .map(|set| members::member(cluster, set, pods, claims, config_maps))
-        .collect();
-    members.sort_by(|a, b| a.name.cmp(&b.name));
-    members::add_waiting_reasons(client, children, &mut members).await;
-
-    let nodes = context.nodes.observe();
-    volumes::read_node_affinity(client, cluster.spec.replicas, &nodes, claims, &mut members)
-        .await?;
-    let orphan_claims = orphan_claims(claims, &members);
-
     let (serialized_template, desired_template_hash) =
         (member_template(cluster), template_hash(cluster));
-    for member in &mut members {
-        member.has_config_drift =
-            members::has_config_drift(cluster, member, config_maps, &desired_template_hash);
-    }
+    let (mut members, nodes) =
+        observe_members(context, cluster, children, &desired_template_hash).await?;
+    let orphan_claims = orphan_claims(claims, &members);
 
     let tls = certificates::client_files(client, cluster).await?;
     let certificates = certificates::observe(client, cluster, now).await?;
@@ -245,34 +234,79 @@ pub(crate) async fn observe(
         members::mark_outdated_restores(&mut observation.members, sets, restore);
     }
 
-    // StatefulSets lose their owner reference when the MetaStoreCluster is deleted with
-    // `--cascade=orphan`.
-    let orphaned_stateful_sets = sets.iter().filter(|set| set.owner_references().is_empty());
-    let orphaned_stateful_sets: Vec<_> =
-        orphaned_stateful_sets.map(ResourceExt::name_any).collect();
+    let mut view = ClusterView {
+        claim_patches: claim_patches(cluster, claims, &observation.members),
+        observation,
+        passwords,
+        clients,
+        orphaned_stateful_sets: orphaned_stateful_sets(sets),
+        history_store: cluster.history_store.cloned(),
+        restore,
+    };
+    add_stale_objects(context, cluster, &mut view).await?;
+    Ok(view)
+}
+
+/// Returns the members as Kubernetes sees them, sorted by name, and the nodes.
+async fn observe_members(
+    context: &Context,
+    cluster: &Cluster<'_>,
+    children: &Children,
+    desired_template_hash: &str,
+) -> kube::Result<(Vec<MemberObservation>, Vec<NodeObservation>)> {
+    let client = &context.client;
+    let Children {
+        sets,
+        pods,
+        claims,
+        maps: config_maps,
+        ..
+    } = children;
+    let mut members: Vec<_> = sets
+        .iter()
+        .map(|set| members::member(cluster, set, pods, claims, config_maps))
+        .collect();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members::add_waiting_reasons(client, children, &mut members).await;
+
+    let nodes = context.nodes.observe();
+    volumes::read_node_affinity(client, cluster.spec.replicas, &nodes, claims, &mut members)
+        .await?;
+
+    for member in &mut members {
+        member.has_config_drift =
+            members::has_config_drift(cluster, member, config_maps, desired_template_hash);
+    }
+    Ok((members, nodes))
+}
+
+/// Records in the observation which objects are outdated or missing, and which names conflict.
+async fn add_stale_objects(
+    context: &Context,
+    cluster: &Cluster<'_>,
+    view: &mut ClusterView,
+) -> kube::Result<()> {
     let (mut stale, missing, foreign) =
-        objects::stale_objects(context, cluster, &observation, &passwords).await?;
-    let orphans = orphaned_stateful_sets.iter();
+        objects::stale_objects(context, cluster, &view.observation, &view.passwords).await?;
+    let orphans = view.orphaned_stateful_sets.iter();
     stale.extend(orphans.map(|name| format!("StatefulSet/{name} (orphaned)")));
-    let claim_patches = claim_patches(cluster, claims, &observation.members);
     stale.extend(
-        claim_patches
+        view.claim_patches
             .iter()
             .map(|(name, _)| format!("PersistentVolumeClaim/{name}")),
     );
 
-    observation.stale_objects = stale;
-    observation.missing_objects = missing;
-    observation.name_conflicts = foreign;
-    Ok(ClusterView {
-        observation,
-        passwords,
-        clients,
-        orphaned_stateful_sets,
-        claim_patches,
-        history_store: cluster.history_store.cloned(),
-        restore,
-    })
+    view.observation.stale_objects = stale;
+    view.observation.missing_objects = missing;
+    view.observation.name_conflicts = foreign;
+    Ok(())
+}
+
+/// StatefulSets lose their owner reference when the MetaStoreCluster is deleted with
+/// `--cascade=orphan`.
+fn orphaned_stateful_sets(sets: &[StatefulSet]) -> Vec<String> {
+    let orphans = sets.iter().filter(|set| set.owner_references().is_empty());
+    orphans.map(ResourceExt::name_any).collect()
 }
 
 /// Returns the names of members that have a PVC that is not retired, but no StatefulSet.

@@ -117,14 +117,7 @@ pub async fn reconcile_once(
         .as_ref()
         .and_then(|assignment| assignment.duplicate_operator(now));
     observed.observation.duplicate_operator = duplicate_operator.map(ToOwned::to_owned);
-
-    observed.observation.backed_off = context.backoff.lock().next_pass(&key);
-    let may_roll =
-        context
-            .rollouts
-            .lock()
-            .may_roll(&key, &effective.spec, &observed.observation, now);
-    observed.observation.must_defer_rollout = !may_roll;
+    add_throttling(context, &key, &effective, &mut observed, now);
 
     let cluster = to_cluster(
         context,
@@ -166,6 +159,23 @@ pub async fn reconcile_once(
         now,
     };
     act_and_report(&applier, &key, &decision, &previous).await
+}
+
+/// Records in the observation which actions are backed off, and whether a rollout must wait.
+fn add_throttling(
+    context: &Context,
+    key: &ClusterName,
+    effective: &EffectiveSpec,
+    observed: &mut ClusterView,
+    now: Timestamp,
+) {
+    observed.observation.backed_off = context.backoff.lock().next_pass(key);
+    let may_roll =
+        context
+            .rollouts
+            .lock()
+            .may_roll(key, &effective.spec, &observed.observation, now);
+    observed.observation.must_defer_rollout = !may_roll;
 }
 
 /// Applies the decided action, and reports the outcome in Events, metrics and the status.

@@ -75,14 +75,7 @@ impl Applier<'_> {
             TaskStep::Defragment(member) => {
                 // The operator may have been killed after defragmenting the member but before
                 // updating the task.
-                let start = task
-                    .status
-                    .as_ref()
-                    .and_then(|status| status.started_at.as_ref());
-                let done_at = self
-                    .member(member)
-                    .and_then(|observed| observed.defragmented_at);
-                let is_done = done_at.is_some_and(|at| start.is_some_and(|start| at >= start.0));
+                let is_done = self.was_defragmented_since_start(member, &task);
                 if !is_done && !self.defragment(member).await? {
                     return Ok(false);
                 }
@@ -115,20 +108,7 @@ impl Applier<'_> {
             }
             TaskStep::RevertService(service) => result = Some(revert(&self.api(), service).await?),
             TaskStep::CutOver => {
-                let cutover = task.spec.cutover.clone().unwrap_or_default();
-                let leader = self.leader()?.clone();
-                let call = async move {
-                    match leader.cut_over(&cutover).await {
-                        Ok(pause) => {
-                            let result =
-                                format!("cutover complete; writes were paused for {pause:?}");
-                            Ok((JobPhase::Succeeded, result))
-                        }
-                        Err(CallError::Rejected(text)) => Ok((JobPhase::Failed, text)),
-                        Err(error) => Err(error.into()),
-                    }
-                };
-                let Some(outcome) = self.long_call(&call_name, call).await else {
+                let Some(outcome) = self.cut_over(&call_name, &task).await? else {
                     return Ok(false);
                 };
                 result = Some(outcome?);
@@ -158,6 +138,39 @@ impl Applier<'_> {
             delete_lingering_job(&self.context.client, self.cluster.namespace, &job).await?;
         }
         Ok(true)
+    }
+
+    /// Whether the member has been defragmented since the task started.
+    fn was_defragmented_since_start(&self, member: &str, task: &MetaStoreTask) -> bool {
+        let start = task
+            .status
+            .as_ref()
+            .and_then(|status| status.started_at.as_ref());
+        let done_at = self
+            .member(member)
+            .and_then(|observed| observed.defragmented_at);
+        done_at.is_some_and(|at| start.is_some_and(|start| at >= start.0))
+    }
+
+    /// Starts or polls the cutover. Returns `None` while it is in flight.
+    async fn cut_over(
+        &self,
+        call_name: &str,
+        task: &MetaStoreTask,
+    ) -> anyhow::Result<Option<Outcome>> {
+        let cutover = task.spec.cutover.clone().unwrap_or_default();
+        let leader = self.leader()?.clone();
+        let call = async move {
+            match leader.cut_over(&cutover).await {
+                Ok(pause) => {
+                    let result = format!("cutover complete; writes were paused for {pause:?}");
+                    Ok((JobPhase::Succeeded, result))
+                }
+                Err(CallError::Rejected(text)) => Ok((JobPhase::Failed, text)),
+                Err(error) => Err(error.into()),
+            }
+        };
+        Ok(self.long_call(call_name, call).await)
     }
 
     fn restore_source(&self) -> anyhow::Result<&RestoreSource> {

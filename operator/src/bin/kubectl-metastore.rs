@@ -242,6 +242,13 @@ enum Verb {
         #[arg(long)]
         wait: bool,
     },
+    #[command(flatten)]
+    Task(TaskVerb),
+}
+
+// The verbs that only create a MetaStoreTask. clap would turn a doc comment into help text.
+#[derive(Subcommand)]
+enum TaskVerb {
     /// Defragment every member, the leader last.
     Defrag(TaskOptions),
     /// Compact the history below a revision.
@@ -436,23 +443,16 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         connection,
         namespace,
     };
+    dispatch(&plugin, verb).await
+}
 
+async fn dispatch(plugin: &Plugin, verb: Verb) -> anyhow::Result<ExitCode> {
     match verb {
         Verb::Status {
             cluster,
             all_namespaces,
             output: Some(format),
-        } => {
-            let mut kubectl = plugin.connection.kubectl();
-            kubectl.args(["get", "metastoreclusters"]);
-            kubectl.args(["--namespace", &plugin.namespace, "--output", &format]);
-            kubectl
-                .args(all_namespaces.then_some("--all-namespaces"))
-                .args(cluster);
-            return Ok(exit_code(
-                kubectl.status().context("failed to run kubectl")?,
-            ));
-        }
+        } => return plugin.kubectl_get(cluster, all_namespaces, &format),
         Verb::Status {
             cluster: Some(cluster),
             ..
@@ -537,38 +537,45 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             return plugin.shell(&cluster, user.as_deref(), &command).await;
         }
         Verb::Restart { cluster, wait } => plugin.restart(&cluster, wait).await?,
-        Verb::Defrag(options) => {
+        Verb::Task(verb) => dispatch_task(plugin, verb).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn dispatch_task(plugin: &Plugin, verb: TaskVerb) -> anyhow::Result<()> {
+    match verb {
+        TaskVerb::Defrag(options) => {
             plugin
                 .run_task("defrag", options, |spec| spec.defrag = Some(DefragTask {}))
-                .await?;
+                .await
         }
-        Verb::Compact { options, revision } => {
+        TaskVerb::Compact { options, revision } => {
             let task = CompactTask { revision };
             plugin
                 .run_task("compact", options, |spec| spec.compact = Some(task))
-                .await?;
+                .await
         }
-        Verb::MoveLeader { options, to } => {
+        TaskVerb::MoveLeader { options, to } => {
             let task = MoveLeaderTask { to };
             plugin
                 .run_task("move-leader", options, |spec| spec.move_leader = Some(task))
-                .await?;
+                .await
         }
-        Verb::Replace { options, member } => {
+        TaskVerb::Replace { options, member } => {
             let task = ReplaceMemberTask { member };
             plugin
                 .run_task("replace", options, |spec| spec.replace_member = Some(task))
-                .await?;
+                .await
         }
-        Verb::Verify(options) => {
+        TaskVerb::Verify(options) => {
             let task = VerifyConsistencyTask {};
             plugin
                 .run_task("verify", options, |spec| {
                     spec.verify_consistency = Some(task)
                 })
-                .await?;
+                .await
         }
-        Verb::Recover {
+        TaskVerb::Recover {
             options,
             survivor,
             accept_data_loss,
@@ -579,10 +586,9 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             };
             plugin
                 .run_task("recover", options, |spec| spec.recover_quorum = Some(task))
-                .await?;
+                .await
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 fn base_task_spec(cluster: &str) -> TaskSpec {
@@ -621,6 +627,24 @@ impl Plugin {
 
     async fn cluster(&self, name: &str) -> anyhow::Result<MetaStoreCluster> {
         self.get(name).await
+    }
+
+    /// Prints one cluster or all of them with `kubectl get`, in the given output format.
+    fn kubectl_get(
+        &self,
+        cluster: Option<String>,
+        all_namespaces: bool,
+        format: &str,
+    ) -> anyhow::Result<ExitCode> {
+        let mut kubectl = self.connection.kubectl();
+        kubectl.args(["get", "metastoreclusters"]);
+        kubectl.args(["--namespace", &self.namespace, "--output", format]);
+        kubectl
+            .args(all_namespaces.then_some("--all-namespaces"))
+            .args(cluster);
+        Ok(exit_code(
+            kubectl.status().context("failed to run kubectl")?,
+        ))
     }
 
     async fn list(&self, all_namespaces: bool) -> anyhow::Result<()> {

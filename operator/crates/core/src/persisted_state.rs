@@ -21,17 +21,7 @@ pub fn change_state(
     now: Timestamp,
 ) -> PersistedState {
     match change {
-        StateUpdate::RecordClusterId(id) => {
-            persisted.cluster_id = Some(*id);
-            let seed = observed
-                .member(&persisted.seed)
-                .and_then(|seed| seed.pod.as_ref());
-            let restore = seed.and_then(|pod| pod.restore_result.clone());
-            persisted.predecessors = restore.unwrap_or_default().predecessors;
-            // The first member is serving and is the only member, so the spec is known to be good.
-            persisted.good_spec = Some(observed.serialized_spec.clone());
-            persisted.good_spec_uid.clone_from(&observed.uid);
-        }
+        StateUpdate::RecordClusterId(id) => record_cluster_id(&mut persisted, *id, observed),
         StateUpdate::ReplaceSeed(seed) => {
             if persisted.cluster_id.is_none() {
                 persisted.seed.clone_from(seed);
@@ -78,18 +68,7 @@ pub fn change_state(
             }
         }
         StateUpdate::UsageDropped(percent) => persisted.live_data_percent = *percent,
-        StateUpdate::TaskStarted { name, uid } => {
-            persisted.started_tasks.push((name.clone(), uid.clone()));
-            let surplus = persisted
-                .started_tasks
-                .len()
-                .saturating_sub(MAX_STARTED_TASKS);
-            for (name, _) in persisted.started_tasks.drain(..surplus) {
-                persisted
-                    .succeeded_tasks
-                    .retain(|succeeded| *succeeded != name);
-            }
-        }
+        StateUpdate::TaskStarted { name, uid } => record_started_task(&mut persisted, name, uid),
         StateUpdate::TaskSucceeded(name) => persisted.succeeded_tasks.push(name.clone()),
         StateUpdate::Rebalance(None) => persisted.rebalance_attempts = None,
         StateUpdate::Rebalance(Some(name)) => {
@@ -116,35 +95,68 @@ pub fn change_state(
                 persisted.restore = Some((**record).clone());
             }
         }
-        StateUpdate::Rebootstrap(seed) => {
-            if !persisted
-                .restore
-                .as_ref()
-                .is_some_and(|r| r.is_retiring_members)
-            {
-                return persisted;
-            }
-            return PersistedState {
-                seed: seed.clone(),
-                token: new_token(seed, now),
-                replacements: persisted.replacements,
-                started_tasks: persisted.started_tasks,
-                succeeded_tasks: persisted.succeeded_tasks,
-                restored_from: persisted.restored_from,
-                good_spec: persisted.good_spec,
-                good_spec_uid: persisted.good_spec_uid,
-                good_template: persisted.good_template,
-                bad_template: persisted.bad_template,
-                restore: persisted.restore.map(|record| RestoreRecord {
-                    is_retiring_members: false,
-                    ..record
-                }),
-                ..PersistedState::default()
-            };
-        }
+        StateUpdate::Rebootstrap(seed) => return rebootstrap(persisted, seed, now),
         StateUpdate::RestoreFinished => persisted.restore = None,
     }
     persisted
+}
+
+fn record_cluster_id(persisted: &mut PersistedState, id: u64, observed: &Observation) {
+    persisted.cluster_id = Some(id);
+    let seed = observed
+        .member(&persisted.seed)
+        .and_then(|seed| seed.pod.as_ref());
+    let restore = seed.and_then(|pod| pod.restore_result.clone());
+    persisted.predecessors = restore.unwrap_or_default().predecessors;
+    // The first member is serving and is the only member, so the spec is known to be good.
+    persisted.good_spec = Some(observed.serialized_spec.clone());
+    persisted.good_spec_uid.clone_from(&observed.uid);
+}
+
+/// Records a task, and forgets the oldest ones beyond `MAX_STARTED_TASKS`.
+fn record_started_task(persisted: &mut PersistedState, name: &str, uid: &str) {
+    persisted
+        .started_tasks
+        .push((name.to_owned(), uid.to_owned()));
+    let surplus = persisted
+        .started_tasks
+        .len()
+        .saturating_sub(MAX_STARTED_TASKS);
+    for (name, _) in persisted.started_tasks.drain(..surplus) {
+        persisted
+            .succeeded_tasks
+            .retain(|succeeded| *succeeded != name);
+    }
+}
+
+/// Returns the state of a new cluster that `seed` bootstraps. Changes nothing unless a restore is
+/// retiring the old members.
+fn rebootstrap(persisted: PersistedState, seed: &str, now: Timestamp) -> PersistedState {
+    if !persisted
+        .restore
+        .as_ref()
+        .is_some_and(|r| r.is_retiring_members)
+    {
+        return persisted;
+    }
+
+    PersistedState {
+        seed: seed.to_owned(),
+        token: new_token(seed, now),
+        replacements: persisted.replacements,
+        started_tasks: persisted.started_tasks,
+        succeeded_tasks: persisted.succeeded_tasks,
+        restored_from: persisted.restored_from,
+        good_spec: persisted.good_spec,
+        good_spec_uid: persisted.good_spec_uid,
+        good_template: persisted.good_template,
+        bad_template: persisted.bad_template,
+        restore: persisted.restore.map(|record| RestoreRecord {
+            is_retiring_members: false,
+            ..record
+        }),
+        ..PersistedState::default()
+    }
 }
 
 /// The token is unique, because member names are never reused.

@@ -151,19 +151,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         return Some(Step::act(action, "restoring another backup instead"));
     }
 
-    let live_revisions = observed.responses().map(|response| response.revision);
-    let status_revisions = observed
-        .previous_status
-        .members
-        .iter()
-        .filter_map(|m| m.revision);
-    let backup_revision = [observed.backups.last_revision];
-    let newest = live_revisions
-        .chain(status_revisions)
-        .chain(backup_revision)
-        .max()
-        .unwrap_or(0);
-
+    let newest = newest_known_revision(observed);
     let change = StateUpdate::RestoreStarted(Box::new(RestoreRecord {
         task: task.name.clone(),
         cluster_id,
@@ -176,6 +164,22 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     }));
     let why = "the backup is verified: retiring the members";
     Some(Step::update_state(change, why))
+}
+
+/// Returns the newest revision that a member, the previous status or a backup reports.
+fn newest_known_revision(observed: &Observation) -> i64 {
+    let live_revisions = observed.responses().map(|response| response.revision);
+    let status_revisions = observed
+        .previous_status
+        .members
+        .iter()
+        .filter_map(|m| m.revision);
+    let backup_revision = [observed.backups.last_revision];
+    live_revisions
+        .chain(status_revisions)
+        .chain(backup_revision)
+        .max()
+        .unwrap_or(0)
 }
 
 /// Whether the status has reported a lost quorum for at least `QUORUM_LOSS_TIMEOUT`.
