@@ -640,14 +640,7 @@ impl Cluster {
                     ))));
                 }
 
-                let mut request = Request::from_parts(parts.clone(), messages.next_attempt());
-                let headers = request.headers_mut();
-                headers
-                    .entry(API_VERSION_HEADER)
-                    .or_insert(HeaderValue::from_static("3.7"));
-                if requires_leader {
-                    headers.insert(REQUIRE_LEADER_HEADER, HeaderValue::from_static("true"));
-                }
+                let request = next_request(parts, messages, requires_leader);
 
                 // On the last endpoint, a unary call keeps waiting past the failover timeout. A
                 // stream is allowed to time out even on the last endpoint, because the caller will
@@ -759,6 +752,19 @@ impl ClusterWatch {
         self.endpoint.verify_response(&message)?;
         decode(message)
     }
+}
+
+/// Returns the request for the next attempt. The previous attempt can no longer read `messages`.
+fn next_request(parts: &Parts, messages: &ReplayBuffer, requires_leader: bool) -> Request<Body> {
+    let mut request = Request::from_parts(parts.clone(), messages.next_attempt());
+    let headers = request.headers_mut();
+    headers
+        .entry(API_VERSION_HEADER)
+        .or_insert(HeaderValue::from_static("3.7"));
+    if requires_leader {
+        headers.insert(REQUIRE_LEADER_HEADER, HeaderValue::from_static("true"));
+    }
+    request
 }
 
 fn new_endpoints(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, DialError> {
