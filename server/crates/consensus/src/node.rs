@@ -11,6 +11,7 @@ use openraft::type_config::alias::InstantOf;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use openraft_rt::AsyncRuntime;
 use rand::RngExt;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::Instant;
 
@@ -27,7 +28,7 @@ use crate::log_adapter::LogAdapter;
 use crate::options::ConsensusOptions;
 use crate::peers::{PeerHandler, PeerResolver};
 use crate::raft_types::{RaftVote, TypeConfig};
-use crate::read_index::ReadIndexRounds;
+use crate::read_index::{ReadIndexRounds, Waiter};
 use crate::read_index_round::{self, RoundContext};
 use crate::recovery::{RecoveryGate, StorageHealth};
 use crate::runtime::{Runtime, seed_this_thread};
@@ -89,6 +90,19 @@ pub(crate) struct Node {
     pub(crate) log: Arc<dyn EntryLog>,
     pub(crate) recovery: Arc<RecoveryGate>,
     pub(crate) apply_thread: Option<JoinHandle<()>>,
+}
+
+/// What a node's tasks need besides the [`Node`] itself.
+struct TaskInputs {
+    dialer: Arc<Dialer>,
+    invariants: Arc<Invariants>,
+    state_machine: Arc<dyn StateMachine>,
+    contact: Arc<ContactTracker>,
+    waiters: mpsc::Receiver<Waiter>,
+    queue: mpsc::Receiver<Proposal>,
+    building_snapshot: Arc<AtomicBool>,
+    single_member: Arc<AtomicBool>,
+    status_sender: watch::Sender<ConsensusStatus>,
 }
 
 /// Maps etcd's heartbeat interval and election timeout (E) to openraft's configuration.
@@ -237,13 +251,7 @@ impl Node {
             apply_thread,
         } = dependencies;
         let config = Arc::new(raft_config(&options)?);
-        let health = options
-            .health
-            .clone()
-            .unwrap_or_else(|| Arc::new(parking_lot::Mutex::new(None)));
-        check_for_gap(&*state_machine, &*log, &*health)?;
-        fast_forward_log(&*log, &*state_machine, options.member_id)
-            .map_err(|error| StartError::Storage(error.to_string()))?;
+        let health = prepare_storage(&options, &*log, &*state_machine)?;
 
         if let Some(seed) = options.random_seed {
             seed_this_thread(seed);
@@ -264,24 +272,8 @@ impl Node {
             options.election_timeout,
         ));
 
-        let dialer = Arc::new(Dialer {
-            health,
-            identity: Identity {
-                cluster_id: options.cluster_id,
-                member_id: options.member_id.0,
-            },
-            resolver,
-            handler,
-            connector,
-            counters: counters.clone(),
-            timeouts: timeouts(&options),
-            append_bytes_max: options.in_flight_bytes_max,
-            standby: parking_lot::Mutex::default(),
-        });
-        let peers = Arc::new(Peers::new(
-            dialer.clone(),
-            tokio::runtime::Handle::current(),
-        ));
+        let dialer = new_dialer(&options, health, resolver, handler, connector, &counters);
+        let peers = Arc::new(Peers::new(dialer.clone(), Handle::current()));
 
         let (adapter, apply_thread) = start_state_machine_adapter(
             state_machine.clone(),
@@ -293,17 +285,13 @@ impl Node {
         )?;
         let building_snapshot = adapter.building_snapshot();
         let single_member = adapter.single_member();
-        let raft = RaftNode::new(
-            options.member_id.0,
-            config,
-            NetworkFactory {
-                peers: peers.clone(),
-            },
-            LogAdapter::new(log.clone(), counters.clone()),
-            adapter,
-        )
-        .await
-        .map_err(|error| StartError::Storage(error.to_string()))?;
+        let network = NetworkFactory {
+            peers: peers.clone(),
+        };
+        let log_adapter = LogAdapter::new(log.clone(), counters.clone());
+        let raft = RaftNode::new(options.member_id.0, config, network, log_adapter, adapter)
+            .await
+            .map_err(|error| StartError::Storage(error.to_string()))?;
 
         let contact = Arc::new(ContactTracker::default());
         let leadership = Arc::new(Leadership::new(
@@ -332,35 +320,68 @@ impl Node {
             apply_thread,
         };
 
-        let context = Arc::new(node.round_context(&options, invariants.clone()));
-        node.fatal.spawn(
+        let inputs = TaskInputs {
+            dialer,
+            invariants,
+            state_machine,
+            contact,
+            waiters,
+            queue,
+            building_snapshot,
+            single_member,
+            status_sender,
+        };
+        node.spawn_tasks(options, listeners, inputs);
+        Ok(node)
+    }
+
+    fn spawn_tasks(
+        &self,
+        options: ConsensusOptions,
+        listeners: Vec<Box<dyn Listener>>,
+        inputs: TaskInputs,
+    ) {
+        let TaskInputs {
+            dialer,
+            invariants,
+            state_machine,
+            contact,
+            waiters,
+            queue,
+            building_snapshot,
+            single_member,
+            status_sender,
+        } = inputs;
+
+        let context = Arc::new(self.round_context(&options, invariants.clone()));
+        self.fatal.spawn(
             "the read index task",
             read_index_round::run(context, waiters),
         );
-        node.spawn_group_commit(queue);
-        let standby = maintain_standby_connections(dialer.clone(), node.leadership.clone());
-        node.fatal.spawn("the standby connections", standby);
+        self.spawn_group_commit(queue);
+        let standby = maintain_standby_connections(dialer.clone(), self.leadership.clone());
+        self.fatal.spawn("the standby connections", standby);
 
-        let server = Arc::new(node.peer_server(&options, dialer, invariants, contact.clone()));
+        let server = Arc::new(self.peer_server(&options, dialer, invariants, contact.clone()));
         for listener in listeners {
-            node.fatal
+            self.fatal
                 .spawn("the peer listener", server.clone().accept(listener));
         }
 
-        node.spawn_election_timer(&options, contact.clone());
+        self.spawn_election_timer(&options, contact.clone());
         let periodic_work = PeriodicWork {
             options,
-            raft: node.raft.clone(),
-            leadership: node.leadership.clone(),
+            raft: self.raft.clone(),
+            leadership: self.leadership.clone(),
             contact,
-            applied: node.applied.clone(),
-            peers: node.peers.clone(),
-            counters: node.counters.clone(),
-            fatal: node.fatal.clone(),
-            recovery: node.recovery.clone(),
+            applied: self.applied.clone(),
+            peers: self.peers.clone(),
+            counters: self.counters.clone(),
+            fatal: self.fatal.clone(),
+            recovery: self.recovery.clone(),
             building_snapshot,
             single_member,
-            log: node.log.clone(),
+            log: self.log.clone(),
             applied_bytes_at_last_snapshot: AtomicU64::new(0),
             state_machine,
             status_sender,
@@ -370,9 +391,7 @@ impl Node {
             unacked_heartbeats: 0,
             stall_detector: CommitStallDetector::default(),
         };
-        node.fatal.spawn("the heartbeat timer", periodic_work.run());
-
-        Ok(node)
+        self.fatal.spawn("the heartbeat timer", periodic_work.run());
     }
 
     fn round_context(
@@ -477,6 +496,23 @@ fn start_state_machine_adapter(
     }
 }
 
+/// Checks that the log continues the store, and fast-forwards a log that is behind it. Returns the
+/// record of the storage's health.
+fn prepare_storage(
+    options: &ConsensusOptions,
+    log: &dyn EntryLog,
+    state_machine: &dyn StateMachine,
+) -> Result<Arc<dyn StorageHealth>, StartError> {
+    let health = options
+        .health
+        .clone()
+        .unwrap_or_else(|| Arc::new(parking_lot::Mutex::new(None)));
+    check_for_gap(state_machine, log, &*health)?;
+    fast_forward_log(log, state_machine, options.member_id)
+        .map_err(|error| StartError::Storage(error.to_string()))?;
+    Ok(health)
+}
+
 /// Fails if entries are missing between the store's last entry and the log's first. Without this
 /// check, the member would start and never apply the missing entries.
 fn check_for_gap(
@@ -495,6 +531,30 @@ fn check_for_gap(
     );
     health.report_corrupt_store(&reason);
     Err(StartError::Storage(reason))
+}
+
+fn new_dialer(
+    options: &ConsensusOptions,
+    health: Arc<dyn StorageHealth>,
+    resolver: Arc<dyn PeerResolver>,
+    handler: Arc<dyn PeerHandler>,
+    connector: Arc<dyn Connector>,
+    counters: &Arc<Counters>,
+) -> Arc<Dialer> {
+    Arc::new(Dialer {
+        health,
+        identity: Identity {
+            cluster_id: options.cluster_id,
+            member_id: options.member_id.0,
+        },
+        resolver,
+        handler,
+        connector,
+        counters: counters.clone(),
+        timeouts: timeouts(options),
+        append_bytes_max: options.in_flight_bytes_max,
+        standby: parking_lot::Mutex::default(),
+    })
 }
 
 fn timeouts(options: &ConsensusOptions) -> Timeouts {

@@ -21,6 +21,7 @@ use super::dialer::{Connection, DialError};
 use super::frame::{FrameWriter, next_with_keepalive};
 use super::peers::PeerLink;
 use crate::apply::RaftNode;
+use crate::counters::PeerCounters;
 use crate::error::MessageError::{self, MissingVoteField};
 use crate::invariants::Invariants;
 use crate::leadership::ContactTracker;
@@ -75,6 +76,65 @@ impl AppendConnection {
             }
         }
         self.reusable
+    }
+}
+
+/// The requests of a session that await a response.
+struct InFlight<'a> {
+    counters: &'a PeerCounters,
+    /// Send time and payload size of each request, oldest first.
+    requests: VecDeque<(Instant, usize)>,
+    /// The total payload size.
+    bytes: usize,
+    /// A large request takes a while on a slow link or disk. The follower sends keepalives
+    /// meanwhile, and each one restarts the progress timeout. A blocked write is no sign of a
+    /// stall: a full socket buffer may take seconds to drain.
+    last_response_at: Instant,
+}
+
+impl<'a> InFlight<'a> {
+    fn new(counters: &'a PeerCounters) -> Self {
+        Self {
+            counters,
+            requests: VecDeque::new(),
+            bytes: 0,
+            last_response_at: Instant::now(),
+        }
+    }
+
+    /// Adds a request that is about to be sent, and counts its entries.
+    fn push(&mut self, request: &Request) {
+        self.counters
+            .entries_sent
+            .fetch_add(request.entries.len() as u64, Ordering::Relaxed);
+        let now = Instant::now();
+        let bytes: usize = request
+            .entries
+            .iter()
+            .map(|entry| entry.payload.encoded().len())
+            .sum();
+        self.requests.push_back((now, bytes));
+        self.bytes += bytes;
+    }
+
+    /// Removes the oldest request, and records its round-trip time.
+    fn pop(&mut self) {
+        if let Some((at, bytes)) = self.requests.pop_front() {
+            self.bytes -= bytes;
+            self.counters.observe_round_trip(at.elapsed());
+        }
+    }
+
+    /// Flow control: followers respond after syncing, so this bounds what a slow follower must
+    /// buffer.
+    fn has_capacity(&self, bytes_max: usize) -> bool {
+        self.requests.len() < REQUESTS_IN_FLIGHT_MAX && self.bytes < bytes_max
+    }
+
+    /// When the progress timeout began.
+    fn silent_since(&self) -> Instant {
+        let oldest_sent_at = self.requests.front().map(|(at, _)| *at);
+        oldest_sent_at.map_or(self.last_response_at, |at| at.max(self.last_response_at))
     }
 }
 
@@ -189,38 +249,23 @@ impl AppendClient {
 
         async_stream::stream! {
             let Connection { reader, writer } = &mut connection.connection;
-            // A large request takes a while on a slow link or disk. The follower sends keepalives
-            // meanwhile, and each one restarts the progress timeout. A blocked write is no sign of
-            // a stall: a full socket buffer may take seconds to drain.
-            let mut last_response_at = Instant::now();
-            // Send time and payload size of each request in flight.
-            let mut in_flight: VecDeque<(Instant, usize)> = VecDeque::new();
-            let mut in_flight_bytes = 0;
+            let mut in_flight = InFlight::new(&link.counters);
             let mut next = Some(first);
             let mut input_open = true;
 
             let failure = loop {
                 if let Some(request) = next.take() {
-                    link.counters
-                        .entries_sent
-                        .fetch_add(request.entries.len() as u64, Ordering::Relaxed);
-                    let now = Instant::now();
-                    let bytes = request.entries.iter().map(|entry| entry.payload.encoded().len()).sum();
-                    in_flight.push_back((now, bytes));
-                    in_flight_bytes += bytes;
+                    in_flight.push(&request);
                     writer.put(&request_to_message(request, session, link.matched_index(term)));
                 }
 
                 let is_sending = writer.buffered() > 0;
-                // Flow control: followers respond after syncing, so this bounds what a slow
-                // follower must buffer.
-                let has_capacity = in_flight.len() < REQUESTS_IN_FLIGHT_MAX && in_flight_bytes < bytes_max;
-                let oldest_sent_at = in_flight.front().map(|(at, _)| *at);
-                let awaits_response = oldest_sent_at.is_some();
+                let has_capacity = in_flight.has_capacity(bytes_max);
+                let awaits_response = !in_flight.requests.is_empty();
                 if !awaits_response && !input_open {
                     return;
                 }
-                let silent_since = oldest_sent_at.map_or(last_response_at, |at| at.max(last_response_at));
+                let silent_since = in_flight.silent_since();
 
                 let event = tokio::select! {
                     biased;
@@ -234,14 +279,14 @@ impl AppendClient {
                     request = input.next(), if input_open && has_capacity && !is_sending => {
                         Event::Request(request)
                     }
-                    () = link.abort_replication.notified(), if in_flight_bytes > 0 => Event::Aborted,
+                    () = link.abort_replication.notified(), if in_flight.bytes > 0 => Event::Aborted,
                     () = tokio::time::sleep_until(silent_since + timeout), if awaits_response => {
                         Event::Deadline
                     }
                 };
 
                 if let Event::Response(Ok(Some(_))) = event {
-                    last_response_at = Instant::now();
+                    in_flight.last_response_at = Instant::now();
                 }
                 let response = match event {
                     Event::Request(Some(request)) => {
@@ -263,10 +308,7 @@ impl AppendClient {
                     Event::Aborted => break FOLLOWER_TOO_FAR_BEHIND.to_owned(),
                 };
 
-                if let Some((at, bytes)) = in_flight.pop_front() {
-                    in_flight_bytes -= bytes;
-                    link.counters.observe_round_trip(at.elapsed());
-                }
+                in_flight.pop();
                 match link.handle_response(term, response) {
                     Ok(Ok(matched)) => yield Ok(Ok(matched)),
                     // The receiver discards the rest of this session.
