@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 
-use metastore_undo_planner::kubernetes::{Object, Time};
+use metastore_undo_planner::kubernetes::{FieldManager, Object, Time};
 use serde::Serialize;
 
 use crate::audit::{AUDIT_TOLERANCE_MS, AuditLog};
@@ -256,21 +256,7 @@ impl Printer<'_> {
             .filter(|object| object.deletion_ms().is_none())
             .and_then(Object::uid);
         let was_deleted = live_uid.is_some_and(|uid| self.deleted_uids.remove(uid));
-
-        let previous_entries = before
-            .iter()
-            .flat_map(Object::managers)
-            .filter(|entry| Some(&entry.manager) == manager.map(|entry| &entry.manager));
-        let previous_write_ms = previous_entries
-            .filter_map(|manager| manager.time)
-            .map(Time::milliseconds)
-            .max();
-        let is_stale = manager_time_ms.is_some_and(|manager_time_ms| {
-            Some(manager_time_ms) < previous_write_ms
-                || when
-                    .time_ms
-                    .is_some_and(|time_ms| manager_time_ms < time_ms - MINUTE_MS)
-        });
+        let is_stale = manager.is_some_and(|manager| is_stale(manager, before.as_ref(), when));
 
         let is_direct_write =
             (object.is_some() || before.is_some()) && (is_batch || was_deleted || is_stale);
@@ -317,7 +303,10 @@ impl Printer<'_> {
                 .or(manager.map(|manager| manager.manager.as_str()))
                 .map(|by| printable(by.as_bytes())),
         };
+        self.print_line(line);
+    }
 
+    fn print_line(&mut self, line: Line) {
         let text = if self.json_output {
             serde_json::to_string(&line).unwrap_or_default()
         } else {
@@ -328,4 +317,24 @@ impl Printer<'_> {
             std::process::exit(0);
         }
     }
+}
+
+/// Whether a `managedFields` entry is too old to describe the write at `when`: it predates the same
+/// manager's entry in `before`, or the write by more than a minute.
+fn is_stale(manager: &FieldManager, before: Option<&Object>, when: RevisionTime) -> bool {
+    let previous_entries = before
+        .into_iter()
+        .flat_map(Object::managers)
+        .filter(|entry| entry.manager == manager.manager);
+    let previous_write_ms = previous_entries
+        .filter_map(|entry| entry.time)
+        .map(Time::milliseconds)
+        .max();
+    let manager_time_ms = manager.time.map(Time::milliseconds);
+    manager_time_ms.is_some_and(|manager_time_ms| {
+        Some(manager_time_ms) < previous_write_ms
+            || when
+                .time_ms
+                .is_some_and(|time_ms| manager_time_ms < time_ms - MINUTE_MS)
+    })
 }

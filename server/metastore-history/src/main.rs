@@ -36,7 +36,7 @@ mod undo;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -337,12 +337,6 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let age_key = flags.age_key_file.as_ref().map(read).transpose()?;
     let scratch_dir = flags.scratch_dir.unwrap_or_else(std::env::temp_dir);
     let json_output = flags.write_out == "json";
-    let bucket = |location: &str| {
-        anyhow::Ok(Bucket {
-            store: Location::parse(location)?.open()?,
-            age_key: age_key.clone(),
-        })
-    };
 
     let endpoints = flags.connection.endpoints.clone();
     let options = flags.connection.options();
@@ -368,25 +362,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
 
             let source = flags.source.open(age_key.clone(), &scratch_dir).await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
-            let show = if json_output {
-                |line: &str| eprintln!("{line}")
-            } else {
-                |line: &str| _ = text::print(line)
-            };
-            let (age_key, stop) = (age_key.as_deref(), archiver::stop_signal);
-            let report = undo::run(&flags, &reader, selection, age_key, show, stop).await?;
-
-            if json_output {
-                print(true, &report, "")?;
-            }
-            if report.not_written > 0 {
-                eprintln!(
-                    "Incomplete: {} not written",
-                    text::count(report.not_written, "key")
-                );
-                return Ok(ExitCode::from(EXIT_INCOMPLETE));
-            }
-            Ok(())
+            return run_undo(&flags, &reader, selection, age_key.as_deref(), json_output).await;
         }
         Command::Show {
             keys,
@@ -421,20 +397,10 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
         Command::Archive(flags) => archiver::run(flags, endpoints, options?, age_key).await,
         Command::Status { from, verify } => {
-            let directory = verify.then_some(scratch_dir.as_path());
-            let progress = ProgressReporter::with_message("Reading the archive");
-            let status = status::Status::read(&bucket(&from)?, directory).await?;
-            drop(progress);
-
-            let mut lines = status.lines();
-            lines
-                .extend((verify && status.error.is_empty()).then(|| "all files are intact".into()));
-            print(json_output, &status, &lines.join("\n"))?;
-            anyhow::ensure!(status.error.is_empty(), status.error);
-            Ok(())
+            show_status(&from, verify, age_key, &scratch_dir, json_output).await
         }
         Command::Export(flags) => {
-            let bucket = bucket(&flags.from)?;
+            let bucket = open_bucket(&flags.from, age_key)?;
             // The unfinished file is deleted when the export is dropped.
             let summary = tokio::select! {
                 summary = export::run(flags, &bucket, &scratch_dir) => summary?,
@@ -453,6 +419,62 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
     }?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn open_bucket(location: &str, age_key: Option<String>) -> anyhow::Result<Bucket> {
+    Ok(Bucket {
+        store: Location::parse(location)?.open()?,
+        age_key,
+    })
+}
+
+/// Runs an undo and prints its outcome. Returns the exit status.
+async fn run_undo(
+    flags: &undo::Flags,
+    reader: &Reader<'_>,
+    selection: &Selection,
+    age_key: Option<&str>,
+    json_output: bool,
+) -> anyhow::Result<ExitCode> {
+    let show = if json_output {
+        |line: &str| eprintln!("{line}")
+    } else {
+        |line: &str| _ = text::print(line)
+    };
+    let stop = archiver::stop_signal;
+    let report = undo::run(flags, reader, selection, age_key, show, stop).await?;
+
+    if json_output {
+        print(true, &report, "")?;
+    }
+    if report.not_written > 0 {
+        eprintln!(
+            "Incomplete: {} not written",
+            text::count(report.not_written, "key")
+        );
+        return Ok(ExitCode::from(EXIT_INCOMPLETE));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the status of the archive at `from`.
+async fn show_status(
+    from: &str,
+    verify: bool,
+    age_key: Option<String>,
+    scratch_dir: &Path,
+    json_output: bool,
+) -> anyhow::Result<()> {
+    let directory = verify.then_some(scratch_dir);
+    let progress = ProgressReporter::with_message("Reading the archive");
+    let status = status::Status::read(&open_bucket(from, age_key)?, directory).await?;
+    drop(progress);
+
+    let mut lines = status.lines();
+    lines.extend((verify && status.error.is_empty()).then(|| "all files are intact".into()));
+    print(json_output, &status, &lines.join("\n"))?;
+    anyhow::ensure!(status.error.is_empty(), status.error);
+    Ok(())
 }
 
 /// Prints the values that the selected keys had at the restore point.

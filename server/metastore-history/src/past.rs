@@ -431,54 +431,15 @@ impl RestorePointSearch<'_> {
     /// [`NothingToUndo`] if there is no such incident. If there are several incidents, prints them
     /// and fails, so that the user can choose one.
     async fn before_last_incident(&self) -> anyhow::Result<PastState> {
-        let Self {
-            reader, selection, ..
-        } = *self;
+        let selection = self.selection;
         if selection.is_single() {
             return self.before_last_change().await;
         }
 
-        let count_changes = |incident: &Incident, include_recreated: bool| {
-            let selected = incident
-                .changes
-                .iter()
-                .filter(|(key, _)| selection.contains(key));
-            let changes = selected.filter(|(_, change)| !change.is_routine);
-            changes
-                .filter(|(_, change)| include_recreated || !change.is_recreated)
-                .count()
-        };
-        let affected_keys = |incident: &Incident| count_changes(incident, true);
-        let unrestored_keys = |incident: &Incident| count_changes(incident, false);
+        let affected_keys = |incident: &Incident| self.count_changes(incident, true);
+        let unrestored_keys = |incident: &Incident| self.count_changes(incident, false);
 
-        let mut lookback = 2 * LOOKBACK_REVISIONS;
-        let (mut candidates, coverage) = loop {
-            let start = reader.lookback_start(lookback);
-            let (mut incidents, coverage) = self.detect(start).await?;
-            incidents.retain(|(incident, _)| affected_keys(incident) > 0);
-            let is_candidate = |(incident, is_significant): &(Incident, bool)| {
-                !incident.is_edit || self.reverts_edits && *is_significant
-            };
-            let (candidates, edits): (Vec<_>, Vec<_>) =
-                incidents.into_iter().partition(is_candidate);
-            match candidates.last() {
-                Some((last, _)) if start == 1 || last.id() - start >= LOOKBACK_REVISIONS => {
-                    break (candidates, coverage);
-                }
-                None if start == 1 => {
-                    let hint = edits.last().map(|(edit, _)| {
-                        format!(
-                            "{}; `undo incident/{}` reverts that",
-                            self.summary(edit),
-                            edit.id()
-                        )
-                    });
-                    return Err(self.not_found(&coverage, hint));
-                }
-                _ => lookback = lookback.saturating_mul(4),
-            }
-        };
-
+        let (mut candidates, coverage) = self.find_candidates().await?;
         let (last, _) = candidates.pop().context("there is no incident")?;
         let is_alternative = |other: &&Incident| {
             let age_ms = last
@@ -532,6 +493,50 @@ impl RestorePointSearch<'_> {
             )
         }));
         Ok(past)
+    }
+
+    /// Searches further and further back for incidents that an undo of the selection could revert.
+    /// Returns them like [`Detector::incidents`], or [`NothingToUndo`] if there are none.
+    async fn find_candidates(&self) -> anyhow::Result<(Vec<(Incident, bool)>, Coverage)> {
+        let mut lookback = 2 * LOOKBACK_REVISIONS;
+        loop {
+            let start = self.reader.lookback_start(lookback);
+            let (mut incidents, coverage) = self.detect(start).await?;
+            incidents.retain(|(incident, _)| self.count_changes(incident, true) > 0);
+            let is_candidate = |(incident, is_significant): &(Incident, bool)| {
+                !incident.is_edit || self.reverts_edits && *is_significant
+            };
+            let (candidates, edits): (Vec<_>, Vec<_>) =
+                incidents.into_iter().partition(is_candidate);
+            match candidates.last() {
+                Some((last, _)) if start == 1 || last.id() - start >= LOOKBACK_REVISIONS => {
+                    return Ok((candidates, coverage));
+                }
+                None if start == 1 => {
+                    let hint = edits.last().map(|(edit, _)| {
+                        format!(
+                            "{}; `undo incident/{}` reverts that",
+                            self.summary(edit),
+                            edit.id()
+                        )
+                    });
+                    return Err(self.not_found(&coverage, hint));
+                }
+                _ => lookback = lookback.saturating_mul(4),
+            }
+        }
+    }
+
+    /// Counts the selected keys that an incident changed, ignoring routine changes.
+    fn count_changes(&self, incident: &Incident, include_recreated: bool) -> usize {
+        let selected = incident
+            .changes
+            .iter()
+            .filter(|(key, _)| self.selection.contains(key));
+        let changes = selected.filter(|(_, change)| !change.is_routine);
+        changes
+            .filter(|(_, change)| include_recreated || !change.is_recreated)
+            .count()
     }
 
     /// Describes an incident's changes to the selected keys.
