@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use metastore_grpc::ResponseBody;
-use metastore_proto::error_text::EtcdError;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tonic::Status;
@@ -22,6 +21,7 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PROGRESS_BYTES: u64 = 4 << 20;
 /// The connection holds on to one chunk, which cannot be taken back.
 const CHUNK_BYTES: usize = 64 << 10;
+const DROPPED: &str = "the response was dropped because the client stopped reading it";
 
 /// Request extension through which an HTTP handler takes over the memory of the response that it
 /// converts.
@@ -97,7 +97,8 @@ impl Body for RevocableBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut unsent = self.unsent.lock();
         let Some(unsent) = &mut *unsent else {
-            return Poll::Ready(Some(Err(EtcdError::RequestTooManyRequests.into())));
+            // Not `too many requests`, because the request may have had an effect.
+            return Poll::Ready(Some(Err(Status::internal(DROPPED))));
         };
 
         if unsent.rest.is_empty() {
@@ -165,6 +166,8 @@ mod tests {
         }
 
         assert!(timeout(3 * STALL_TIMEOUT, waiting).await.is_ok());
-        assert!(next(&mut body).await.is_some_and(|frame| frame.is_err()));
+        let status = next(&mut body).await.and_then(Result::err);
+        let status = status.expect("the response was dropped");
+        assert!(!crate::concurrency::is_throttled(&status), "{status}");
     }
 }
