@@ -26,6 +26,9 @@ use crate::Services;
 /// TTL of the lease granted to a caller that has none (etcd's `defaultSessionTTL`).
 const SESSION_TTL_SECONDS: i64 = 60;
 
+const KEY_MAY_REMAIN: &str =
+    "the member is overloaded, and the waiter's key may remain: retry, or revoke the lease";
+
 /// Errors that etcd's client does not recognize, and which therefore keep their code.
 const UNKNOWN_TO_CLIENTV3: [EtcdError; 6] = [
     EtcdError::InvalidClientAPIVersion,
@@ -328,12 +331,16 @@ impl WaiterGuard {
         self.request = None;
     }
 
-    /// Removes the key immediately, after a failed wait.
-    pub async fn remove_now(mut self) {
-        if let Some(request) = self.request.take() {
-            // The caller gets the original error. If this fails too, the key expires with its
-            // lease.
-            let _ = self.session.txn(request).await;
+    /// Removes the key immediately, after the wait has failed with `cause`. Returns the error for
+    /// the caller. If the removal fails too, the key expires with its lease.
+    pub async fn remove_now(mut self, cause: Status) -> Status {
+        let Some(request) = self.request.take() else {
+            return cause;
+        };
+        match self.session.txn(request).await {
+            // `cause` would promise that the call has had no effect.
+            Err(_) if is_throttled(&cause) => Status::unknown(KEY_MAY_REMAIN),
+            _ => cause,
         }
     }
 }

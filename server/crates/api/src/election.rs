@@ -81,13 +81,16 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     let wait_result = session
         .wait_for_predecessors(&prefix, create_revision - 1)
         .await;
-    if response.succeeded && wait_result.as_ref().is_err_and(is_throttled) {
-        guard.remove_now().await;
-    } else {
-        // As in etcd's `Election.Campaign`, keep the candidate's key even if the wait failed. The
-        // guard deletes the key only if the client disconnects during the wait.
-        guard.disarm();
+    if response.succeeded
+        && let Err(status) = &wait_result
+        && is_throttled(status)
+    {
+        return Err(guard.remove_now(status.clone()).await);
     }
+
+    // As in etcd's `Election.Campaign`, keep the candidate's key even if the wait failed. The guard
+    // deletes the key only if the client disconnects during the wait.
+    guard.disarm();
     wait_result?;
 
     Ok(CampaignResponse {

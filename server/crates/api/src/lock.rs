@@ -89,10 +89,7 @@ async fn wait_for_lock(
             guard.disarm();
             Err(status)
         }
-        Err(status) => {
-            guard.remove_now().await;
-            Err(status)
-        }
+        Err(status) => Err(guard.remove_now(status).await),
     }
 }
 
