@@ -51,6 +51,28 @@ async fn cluster_without_quorum(binary: Binary) -> Cluster {
     cluster
 }
 
+/// etcd does not limit concurrent logins, so they all time out.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logins_that_queue_without_a_leader_are_not_reported_as_overload() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let cluster = cluster_without_quorum(Binary::MetaStore).await;
+        let auth = AuthClient::new(cluster.members[0].client().channel.clone());
+
+        let cores = std::thread::available_parallelism().unwrap().get();
+        let logins = (0..4 * (cores + 1)).map(|_| async {
+            let mut request = tonic::Request::new(pb::AuthenticateRequest::default());
+            request.set_timeout(Duration::from_secs(4));
+            auth.clone().authenticate(request).await.unwrap_err()
+        });
+        let errors = join_all(logins).await;
+
+        let contains = |text| errors.iter().any(|status| status.message() == text);
+        assert!(!contains("etcdserver: too many requests"), "{errors:?}");
+        assert!(contains("etcdserver: no leader"), "{errors:?}");
+    })
+    .await;
+}
+
 /// Sends the RPCs concurrently. Returns the status of each, and whether it blocked until the
 /// request timeout.
 async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {

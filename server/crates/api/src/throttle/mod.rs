@@ -307,7 +307,8 @@ impl Client<'_> {
     /// Waits for a permit.
     ///
     /// # Errors
-    /// `too many requests` if too little of the request's timeout is left.
+    /// `too many requests` if too little of the request's timeout is left, or `no leader` if that is
+    /// why no permit was released.
     pub async fn acquire(&self, resource: Resource, amount: u64) -> Result<Permit, EtcdError> {
         match self
             .throttle
@@ -325,9 +326,17 @@ impl Client<'_> {
         amount: u64,
     ) -> Result<Permit, EtcdError> {
         let permit = self.wait(resource, amount);
-        self.throttle
+        let result = self
+            .throttle
             .wait_or_reject(resource, self.timing(), permit)
-            .await
+            .await;
+
+        // Those who hold these permits wait for a leader, so an outage uses them up.
+        let needs_leader = matches!(resource, Resource::Logins | Resource::LeaseKeys);
+        if result.is_err() && needs_leader && self.member.replication.leader().is_none() {
+            return Err(EtcdError::NoLeader);
+        }
+        result
     }
 
     async fn wait(&self, resource: Resource, amount: u64) -> Permit {

@@ -200,13 +200,14 @@ impl Client<'_> {
         let timeout = Instant::now() + replication.request_timeout();
         let patience = self.timing().end_of_patience(Resource::Writes).min(timeout);
 
+        let term = replication.term();
         let mut wait = pin!(self.wait(Resource::Writes, cost));
         match with_deadline(Some(patience), &mut wait).await {
             Some(permit) => Ok(permit),
-            None if replication.leader().is_some() => {
+            None if replication.leader().is_some() && replication.term() == term => {
                 Err(self.throttle.reject(Resource::Writes).into())
             }
-            // This is not overload, so fail as etcd does.
+            // An election is not overload, so fail as etcd does.
             None => with_deadline(Some(timeout), wait)
                 .await
                 .ok_or(RequestError::NotProposed),
