@@ -18,6 +18,13 @@ impl DurationText {
     /// Returns the duration, or `None` if it is invalid. The API server rejects invalid durations,
     /// so they can only come from an object that predates that validation.
     pub fn parse(&self) -> Option<Duration> {
+        // kube takes an empty text, or just a sign, for zero.
+        if !self
+            .0
+            .contains(|character: char| character.is_ascii_digit())
+        {
+            return None;
+        }
         let duration: kube_core::Duration = self.go_notation().parse().ok()?;
 
         // Go's maximum, about 292 years. It can be added to any current time without overflow.
@@ -141,6 +148,8 @@ mod tests {
         assert_eq!(parse("1d12h"), parse("36h"));
         assert_eq!(parse("-1s"), None);
         assert_eq!(parse("5"), None);
+        assert_eq!(parse(""), None);
+        assert_eq!(parse("+"), None);
         assert_eq!(parse("5 m"), None);
     }
 
