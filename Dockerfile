@@ -1,4 +1,5 @@
-# Runs `make images` in a Debian container, for machines that are not Debian or Ubuntu, such as a Mac:
+# Runs `make images` in a Debian container, for machines that are not Debian or Ubuntu, such as a
+# Mac:
 #
 #   docker build --output target .
 #   docker load --input target/images.tar

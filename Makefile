@@ -1,5 +1,5 @@
-# Each target is one line that calls a script or cargo; .ci/scripts/environment.sh finds Rust and RocksDB.
-# `make check` never modifies files; `make fix` does.
+# Each target is one line that calls a script or cargo; .ci/scripts/environment.sh finds Rust and
+# RocksDB. `make check` never modifies files; `make fix` does.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -7,7 +7,8 @@ SHELL := bash
 
 ENVIRONMENT := source .ci/scripts/environment.sh
 
-# Always build the whole workspace: selecting packages changes the features, so all dependencies would be built twice.
+# Always build the whole workspace: selecting packages changes the features, so all dependencies
+# would be built twice.
 TEST := cargo test --workspace --no-fail-fast
 
 .PHONY: help
@@ -74,7 +75,8 @@ format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a 
 test: ## run the quick tests that need no external tools; SEED=N overrides the random seeds
 	@$(ENVIRONMENT); $(TEST) --tests
 
-# The object store and upgrade tests are only compiled: `make e2e SUITE=object-stores` and `make e2e SUITE=upgrade` run them.
+# The object store and upgrade tests are only compiled: `make e2e SUITE=object-stores` and
+# `make e2e SUITE=upgrade` run them.
 .PHONY: test-all
 test-all: test ## also run the doctests, the slow tests, and those that need etcd, clients in other languages, a browser or Helm
 	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --doc; $(TEST) --tests -- --ignored --skip upgrade:: --skip explore --skip take_screenshots; $(TEST) --test object_stores

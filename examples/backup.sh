@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Backs up a running member on port 2379 (`make run`), verifies the backup, and restores it into a new data directory.
-# Leaves backup.db and restored.metastore in the current directory.
+# Backs up a running member on port 2379 (`make run`), verifies the backup, and restores it into a
+# new data directory. Leaves backup.db and restored.metastore in the current directory.
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}

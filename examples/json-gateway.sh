@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# etcd's API as JSON with curl, against a member on port 2379 (`make run`). Keys and values are base64.
+# etcd's API as JSON with curl, against a member on port 2379 (`make run`). Keys and values are
+# base64.
 set -euo pipefail
 
 url=${METASTORE_URL:-http://127.0.0.1:2379}

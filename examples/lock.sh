@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Two metastorectl processes compete for one lock. Needs a member on port 2379 (`make run`). A process that dies loses the
-# lock when its session's lease expires.
+# Two metastorectl processes compete for one lock. Needs a member on port 2379 (`make run`). A
+# process that dies loses the lock when its session's lease expires.
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}

@@ -1,7 +1,7 @@
 # A configuration file for one member: metastore --config-file examples/metastore.yml
 #
-# The keys are the same as in etcd's file; docs/reference/configuration.md lists them all. With a file, flags and
-# environment variables are ignored. Durations are integer nanoseconds.
+# The keys are the same as in etcd's file; docs/reference/configuration.md lists them all. With a
+# file, flags and environment variables are ignored. Durations are integer nanoseconds.
 
 name: one
 data-dir: one.metastore

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Service discovery with metastorectl: instances register themselves, and a client finds them. Needs a member on
-# port 2379 (`make run`). An instance that crashes is deregistered when its lease expires.
+# Service discovery with metastorectl: instances register themselves, and a client finds them. Needs
+# a member on port 2379 (`make run`). An instance that crashes is deregistered when its lease
+# expires.
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}
@@ -18,7 +19,8 @@ within() {
     done
 }
 
-# register INSTANCE ADDRESS: prints the lease ID. The instance keeps the lease alive while it is running.
+# register INSTANCE ADDRESS: prints the lease ID. The instance keeps the lease alive while it is
+# running.
 register() {
     local lease
     lease=$(metastorectl lease grant 10 | awk '{print $2}')

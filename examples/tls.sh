@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Generates a CA and certificates with openssl, starts a member that requires TLS from clients and peers,
-# writes and reads with metastorectl, rotates the server certificate without a restart, and stops.
+# Generates a CA and certificates with openssl, starts a member that requires TLS from clients and
+# peers, writes and reads with metastorectl, rotates the server certificate without a restart, and
+# stops.
 #
 #   METASTORE    the server (default: metastore in PATH)
 #   METASTORECTL the client (default: metastorectl in PATH)

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Restores deleted keys in a running member on port 2379 (`make run`), before and after a compaction. It writes under
-# example/, compacts the whole store, and leaves history/ and before.db in the current directory.
+# Restores deleted keys in a running member on port 2379 (`make run`), before and after a
+# compaction. It writes under example/, compacts the whole store, and leaves history/ and before.db
+# in the current directory.
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}

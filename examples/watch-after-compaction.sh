@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# A watch that survives a compaction, with metastorectl, against a member on port 2379 (`make run`). If the watch's last
-# revision has been compacted, the client lists the current keys and watches from there, which brings it up to date.
+# A watch that survives a compaction, with metastorectl, against a member on port 2379 (`make run`).
+# If the watch's last revision has been compacted, the client lists the current keys and watches
+# from there, which brings it up to date.
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}
@@ -10,7 +11,8 @@ trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$dir"' EXIT
 
 revision() { metastorectl get --prefix "$prefix" -w fields | sed -n 's/^"Revision" : //p'; }
 
-# watch_from REVISION FILE: prints events starting at a revision. If that is compacted, lists the keys first.
+# watch_from REVISION FILE: prints events starting at a revision. If that is compacted, lists the
+# keys first.
 watch_from() {
     metastorectl watch --prefix "$prefix" --rev="$1" >"$2" 2>"$2.errors" && return
     grep -q "required revision has been compacted" "$2.errors" || return 1

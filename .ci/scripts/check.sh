@@ -16,7 +16,8 @@ cargo clippy --workspace --all-targets -- -D warnings
 cargo clippy --workspace --test object_stores -- -D warnings
 cargo clippy --package metastore-server --package metastorectl --no-default-features -- -D warnings
 
-# Excluded as mostly false positives: `A && B || C`, `$` in single quotes, and functions that are passed by name.
+# Excluded as mostly false positives: `A && B || C`, `$` in single quotes, and functions that are
+# passed by name.
 shellcheck=$(.ci/scripts/tool.sh shellcheck)
 git grep --untracked -lzE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' -- ':!*.md' ':!*.rs' |
     xargs -0 "$shellcheck" --external-sources --source-path=SCRIPTDIR --severity=info --exclude=SC2015,SC2016,SC2317,SC2329

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `make dist`: builds the release artifacts into target/dist: a tarball, Debian packages, images, Helm charts, a
-# manifest for `kubectl apply`, an SBOM and checksums. docs/contributing.md says when a build is reproducible.
+# `make dist`: builds the release artifacts into target/dist: a tarball, Debian packages, images,
+# Helm charts, a manifest for `kubectl apply`, an SBOM and checksums. docs/contributing.md says when
+# a build is reproducible.
 #
 #   .ci/scripts/dist.sh
 #   BIN_DIR=DIR .ci/scripts/dist.sh        packages existing binaries, to test a packaging change
@@ -39,7 +40,8 @@ if [ -z "${BIN_DIR:-}" ]; then
     RUSTFLAGS+=" -L native=$target/static-libraries"
     export CARGO_PROFILE_RELEASE_DEBUG=false
     say "building $METASTORE_GIT_SHA"
-    # The age crate embeds SOURCE_DATE_EPOCH, and cargo does not rebuild it when the variable changes.
+    # The age crate embeds SOURCE_DATE_EPOCH, and cargo does not rebuild it when the variable
+    # changes.
     cargo clean --release --package age
     cargo build --release --locked --bins "${packages[@]}"
     cargo rustc --release --locked --package metastorectl --bin metastorectl -- -C target-feature=+crt-static
@@ -58,7 +60,8 @@ trap 'rm -rf "$work"' EXIT
 tree=$work/tree
 mkdir -p "$tree"/{bin,lib/{systemd/system,sysusers.d},share/{doc/metastore,man/man1}} \
     "$tree"/share/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
-# man_pages DESCRIPTION BINARY [SUBCOMMAND…]: a man page from --help, and one for each subcommand that it lists.
+# man_pages DESCRIPTION BINARY [SUBCOMMAND…]: a man page from --help, and one for each subcommand
+# that it lists.
 man_pages() {
     local description=$1 page subcommand
     shift
@@ -102,7 +105,8 @@ while IFS='|' read -r crate _; do
     find "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"${crate/ v/-}" -maxdepth 3 -type f -regextype egrep \
         -iregex '.*/(unlicense|licen[cs]e|copying|copyright|notice)[^/]*' -print0 | sort --zero-terminated | xargs -0 --no-run-if-empty cat
 done <<<"$crates" | gzip -9 --no-name >"$tree/share/doc/metastore/LICENSE.libraries.gz"
-# Generate the SBOM. cargo-cyclonedx is unsuitable: it writes one file per workspace crate, and embeds local paths.
+# Generate the SBOM. cargo-cyclonedx is unsuitable: it writes one file per workspace crate, and
+# embeds local paths.
 jq --raw-input --slurp --arg version "$version" '{
     bomFormat: "CycloneDX", specVersion: "1.6", version: 1,
     metadata: {component: {type: "application", name: "metastore", version: $version}},

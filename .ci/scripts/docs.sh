@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# `make docs`: builds the documentation site into target/book. The site has the layout of the repository and includes its
-# files, so the same relative links work in both.
+# `make docs`: builds the documentation site into target/book. The site has the layout of the
+# repository and includes its files, so the same relative links work in both.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

@@ -19,8 +19,8 @@ _cargo_dir=$("$_root/.ci/scripts/rust.sh") || exit 1
 _rocksdb=$("$_root/server/crates/store-rocksdb/build-rocksdb.sh" "${1:-dev}") || exit 1
 eval "$_rocksdb"
 
-# Most C dependencies force full optimisation. CFLAGS comes last on the command line, so it can lower the level for
-# faster dev builds.
+# Most C dependencies force full optimisation. CFLAGS comes last on the command line, so it can
+# lower the level for faster dev builds.
 [ "${1:-dev}" = release ] || export CFLAGS="${CFLAGS:--O1}"
 
 unset _root _cargo_dir _rocksdb

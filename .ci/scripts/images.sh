@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `make images`: builds the server and operator images. Writes one archive that Docker, kind, minikube, k3s and
-# containerd can load. No container engine is needed: an image has only the binaries and their shared libraries.
+# `make images`: builds the server and operator images. Writes one archive that Docker, kind,
+# minikube, k3s and containerd can load. No container engine is needed: an image has only the
+# binaries and their shared libraries.
 #
 #   .ci/scripts/images.sh                    builds unoptimised binaries, and writes target/images.tar
 #   PROFILE=release .ci/scripts/images.sh    builds optimised ones
@@ -28,7 +29,8 @@ tar=(tar --create --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner)
 # copy ROOT FILE…: copies host files to the same paths under ROOT.
 copy() { cp --dereference --parents --target-directory "$@"; }
 
-# add_package ROOT PACKAGE: records a Debian package where vulnerability scanners look for it in distroless images.
+# add_package ROOT PACKAGE: records a Debian package where vulnerability scanners look for it in
+# distroless images.
 add_package() {
     dpkg-query --status "$2" >"$1/var/lib/dpkg/status.d/${2%:*}"
     [ ! -e "/usr/share/doc/${2%:*}/copyright" ] || copy "$1" "/usr/share/doc/${2%:*}/copyright"
@@ -81,10 +83,11 @@ JSON
     say "$name:$version: $(du --apparent-size --block-size=M "$work/$name.tar" | cut -f1)"
 }
 
-# A drop-in replacement for etcd's image, with the same commands, working directory and user. It runs as root, because
-# only root can read kubeadm's TLS keys and data directory.
+# A drop-in replacement for etcd's image, with the same commands, working directory and user. It
+# runs as root, because only root can read kubeadm's TLS keys and data directory.
 build_root_filesystem metastore metastore metastorectl metastoreutl
-# The etcd names are the real files, because installers copy them out of the image without following symlinks.
+# The etcd names are the real files, because installers copy them out of the image without following
+# symlinks.
 for suffix in "" ctl utl; do
     mv "$work/metastore/usr/local/bin/"{metastore,etcd}"$suffix"
     ln -s "etcd$suffix" "$work/metastore/usr/local/bin/metastore$suffix"

@@ -9,7 +9,8 @@ readonly glibc_max=2.34
 
 die() { echo "portability: $*" >&2; exit 1; }
 
-# The linker uses the first directory that has a library, so it finds this archive before libstdc++.so.
+# The linker uses the first directory that has a library, so it finds this archive before
+# libstdc++.so.
 libraries() {
     mkdir -p "$1"
     install -m 644 "$(g++ -print-file-name=libstdc++.a)" "$1/libstdc++.a"

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# `make run` and `make run-cluster`: builds the server and metastorectl, starts members on this machine, and prints
-# what to try next. Ctrl-C stops the members. Their data is kept; remove the directory to start afresh.
+# `make run` and `make run-cluster`: builds the server and metastorectl, starts members on this
+# machine, and prints what to try next. Ctrl-C stops the members. Their data is kept; remove the
+# directory to start afresh.
 #
 #   .ci/scripts/run.sh [members] [flags for every member…]
 #
 # A single member runs with the default options: clients on port 2379, data in ./default.metastore.
-# In a cluster, client ports are 2379, 2389, …, peer ports 2380, 2390, …, and data is in target/run. Logs always go to target/run.
+# In a cluster, client ports are 2379, 2389, …, peer ports 2380, 2390, …, and data is in target/run.
+# Logs always go to target/run.
 set -euo pipefail
 
 readonly start_timeout_seconds=60
@@ -16,7 +18,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 members=${1:-1}
 shift || true
 binaries=${CARGO_TARGET_DIR:-target}/debug
-# Build without profiling and uncommon TLS key types, which need forty more crates. `make build` includes both.
+# Build without profiling and uncommon TLS key types, which need forty more crates. `make build`
+# includes both.
 packages=(--package metastore-server --package metastorectl --no-default-features)
 
 uncompiled_crates() {

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Makes sure that there is a cargo new enough for this repository, and prints its directory if that is not
-# first in PATH. The user's default toolchain is neither switched nor updated.
+# Makes sure that there is a cargo new enough for this repository, and prints its directory if that
+# is not first in PATH. The user's default toolchain is neither switched nor updated.
 #
-# It installs only through package managers: rustup if present, or else the `rustup` package of Debian 13,
-# Ubuntu 24.04 and later. It never pipes a downloaded script into a shell. If neither is available, it
-# prints instructions.
+# It installs only through package managers: rustup if present, or else the `rustup` package of
+# Debian 13, Ubuntu 24.04 and later. It never pipes a downloaded script into a shell. If neither is
+# available, it prints instructions.
 set -euo pipefail
 export RUSTUP_AUTO_INSTALL=0
 
@@ -67,7 +67,8 @@ try_toolchain() {
 
 try_toolchain stable
 try_toolchain "$minimum"
-# If an outdated "stable" exists, install the minimum version instead, so as not to update the user's default.
+# If an outdated "stable" exists, install the minimum version instead, so as not to update the
+# user's default.
 toolchain=stable
 ! "$rustup" which --toolchain stable cargo >/dev/null 2>&1 || toolchain=$minimum
 say "installing the Rust toolchain $toolchain with rustup; your default toolchain stays as it is"

@@ -33,7 +33,8 @@ if [ ! -x "$directory/bin/$1" ]; then
         GOBIN=$directory/bin "$go" install "$go_package@v$version" >&2
     else
         # These tools run for seconds, so optimising them takes longer than it saves.
-        # Use a separate target directory: using the workspace's would force a rebuild of all our crates.
+        # Use a separate target directory: using the workspace's would force a rebuild of all our
+        # crates.
         CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR="$directory/target" cargo install --quiet --debug --locked --version "$version" --root "$directory" "$1" >&2
         rm -rf "$directory/target"
     fi

@@ -1,4 +1,5 @@
-# Publishes the artifacts of `make dist` for each tag like v0.1.0: a release with signed files, and images and charts on ghcr.io.
+# Publishes the artifacts of `make dist` for each tag like v0.1.0: a release with signed files, and
+# images and charts on ghcr.io.
 name: release
 
 on:
@@ -24,7 +25,8 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    # Binaries run with the glibc that they were built with, and with newer ones. Debian 12 has an old one.
+    # Binaries run with the glibc that they were built with, and with newer ones. Debian 12 has an
+    # old one.
     container: rust:1.95.0-bookworm
     timeout-minutes: 120
     permissions:

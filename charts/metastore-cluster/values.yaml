@@ -17,5 +17,6 @@ backupStore: {}
 # MetaStoreBackupSchedule without clusterRef. Its storeRef defaults to `backupStore`.
 backups: {}
 test:
-  # Image with metastorectl for `helm test`, which reads through the Service. Defaults to the server image.
+  # Image with metastorectl for `helm test`, which reads through the Service. Defaults to the server
+  # image.
   image: ""

@@ -34,7 +34,8 @@ maxConcurrentRollouts: 1
 # Omit user IDs from Pods, because OpenShift assigns them per namespace.
 openshift: false
 watch:
-  # Namespaces to watch, or all if empty. If set, the operator gets Roles there instead of a ClusterRole.
+  # Namespaces to watch, or all if empty. If set, the operator gets Roles there instead of a
+  # ClusterRole.
   namespaces: []
 rbac:
   create: true
@@ -91,9 +92,11 @@ monitoring:
   prometheusRule: false
   # Create a ConfigMap with the Grafana dashboard.
   dashboard: false
-  # Labels by which your Prometheus selects the PrometheusRule and all PodMonitors, including those of clusters.
+  # Labels by which your Prometheus selects the PrometheusRule and all PodMonitors, including those
+  # of clusters.
   labels: {}
-  # URL of this repository, used for the runbook links in alerts. If empty, alerts only give the file path.
+  # URL of this repository, used for the runbook links in alerts. If empty, alerts only give the
+  # file path.
   runbookUrl: ""
 networkPolicy:
   enabled: false

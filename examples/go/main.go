@@ -69,8 +69,8 @@ func main() {
 	watchFrom(ctx, client, 1)
 }
 
-// watchFrom prints events starting at a revision until the colour is black. If that revision has been compacted, it
-// lists the current keys and resumes from there.
+// watchFrom prints events starting at a revision until the colour is black. If that revision has
+// been compacted, it lists the current keys and resumes from there.
 func watchFrom(ctx context.Context, client *clientv3.Client, revision int64) {
 	for response := range client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(revision)) {
 		if response.CompactRevision > 0 {

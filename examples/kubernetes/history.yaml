@@ -1,5 +1,5 @@
-# Point-in-time recovery: archives 30 days of changes to S3. The Secret `s3` holds AWS_ACCESS_KEY_ID and
-# AWS_SECRET_ACCESS_KEY, and the Secret `backup-key` holds the output of age-keygen in age.key.
+# Point-in-time recovery: archives 30 days of changes to S3. The Secret `s3` holds AWS_ACCESS_KEY_ID
+# and AWS_SECRET_ACCESS_KEY, and the Secret `backup-key` holds the output of age-keygen in age.key.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupStore
 metadata:

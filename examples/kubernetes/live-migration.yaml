@@ -1,4 +1,5 @@
-# Live migration: a cluster that mirrors a running etcd until the cutover. See docs/guides/live-migration.md.
+# Live migration: a cluster that mirrors a running etcd until the cutover. See
+# docs/guides/live-migration.md.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:

@@ -1,5 +1,5 @@
-# Client and peer TLS with an operator-managed CA (Secret secure-ca), and authentication. The root password is in the
-# Secret secure-root.
+# Client and peer TLS with an operator-managed CA (Secret secure-ca), and authentication. The root
+# password is in the Secret secure-root.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:

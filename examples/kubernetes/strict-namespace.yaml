@@ -1,4 +1,5 @@
-# A cluster in a namespace with a ResourceQuota. Backups go to an AWS bucket, authenticated by service account.
+# A cluster in a namespace with a ResourceQuota. Backups go to an AWS bucket, authenticated by
+# service account.
 apiVersion: v1
 kind: ResourceQuota
 metadata:

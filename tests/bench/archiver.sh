@@ -73,9 +73,10 @@ is_cache_loaded() { load --rate 100 --duration 1s && grep 'previous values' "$wo
 # Prints the CPU time of each member so far.
 cpu_ticks() { for member in "${member_pids[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
 
-# measure_overhead OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a table row. If OTHER-WATCHES is `yes`, each member
-# also serves a watch that mimics an API server. The archiver watches one follower, and its cost is that follower's
-# extra CPU time compared with the other follower. Separate runs with and without an archiver would be too noisy.
+# measure_overhead OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a table row. If OTHER-WATCHES is
+# `yes`, each member also serves a watch that mimics an API server. The archiver watches one
+# follower, and its cost is that follower's extra CPU time compared with the other follower.
+# Separate runs with and without an archiver would be too noisy.
 measure_overhead() {
     local other_watches=$1 cache_bytes=$2 number round watched before
     shift 2

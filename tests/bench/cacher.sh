@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `make bench SUITE=cacher`: compares MetaStore with etcd through the watch cache of Kubernetes 1.38. Run it on an idle
-# machine. `--help` lists the options. Installs Go 1.27 into the cache directory if necessary.
+# `make bench SUITE=cacher`: compares MetaStore with etcd through the watch cache of Kubernetes
+# 1.38. Run it on an idle machine. `--help` lists the options. Installs Go 1.27 into the cache
+# directory if necessary.
 #
 # METASTORE_BENCH_DATA and METASTORE_BENCH_SERVER work as in run.sh.
 set -euo pipefail

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Prints the table of `make bench SUITE=degraded`: etcd and MetaStore under high latency, low bandwidth, slow disks and
-# pauses. The tests in tests/integration/degraded.rs print each measurement as they take it. A missing
-# value means that the test did not get that far. Takes five minutes, and needs an otherwise idle machine.
+# Prints the table of `make bench SUITE=degraded`: etcd and MetaStore under high latency, low
+# bandwidth, slow disks and pauses. The tests in tests/integration/degraded.rs print each
+# measurement as they take it. A missing value means that the test did not get that far. Takes five
+# minutes, and needs an otherwise idle machine.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

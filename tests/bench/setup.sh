@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Sourced by clientv3.sh and cacher.sh. Builds both servers, and defines $root, $target and run_benchmark.
+# Sourced by clientv3.sh and cacher.sh. Builds both servers, and defines $root, $target and
+# run_benchmark.
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$root/target}")

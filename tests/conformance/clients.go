@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// A clientSuite is the test suite of a client library. Some of its tests fail on a current etcd too, so
-// it runs against both servers, and the outcomes must be equal.
+// A clientSuite is the test suite of a client library. Some of its tests fail on a current etcd
+// too, so it runs against both servers, and the outcomes must be equal.
 type clientSuite struct {
 	name string
 	// How many tests must pass on etcd. With a broken installation, all would fail on both servers.
@@ -107,7 +107,8 @@ var rustTestLine = regexp.MustCompile(`(?m)^test (\S+) \.\.\. (\w+)`)
 // parseReport reads JUnit XML, or the output of a Rust test binary.
 func parseReport(suiteName string, report []byte) (map[string]outcome, error) {
 	outcomes := map[string]outcome{}
-	// A name may repeat, for example if a test passes and its teardown fails. A failure then prevails.
+	// A name may repeat, for example if a test passes and its teardown fails. A failure then
+	// prevails.
 	record := func(name string, got outcome) {
 		if id := suiteName + "/" + strings.ReplaceAll(strings.TrimSpace(name), "/", "_"); outcomes[id] != fail {
 			outcomes[id] = got
@@ -161,7 +162,8 @@ func parseReport(suiteName string, report []byte) (map[string]outcome, error) {
 	}
 }
 
-// compare describes each test whose outcome differs between etcd and the server, unless that is expected.
+// compare describes each test whose outcome differs between etcd and the server, unless that is
+// expected.
 func (e expectations) compare(s clientSuite, etcd, server map[string]outcome) comparison {
 	c := comparison{suite: s, equal: map[outcome]int{}}
 	tests := maps.Clone(etcd)

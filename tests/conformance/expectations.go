@@ -51,7 +51,8 @@ func (e expectations) allowsFailure(id string) bool {
 	return id != "." && (e.outcomes[id] == fail || e.allowsFailure(path.Dir(id)))
 }
 
-// check compares the outcomes of a top-level test and its subtests with the expected ones, and describes each difference.
+// check compares the outcomes of a top-level test and its subtests with the expected ones, and
+// describes each difference.
 func (e expectations) check(topLevelID string, outcomes map[string]outcome, aborted bool) (problems []string) {
 	if aborted && !e.allowsFailure(topLevelID) {
 		return []string{topLevelID + ": panicked or timed out"}

@@ -1,6 +1,6 @@
-// Command conformance builds the test suites of etcd and kube-apiserver, runs them against a server binary, and compares the
-// outcomes with expectations.txt. It also runs the suites of client libraries against that server and
-// etcd, and compares the two. See README.md.
+// Command conformance builds the test suites of etcd and kube-apiserver, runs them against a server
+// binary, and compares the outcomes with expectations.txt. It also runs the suites of client
+// libraries against that server and etcd, and compares the two. See README.md.
 package main
 
 import (
@@ -115,8 +115,8 @@ func main() {
 	}
 }
 
-// selectTests builds the selected Go suites. It returns their selected tests, and a problem for each test in
-// expectations.txt that does not exist.
+// selectTests builds the selected Go suites. It returns their selected tests, and a problem for
+// each test in expectations.txt that does not exist.
 func selectTests(runner *runner, suiteFilter *regexp.Regexp, expected expectations) (tests []*test, problems []string) {
 	testFilter := must(regexp.Compile(*testPattern))
 	existingTests, unselectedSuites := map[string]bool{}, map[string]bool{}

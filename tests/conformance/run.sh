@@ -17,8 +17,8 @@ fi
 tools=$("$root/tests/tools/install.sh")
 go=$("$root/tests/tools/go.sh")
 
-# Use the flags of tests/tools/install.sh, to share its build cache. Go downloads the toolchain named in
-# apiserver/go.mod.
+# Use the flags of tests/tools/install.sh, to share its build cache. Go downloads the toolchain
+# named in apiserver/go.mod.
 export GOTOOLCHAIN=auto GOFLAGS='-mod=readonly -buildvcs=false -trimpath' CGO_ENABLED=0 GOWORK=off
 cd "$root/tests/conformance"
 "$go" test -vet=off . >&2

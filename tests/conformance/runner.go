@@ -37,7 +37,8 @@ func (t *test) id() string { return t.suite.name + "/" + t.name }
 
 type runner struct {
 	bin, results, test2json, fixtures, sampleConfig string
-	// The command prefix that runs a test in a new network namespace. Empty if this user cannot create namespaces.
+	// The command prefix that runs a test in a new network namespace. Empty if this user cannot
+	// create namespaces.
 	isolationCommand []string
 }
 
@@ -103,14 +104,16 @@ func (r *runner) build(s suite) (tests []*test) {
 
 // run runs a test once, in a process of its own.
 func (r *runner) run(ctx context.Context, t *test) {
-	// The test binary dumps its stacks at its own timeout. This later deadline kills a binary that hangs instead.
+	// The test binary dumps its stacks at its own timeout. This later deadline kills a binary that
+	// hangs instead.
 	ctx, cancel := context.WithTimeout(ctx, *timeout+10*time.Second)
 	defer cancel()
 	scratch := filepath.Join(r.results, t.id())
 	check(os.MkdirAll(scratch+"/tests/work", 0o755))
 	logFile := must(os.Create(scratch + ".log"))
 	defer logFile.Close()
-	// TMPDIR is outside the scratch directory to keep it short: a Unix socket path is limited to 107 bytes.
+	// TMPDIR is outside the scratch directory to keep it short: a Unix socket path is limited to
+	// 107 bytes.
 	tempDir := must(os.MkdirTemp("", ""))
 	defer os.RemoveAll(tempDir)
 
@@ -136,15 +139,15 @@ func (r *runner) run(ctx context.Context, t *test) {
 	start := time.Now()
 	check(command.Start())
 	err := command.Wait()
-	// Kill leftover processes. Servers that etcd's tests start are in other process groups, but get SIGHUP when their
-	// pseudo-terminal closes.
+	// Kill leftover processes. Servers that etcd's tests start are in other process groups, but get
+	// SIGHUP when their pseudo-terminal closes.
 	_ = syscall.Kill(-command.Process.Pid, syscall.SIGKILL)
 
 	t.elapsed = time.Since(start)
 	t.aborted = err != nil && command.ProcessState.ExitCode() != 1
 	t.outcomes = r.readOutcomes(t.suite, logFile.Name())
-	// Exit status 1 alone is not a failure. etcd's suites exit with 1 if a goroutine outlives the last test, and some
-	// tests do not wait for their server to exit.
+	// Exit status 1 alone is not a failure. etcd's suites exit with 1 if a goroutine outlives the
+	// last test, and some tests do not wait for their server to exit.
 	if t.aborted || t.outcomes[t.id()] == "" {
 		t.outcomes[t.id()] = fail
 	}

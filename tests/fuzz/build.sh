@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the fuzz targets with the stable toolchain. LLVM's coverage pass needs no unstable flags. Only the sanitizers
-# do, and they find little in safe Rust.
+# Builds the fuzz targets with the stable toolchain. LLVM's coverage pass needs no unstable flags.
+# Only the sanitizers do, and they find little in safe Rust.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

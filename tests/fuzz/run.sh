@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# Runs fuzz targets, each for SECONDS_PER_TARGET (default 600), one after the other: `tests/fuzz/run.sh [TARGET…]`.
+# Runs fuzz targets, each for SECONDS_PER_TARGET (default 600), one after the other:
+# `tests/fuzz/run.sh [TARGET…]`.
 #
-# New inputs go to tests/fuzz/target/corpus. `MINIMISE=1` then merges the inputs with distinct coverage into
-# target/minimised. A failing input is saved in tests/fuzz/target/failures and stops the run.
+# New inputs go to tests/fuzz/target/corpus. `MINIMISE=1` then merges the inputs with distinct
+# coverage into target/minimised. A failing input is saved in tests/fuzz/target/failures and stops
+# the run.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")"

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Helpers for scripts that install tools. Progress goes to stderr, because callers read a path from stdout.
+# Helpers for scripts that install tools. Progress goes to stderr, because callers read a path from
+# stdout.
 
 say() { echo "${SAY_AS:-${0##*/}}: $*" >&2; }
 die() { say "$*" && exit 1; }
@@ -27,8 +28,9 @@ ensure_packages() {
   [[ ${#missing[@]} == 0 ]] || apt_install "${missing[@]}"
 }
 
-# find_or_unpack PACKAGE FILE: prints the directory of a binary such as /usr/sbin/nginx. If the binary is not installed,
-# unpacks it from PACKAGE into the cache directory, because installing the package would also start its service.
+# find_or_unpack PACKAGE FILE: prints the directory of a binary such as /usr/sbin/nginx. If the
+# binary is not installed, unpacks it from PACKAGE into the cache directory, because installing the
+# package would also start its service.
 find_or_unpack() {
   local package=$1 file=$2 found
   local cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/${file##*/}

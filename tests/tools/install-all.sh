@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the external tools for `make test-all`. Tests install missing tools too, but that counts against their
-# timeout.
+# Installs the external tools for `make test-all`. Tests install missing tools too, but that counts
+# against their timeout.
 set -euo pipefail
 
 # Warns that a missing tool causes tests to be skipped. In CI, this is an error.

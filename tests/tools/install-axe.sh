@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs axe-core, an accessibility checker for web pages, from npm into the cache directory. Prints its directory on
-# the last line.
+# Installs axe-core, an accessibility checker for web pages, from npm into the cache directory.
+# Prints its directory on the last line.
 set -euo pipefail
 
 VERSION=4.14.1

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds cert-manager's controllers from its Go module, unless they are cached, and copies its CRDs. Prints the
-# directory as its last line.
+# Builds cert-manager's controllers from its Go module, unless they are cached, and copies its CRDs.
+# Prints the directory as its last line.
 set -euo pipefail
 
 CERT_MANAGER_VERSION=v1.21.2

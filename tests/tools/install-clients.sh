@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Installs etcd client libraries from their public registries into the cache directory: Patroni, three for Python,
-# and one each for Node, Java and Rust. Prints the directory on the last line. That directory contains `rust-example`
-# (examples/rust), and wrappers that run a program from tests/integration/clients with its libraries: `run-python smoke_aetcd.py
-# host:port`, `run-node smoke.js host:port` and `run-java Smoke host:port`.
+# Installs etcd client libraries from their public registries into the cache directory: Patroni,
+# three for Python, and one each for Node, Java and Rust. Prints the directory on the last line.
+# That directory contains `rust-example` (examples/rust), and wrappers that run a program from
+# tests/integration/clients with its libraries: `run-python smoke_aetcd.py host:port`,
+# `run-node smoke.js host:port` and `run-java Smoke host:port`.
 #
 # A missing language runtime is installed from Debian packages, with a notice.
 set -euo pipefail

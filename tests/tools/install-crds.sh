@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Generates the cert-manager and Prometheus Operator CRDs that our operator uses, unless they are cached, by running
-# controller-gen on their published Go types. Prints the output directory as its last line.
+# Generates the cert-manager and Prometheus Operator CRDs that our operator uses, unless they are
+# cached, by running controller-gen on their published Go types. Prints the output directory as its
+# last line.
 set -euo pipefail
 
 CONTROLLER_TOOLS_VERSION=v0.23.0

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs Prometheus into the cache directory, once, and renders etcd's alerts and dashboard from the mixin in etcd's Go
-# module. Prints the directory as its last line.
+# Installs Prometheus into the cache directory, once, and renders etcd's alerts and dashboard from
+# the mixin in etcd's Go module. Prints the directory as its last line.
 set -euo pipefail
 
 # From conda-forge, because Debian's build cannot discover targets in Kubernetes.

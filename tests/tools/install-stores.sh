@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs object stores for backup tests into the cache directory, once: versitygw (S3) from its Go module, and
-# azurite (Azure) from its npm package. Prints the binary directory as its last line.
+# Installs object stores for backup tests into the cache directory, once: versitygw (S3) from its Go
+# module, and azurite (Azure) from its npm package. Prints the binary directory as its last line.
 #
 #   tests/tools/install-stores.sh [BINARY …]     install only these
 set -euo pipefail

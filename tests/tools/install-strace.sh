@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Finds strace, which the tests use to delay fsync, or installs the Debian package. Fails if tracing is not permitted.
-# Prints strace's directory on the last line.
+# Finds strace, which the tests use to delay fsync, or installs the Debian package. Fails if tracing
+# is not permitted. Prints strace's directory on the last line.
 set -euo pipefail
 
 source "$(dirname "${BASH_SOURCE[0]}")/common.sh"

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Builds the tools for the black-box tests into the cache directory: etcd, etcdctl and etcdutl from their
-# public Go modules, our clientv3-check and x509-cases (tests/integration/go), and the Go example (examples/go). Prints their directory on the
-# last line. Checkouts with different Go sources get separate directories, but share the etcd binaries.
+# Builds the tools for the black-box tests into the cache directory: etcd, etcdctl and etcdutl from
+# their public Go modules, our clientv3-check and x509-cases (tests/integration/go), and the Go
+# example (examples/go). Prints their directory on the last line. Checkouts with different Go
+# sources get separate directories, but share the etcd binaries.
 #
 # Safe to run concurrently: it holds a lock while building, and a warm run only compares a checksum.
 #
@@ -72,7 +73,8 @@ MODULE
 [[ -x $bin/etcd ]] || build "$etcd_module" "$bin/etcd" go.etcd.io/etcd/server/v3
 [[ -x $bin/etcdctl ]] || build "$etcd_module" "$bin/etcdctl" go.etcd.io/etcd/etcdctl/v3
 [[ -x $bin/etcdutl ]] || build "$etcd_module" "$bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
-# The dependencies of our Go programs are pinned in the source tree, which a test run must not modify.
+# The dependencies of our Go programs are pinned in the source tree, which a test run must not
+# modify.
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/clientv3-check" .
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/x509-cases" ./x509
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$example_sources" "$install_dir/go-example" .

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Runs real etcd 3.4, 3.5 and 3.6 to create the data directories that tests/integration/snapshot/older_etcd.rs
-# imports, and packs them into tests/integration/snapshot/older-etcd/.
+# Runs real etcd 3.4, 3.5 and 3.6 to create the data directories that
+# tests/integration/snapshot/older_etcd.rs imports, and packs them into
+# tests/integration/snapshot/older-etcd/.
 #
-# The archives are checked in, because building the binaries takes minutes. Run this script by hand when a fixture is
-# missing: `tests/tools/make-etcd-directories.sh [FIXTURE]...`
+# The archives are checked in, because building the binaries takes minutes. Run this script by hand
+# when a fixture is missing: `tests/tools/make-etcd-directories.sh [FIXTURE]...`
 #
-# A fixture holds the data directories of a killed cluster. Its expected/ directory records what the same etcd
-# version returns when it is restarted on a copy of that data.
+# A fixture holds the data directories of a killed cluster. Its expected/ directory records what the
+# same etcd version returns when it is restarted on a copy of that data.
 set -euo pipefail
 
 # 3.5.1 to 3.5.19 do not record membership changes in their database.
@@ -141,7 +142,8 @@ join() {
   wait_for_health "$2"
 }
 
-# Fixtures. Each function leaves the killed members' directories in $data, and their numbers in `member_numbers`.
+# Fixtures. Each function leaves the killed members' directories in $data, and their numbers in
+# `member_numbers`.
 
 # Three members that were killed as soon as they were ready. Their databases are still empty.
 first_start() {
@@ -153,7 +155,8 @@ first_start() {
   member_numbers=(0 1 2)
 }
 
-# A cluster that grew by promoting learners, lost its first member, changed a URL, and was killed under load.
+# A cluster that grew by promoting learners, lost its first member, changed a URL, and was killed
+# under load.
 lifecycle() {
   local flags=(--snapshot-count=25)
   if [[ $1 == 3.4 ]]; then
@@ -233,7 +236,8 @@ upgraded() {
 has_version() { curl --silent "$(client_url 0)/version" | grep -q "\"etcdcluster\":\"$1"; }
 
 
-# record_responses MINOR: restarts the members on a copy of their directories, and records their responses.
+# record_responses MINOR: restarts the members on a copy of their directories, and records their
+# responses.
 record_responses() {
   local number original=$data
   data=$work/copy

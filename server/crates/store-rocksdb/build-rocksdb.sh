@@ -1,17 +1,19 @@
 #!/usr/bin/env bash
-# Builds RocksDB as a static library in the user's cache, shared by all cargo profiles and checkouts.
+# Builds RocksDB as a static library in the user's cache, shared by all cargo profiles and
+# checkouts.
 #
 #   server/crates/store-rocksdb/build-rocksdb.sh dev       builds it if needed, and prints the variables for cargo
 #   server/crates/store-rocksdb/build-rocksdb.sh release   the same, optimised
 #
-# A second argument, such as `aarch64`, cross-compiles with Debian's toolchain for that architecture.
+# A second argument, such as `aarch64`, cross-compiles with Debian's toolchain for that
+# architecture.
 #
 # `dev` builds four times as fast as `release`. `make run` and the tests use `dev`. Release binaries
 # (`make build`, `make bench`) use `release`.
 #
-# Why: librocksdb-sys compiles 343 C++ files one by one, 37 CPU-minutes for each cargo profile. A library outside
-# target/ serves every checkout and survives `cargo clean`. Without this script, a plain `cargo build` still works; it is
-# only slow.
+# Why: librocksdb-sys compiles 343 C++ files one by one, 37 CPU-minutes for each cargo profile. A
+# library outside target/ serves every checkout and survives `cargo clean`. Without this script, a
+# plain `cargo build` still works; it is only slow.
 #
 # What makes it faster:
 #   - A unity build: with 343 files, most of the time went into parsing the same headers.
@@ -58,7 +60,8 @@ find_clang() {
     compgen -c clang++ | grep -xE 'clang\+\+(-[0-9]+)?' | sort -Vu | tail -1 || true
 }
 
-# clang compiles RocksDB; bindgen reads RocksDB's C header with libclang. g++ provides the C++ headers.
+# clang compiles RocksDB; bindgen reads RocksDB's C header with libclang. g++ provides the C++
+# headers.
 install_tools() {
     local packages=() newest
     command -v g++ >/dev/null || packages+=(g++)
@@ -125,14 +128,14 @@ if [ "$architecture" != "$(uname -m)" ]; then
     binutils_prefix=$architecture-linux-gnu-
 fi
 
-# The cache key covers the sources, flags and compiler. Increment `cache_version` after any other change
-# that affects the library.
+# The cache key covers the sources, flags and compiler. Increment `cache_version` after any other
+# change that affects the library.
 key=$(printf '%s\n' "$opt_level$cache_version" "$version" "$(locked_version lz4-sys)" \
     "$architecture" "$compiler" "$units" "$never_called" "$rarely_run" "${flags[@]}" | sha256sum | cut -c1-12)
 target=$cache/rocksdb-${version%%+*}-$key
 
-# Splits the files on standard input, relative to directory $1, into $3 units of about equal size, named $2-N.cc.
-# Keeps RocksDB's file order, because adjacent files tend to share headers.
+# Splits the files on standard input, relative to directory $1, into $3 units of about equal size,
+# named $2-N.cc. Keeps RocksDB's file order, because adjacent files tend to share headers.
 write_units() {
     (cd "$1" && xargs wc -c) | awk -v units="$3" -v unit="$2" '
         $2 == "total" { next }

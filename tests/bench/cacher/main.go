@@ -1,4 +1,5 @@
-// Measures the requests for which the Kubernetes API server's watch cache (the cacher) waits for watch progress.
+// Measures the requests for which the Kubernetes API server's watch cache (the cacher) waits for
+// watch progress.
 package main
 
 import (
@@ -43,7 +44,8 @@ var (
 	dataRoot       = flag.String("data", "", "parent of the data directories")
 	samples        = flag.Int("samples", 31, "requests per row")
 
-	// The cacher requests progress at most every 100 ms, so the wait depends on the time since the previous request.
+	// The cacher requests progress at most every 100 ms, so the wait depends on the time since the
+	// previous request.
 	pauses = []time.Duration{10 * time.Millisecond, 50 * time.Millisecond, 150 * time.Millisecond}
 	value  = strings.Repeat("x", 1024)
 )
@@ -92,7 +94,8 @@ func measure(binary string, flags ...string) (rows []row) {
 	stopWrites := startWrites(ctx, otherClient)
 	defer stopWrites()
 
-	// sample records a request's median latency. The request calls begin, which pauses and then starts the clock.
+	// sample records a request's median latency. The request calls begin, which pauses and then
+	// starts the clock.
 	sample := func(name string, request func(begin func())) {
 		for _, pause := range pauses {
 			latencies := make([]time.Duration, *samples)
@@ -181,7 +184,8 @@ func newCacherConfig(client *kubernetes.Client) cacher.Config {
 	}
 }
 
-// startWrites writes outside the watched prefix, so that the store's revision stays ahead of the cache's.
+// startWrites writes outside the watched prefix, so that the store's revision stays ahead of the
+// cache's.
 func startWrites(ctx context.Context, client *kubernetes.Client) (stop func()) {
 	done := make(chan struct{})
 	var writer sync.WaitGroup

@@ -27,7 +27,8 @@ var failed bool
 type member struct {
 	name, clientURL, peerURL string
 	process                  *os.Process
-	// stopping is closed before a deliberate stop, and exited is closed once the process has exited.
+	// stopping is closed before a deliberate stop, and exited is closed once the process has
+	// exited.
 	stopping, exited chan struct{}
 }
 
@@ -42,7 +43,8 @@ type cluster struct {
 	// tls is the clients' configuration, or nil for plaintext.
 	tls    *tls.Config
 	report func(row, float64)
-	// mutex guards the members' processes, because CPU and memory sampling runs concurrently with restarts.
+	// mutex guards the members' processes, because CPU and memory sampling runs concurrently with
+	// restarts.
 	mutex   sync.Mutex
 	members []*member
 }
@@ -114,7 +116,8 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) (suc
 	return true
 }
 
-// freeAddresses avoids ephemeral ports, which an outgoing connection could take while a member restarts.
+// freeAddresses avoids ephemeral ports, which an outgoing connection could take while a member
+// restarts.
 func freeAddresses(count int) (addresses []string) {
 	for port := 10000 + os.Getpid()%500*20; len(addresses) < count; port++ {
 		if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
@@ -131,7 +134,8 @@ func (c *cluster) dataDir(m *member) string { return filepath.Join(c.dir, m.name
 
 func (c *cluster) groupID(m *member) uint32 { return uint32(60000 + slices.Index(c.members, m)) }
 
-// start starts a member with the given --initial-cluster-state. If it exits by itself, the run fails.
+// start starts a member with the given --initial-cluster-state. If it exits by itself, the run
+// fails.
 func (c *cluster) start(m *member, state string) {
 	var peers []string
 	for _, peer := range c.members {
@@ -145,7 +149,8 @@ func (c *cluster) start(m *member, state string) {
 	}, c.flags, strings.Fields(c.server.flags))
 	cgroups := createCgroups(filepath.Base(c.dir) + m.name)
 	for _, cgroup := range cgroups {
-		// The server reads its limits at startup, so the process must join the cgroup before the exec.
+		// The server reads its limits at startup, so the process must join the cgroup before the
+		// exec.
 		args = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, args...)
 	}
 	output := must(os.OpenFile(c.dataDir(m)+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644))
@@ -229,7 +234,8 @@ func (c *cluster) restart() {
 	c.waitReady()
 }
 
-// connect returns a client with its own connection to each member. The client is closed when the run ends.
+// connect returns a client with its own connection to each member. The client is closed when the
+// run ends.
 func (c *cluster) connect() *clientv3.Client { return c.connectTo(c.members...) }
 
 func (c *cluster) connectTo(members ...*member) *clientv3.Client {

@@ -29,17 +29,20 @@ const (
 	shortTimeout, longTimeout = 5 * time.Second, 2 * time.Minute
 )
 
-// endurance runs a mixed load with random faults. tests/e2e/endurance/run.sh describes its output files.
+// endurance runs a mixed load with random faults. tests/e2e/endurance/run.sh describes its output
+// files.
 type endurance struct {
 	*cluster
 	// memberClients has a client for each member that connects only to that member.
 	memberClients map[*member]*clientv3.Client
-	// random is used only to choose faults, so that the same seed gives the same sequence of faults.
+	// random is used only to choose faults, so that the same seed gives the same sequence of
+	// faults.
 	random   *rand.Rand
 	begin    time.Time
 	latency  histogram
 	retryLog *log.Logger
-	// expectedCorruptions holds the expected value of each member's corruption counter, given the faults injected so far.
+	// expectedCorruptions holds the expected value of each member's corruption counter, given the
+	// faults injected so far.
 	expectedCorruptions map[*member]int
 }
 
@@ -73,7 +76,8 @@ func (e *endurance) sleep(d time.Duration) {
 	}
 }
 
-// eventually repeats an attempt until it does not panic. To fail the run without a retry, an attempt calls e.fail.
+// eventually repeats an attempt until it does not panic. To fail the run without a retry, an
+// attempt calls e.fail.
 func (e *endurance) eventually(what string, timeout time.Duration, attempt func(context.Context)) {
 	try := func() (cause any) {
 		ctx, cancel := context.WithTimeout(e.ctx, timeout)
@@ -92,7 +96,8 @@ func (e *endurance) eventually(what string, timeout time.Duration, attempt func(
 	}
 }
 
-// repeat runs a load generator until the end of the run. A step that fails is retried with the same i.
+// repeat runs a load generator until the end of the run. A step that fails is retried with the same
+// i.
 func (e *endurance) repeat(what string, pause, timeout time.Duration, step func(ctx context.Context, i int)) {
 	i := 0
 	for ; e.running(); i++ {
@@ -175,7 +180,8 @@ func (e *endurance) listPages() {
 	})
 }
 
-// compactHistory retains three minutes of revisions, so that the history recorder can resume its watch after a fault.
+// compactHistory retains three minutes of revisions, so that the history recorder can resume its
+// watch after a fault.
 func (e *endurance) compactHistory() {
 	revisions := map[int]int64{}
 	e.repeat("compaction intervals", time.Minute, shortTimeout, func(ctx context.Context, i int) {

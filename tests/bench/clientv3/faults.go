@@ -15,7 +15,8 @@ import (
 
 const corruptionsMetric, repairsMetric = "metastore_storage_corruptions_total", "metastore_storage_repairs_total"
 
-// injectFaults injects one fault at a time, and waits for recovery. Each round has every kind of fault, in random order.
+// injectFaults injects one fault at a time, and waits for recovery. Each round has every kind of
+// fault, in random order.
 func (e *endurance) injectFaults() {
 	var leader, follower, anyMember *member
 	var outage time.Duration
@@ -99,7 +100,8 @@ func (e *endurance) waitHealthy() (leader *member) {
 	return leader
 }
 
-// checkNoNewCorruption fails on corruption that was not injected. Automatic repair would otherwise hide the bug.
+// checkNoNewCorruption fails on corruption that was not injected. Automatic repair would otherwise
+// hide the bug.
 func (e *endurance) checkNoNewCorruption() {
 	for _, m := range e.members {
 		expect("corruptions detected by "+m.name, e.metric(m, corruptionsMetric), e.expectedCorruptions[m])
@@ -137,7 +139,8 @@ func (e *endurance) partition(m *member, outage time.Duration) {
 	iptables("--flush")
 }
 
-// replace removes a member, and adds it again as a learner with an empty data directory. Each step is idempotent.
+// replace removes a member, and adds it again as a learner with an empty data directory. Each step
+// is idempotent.
 func (e *endurance) replace(m *member) {
 	client := e.memberClients[e.others(m)[0]]
 	find := func(ctx context.Context) (id uint64, isLearner bool) {
@@ -175,7 +178,8 @@ func (e *endurance) scrub(m *member) error {
 	return runCommand(ctx, "metastorectl", "--endpoints", m.clientURL, "scrub")
 }
 
-// corrupt flips a bit in the largest file that matches a pattern, starts a scrub, and waits for the repair.
+// corrupt flips a bit in the largest file that matches a pattern, starts a scrub, and waits for the
+// repair.
 func (e *endurance) corrupt(m *member, pattern string) {
 	// A member starts at most three repairs per hour.
 	if e.metric(m, repairsMetric) >= 3 {

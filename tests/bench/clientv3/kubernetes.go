@@ -36,29 +36,33 @@ const (
 	eventsPerLease = 1000
 	// The interval between consistent gets, per node.
 	getInterval = 1000 * time.Second
-	// Each API server watches each resource. The first two API servers ask for prev_kv, as before Kubernetes 1.38.
+	// Each API server watches each resource. The first two API servers ask for prev_kv, as before
+	// Kubernetes 1.38.
 	apiServers, apiServersWithPrevKV = 5, 2
 
 	// The number of compaction intervals per run, and of samples per interval.
 	intervals, samplesPerInterval = 6, 30
 
 	latencyLimit, lagLimit = 100 * time.Millisecond, time.Second
-	// Memory and disk usage have levelled off if their peak in the last compaction interval is at most this factor times
-	// their peak in the first four intervals.
+	// Memory and disk usage have levelled off if their peak in the last compaction interval is at
+	// most this factor times their peak in the first four intervals.
 	growthLimit = 1.2
 	// The run is aborted once the requests are this far behind their schedule.
 	backlogLimit = time.Minute
 )
 
-// largeCluster simulates the load of a Kubernetes cluster. It is open-loop: latency counts from a request's scheduled time.
+// largeCluster simulates the load of a Kubernetes cluster. It is open-loop: latency counts from a
+// request's scheduled time.
 type largeCluster struct {
 	*cluster
 	clients []*clientv3.Client
 	begin   time.Time
-	// writes counts the watched changes after the initial load, and events counts the events received by all watches.
+	// writes counts the watched changes after the initial load, and events counts the events
+	// received by all watches.
 	writes, events atomic.Int64
 	latency, lag   histogram
-	// lastWrite is when a write was last acknowledged, and longestStall the longest time without one.
+	// lastWrite is when a write was last acknowledged, and longestStall the longest time without
+	// one.
 	stallMutex   sync.Mutex
 	lastWrite    time.Time
 	longestStall time.Duration
@@ -69,7 +73,8 @@ type largeCluster struct {
 	eventLeaseGranted time.Time
 }
 
-// histogram counts durations, for the whole run and for the current sample, in buckets that are 2% apart.
+// histogram counts durations, for the whole run and for the current sample, in buckets that are 2%
+// apart.
 type histogram struct{ run, sample buckets }
 type buckets [1100]atomic.Int64
 
@@ -134,8 +139,9 @@ func objectValue(bytes int, due time.Time) string {
 // podKey scatters Pods over namespaces, so that their key order differs from their creation order.
 func podKey(i int) string { return key(fmt.Sprintf("%sns-%d/pod-", podPrefix, i*7919%1000), i) }
 
-// compareAndSwap writes a key if it has the given mod revision, as kube-apiserver does, and returns the new mod
-// revision. Each key has one writer, so a conflict means that an earlier attempt has succeeded.
+// compareAndSwap writes a key if it has the given mod revision, as kube-apiserver does, and returns
+// the new mod revision. Each key has one writer, so a conflict means that an earlier attempt has
+// succeeded.
 func (c *cluster) compareAndSwap(client *clientv3.Client, revision int64, write clientv3.Op) int64 {
 	name, attempts := string(write.KeyBytes()), 0
 	response := retry(c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
@@ -154,7 +160,8 @@ func (c *cluster) compareAndSwap(client *clientv3.Client, revision int64, write 
 	return 0
 }
 
-// objectState holds an object's mod revision. Its lock serializes writes that overlap when the load falls behind.
+// objectState holds an object's mod revision. Its lock serializes writes that overlap when the load
+// falls behind.
 type objectState struct {
 	sync.Mutex
 	key      string
@@ -197,7 +204,8 @@ func (l *largeCluster) writeEvent(i int, due time.Time) {
 	l.latency.add(time.Since(due))
 }
 
-// schedule starts a request for each node once per interval, evenly spread, with a bounded number in flight.
+// schedule starts a request for each node once per interval, evenly spread, with a bounded number
+// in flight.
 func (l *largeCluster) schedule(interval time.Duration, clients int, request func(i int, due time.Time)) {
 	gap := interval / time.Duration(*nodes)
 	l.parallel(int(*duration/gap), clients, func(i int) {
@@ -216,7 +224,8 @@ func (l *largeCluster) sleepUntil(due time.Time) {
 	}
 }
 
-// waitUntilInterval waits until the given number of compaction intervals has passed since the start of the run.
+// waitUntilInterval waits until the given number of compaction intervals has passed since the start
+// of the run.
 func (l *largeCluster) waitUntilInterval(interval float64) {
 	l.sleepUntil(l.begin.Add(time.Duration(interval * float64(*duration) / intervals)))
 }
@@ -259,7 +268,8 @@ func (l *largeCluster) run() {
 			})
 		},
 		func() {
-			// To serve a consistent get from its watch cache, kube-apiserver reads the revision and requests progress.
+			// To serve a consistent get from its watch cache, kube-apiserver reads the revision and
+			// requests progress.
 			l.schedule(getInterval, 100, func(i int, due time.Time) {
 				client := l.clients[i%apiServers]
 				retry(l.cluster, func(ctx context.Context) (any, error) { return client.Get(ctx, nodePrefix) })
@@ -316,7 +326,8 @@ func (l *largeCluster) compactPeriodically() {
 	}
 }
 
-// injectDisruptions lists all Pods. Unless there is only one member, it also kills the leader and replaces a follower.
+// injectDisruptions lists all Pods. Unless there is only one member, it also kills the leader and
+// replaces a follower.
 func (l *largeCluster) injectDisruptions() {
 	l.waitUntilInterval(1.3)
 	log.Printf("listed %d Pods", l.list(podPrefix, 500, l.revision()))

@@ -1,6 +1,6 @@
-// clientv3-bench compares MetaStore with etcd through etcd's Go client. tests/bench/clientv3.sh builds and runs it.
-// It also drives the endurance test, for tests/e2e/endurance/run.sh, and its command `load` writes
-// to a running member, for tests/bench/archiver.sh.
+// clientv3-bench compares MetaStore with etcd through etcd's Go client. tests/bench/clientv3.sh
+// builds and runs it. It also drives the endurance test, for tests/e2e/endurance/run.sh, and its
+// command `load` writes to a running member, for tests/bench/archiver.sh.
 package main
 
 import (
@@ -47,7 +47,8 @@ type server struct {
 	isBaseline bool
 	// keepFiles keeps the data directories and logs after a run.
 	keepFiles bool
-	// separateGIDs gives each member its own group ID, which firewall rules can match. It requires root.
+	// separateGIDs gives each member its own group ID, which firewall rules can match. It requires
+	// root.
 	separateGIDs bool
 }
 
@@ -95,8 +96,8 @@ func main() {
 	}
 }
 
-// compareWorkloads prints a Markdown table. Runs alternate between etcd and MetaStore, so that drift in the machine's
-// speed affects both equally.
+// compareWorkloads prints a Markdown table. Runs alternate between etcd and MetaStore, so that
+// drift in the machine's speed affects both equally.
 func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 	selectedWorkloads := slices.DeleteFunc(workloads, func(w workload) bool { return !namePattern.MatchString(w.name) })
 	if len(selectedWorkloads) == 0 {

@@ -36,7 +36,8 @@ func (c *cluster) pids() (pids []int) {
 func (c *cluster) cpuTime() (total time.Duration) {
 	for _, pid := range c.pids() {
 		var now unix.Timespec
-		// Compute the process's CPU clock ID as clock_getcpuclockid(3) does. The CPU times in /proc are too coarse (10 ms).
+		// Compute the process's CPU clock ID as clock_getcpuclockid(3) does. The CPU times in /proc
+		// are too coarse (10 ms).
 		if unix.ClockGettime(int32(^pid<<3|2), &now) == nil {
 			total += time.Duration(now.Nano())
 		}
@@ -44,8 +45,8 @@ func (c *cluster) cpuTime() (total time.Duration) {
 	return total
 }
 
-// machineTicks returns the machine's steal time and total CPU time, in clock ticks. Steal time is when the hypervisor
-// ran something else although a virtual CPU was runnable.
+// machineTicks returns the machine's steal time and total CPU time, in clock ticks. Steal time is
+// when the hypervisor ran something else although a virtual CPU was runnable.
 func machineTicks() (stolen, total float64) {
 	// The first line is "cpu user nice system idle iowait irq softirq steal ...".
 	fields := strings.Fields(string(must(os.ReadFile("/proc/stat"))))
@@ -55,7 +56,8 @@ func machineTicks() (stolen, total float64) {
 	return must(strconv.ParseFloat(fields[8], 64)), total
 }
 
-// memoryBytes is the anonymous resident memory of the member that uses the most. It excludes etcd's mapped database file.
+// memoryBytes is the anonymous resident memory of the member that uses the most. It excludes etcd's
+// mapped database file.
 func (c *cluster) memoryBytes() float64 { return c.largest("RssAnon") }
 
 // largest is the highest value of a memory field of /proc/PID/status among the members, in bytes.
@@ -108,7 +110,8 @@ func diskUsage(dir string) float64 {
 	return total
 }
 
-// settle waits up to 30 s for the members' background work to finish, and returns their CPU time at that point.
+// settle waits up to 30 s for the members' background work to finish, and returns their CPU time at
+// that point.
 func (c *cluster) settle() time.Duration {
 	for range 150 {
 		before := c.cpuTime()
@@ -120,7 +123,8 @@ func (c *cluster) settle() time.Duration {
 	return c.cpuTime()
 }
 
-// measureCPU reports the members' mean CPU time per operation, including the background work that follows.
+// measureCPU reports the members' mean CPU time per operation, including the background work that
+// follows.
 func (c *cluster) measureCPU(measure string, count, clients int, operation func(i int)) {
 	c.settle()
 	before := c.cpuTime()

@@ -39,7 +39,8 @@ type flood struct {
 	name string
 	// The keys under "data/" and the size of their values.
 	keys, valueBytes int
-	// concurrency saturates the cluster without overloading it. inFlightMax bounds the memory of the flooding client.
+	// concurrency saturates the cluster without overloading it. inFlightMax bounds the memory of
+	// the flooding client.
 	concurrency, inFlightMax int
 	timeout                  time.Duration
 	request                  func(context.Context, *clientv3.Client) error
@@ -127,7 +128,8 @@ var (
 	overloadTargets = map[row]float64{leasesLost: 0, elections: 0, failures: 0, slowestP99: 250, watchLag: 1000, throughLost: 50, drainTime: 2000}
 )
 
-// missesTarget tells whether MetaStore's median is over its target. Under a CPU limit, only stability is promised.
+// missesTarget tells whether MetaStore's median is over its target. Under a CPU limit, only
+// stability is promised.
 func missesTarget(r row, etcd, metastore float64) bool {
 	target, ok := overloadTargets[r]
 	if *cpuLimit > 0 && r != leasesLost && r != elections || r == slowestP99 && metastore < etcd/10 {
@@ -180,7 +182,8 @@ func (c *cluster) measureDrain() {
 	c.report(drainTime, milliseconds(time.Since(start)-interval))
 }
 
-// probe sends each kind of small request at a fixed rate during an action, and watches its own puts.
+// probe sends each kind of small request at a fixed rate during an action, and watches its own
+// puts.
 func (c *cluster) probe(client *clientv3.Client, target *member, lease clientv3.LeaseID, action func()) {
 	health := func(path string) func(context.Context) error {
 		return func(ctx context.Context) error {
@@ -243,8 +246,8 @@ func (c *cluster) probe(client *clientv3.Client, target *member, lease clientv3.
 	c.report(watchLag, lagMax)
 }
 
-// runFloodProcess returns the requests served per second. The flood has a process of its own, so that its garbage
-// collections do not delay the probes.
+// runFloodProcess returns the requests served per second. The flood has a process of its own, so
+// that its garbage collections do not delay the probes.
 func (c *cluster) runFloodProcess(f flood, target *member, rate float64) (served float64) {
 	command := exec.CommandContext(c.ctx, must(os.Executable()), "flood", "-name", f.name, "-endpoint", target.clientURL,
 		"-rate", fmt.Sprint(rate), "-connections", fmt.Sprint(*floodConnections))

@@ -54,8 +54,8 @@ var (
 	randomPool = string(must(io.ReadAll(io.LimitReader(rand.NewChaCha8([32]byte{}), 16*mebibyte))))
 )
 
-// randomValue returns random bytes. They do not compress, which is MetaStore's worst case in the comparison, because
-// only MetaStore compresses values.
+// randomValue returns random bytes. They do not compress, which is MetaStore's worst case in the
+// comparison, because only MetaStore compresses values.
 func randomValue(bytes int) string {
 	start := rand.IntN(len(randomPool) - bytes)
 	return randomPool[start : start+bytes]
@@ -103,7 +103,8 @@ func (c *cluster) get(key string, options ...clientv3.OpOption) {
 	expect(key, len(must(c.Get(c.ctx, key, options...)).Kvs), 1)
 }
 
-// list reads a prefix in pages at one revision, as kube-apiserver does, and returns the number of keys.
+// list reads a prefix in pages at one revision, as kube-apiserver does, and returns the number of
+// keys.
 func (c *cluster) list(prefix string, pageSize, revision int64) (count int) {
 	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix))
 	for {
@@ -236,7 +237,8 @@ func longKeys(c *cluster, keys int) {
 	c.report(row{"store files with one key left", "MiB"}, c.storeBytes()/mebibyte)
 }
 
-// lock measures a lock whose prefix has had many keys created and deleted, as if by earlier sessions.
+// lock measures a lock whose prefix has had many keys created and deleted, as if by earlier
+// sessions.
 func lock(c *cluster, sessions int) {
 	for round := range sessions / 500 {
 		c.load(key("/lock/", round), 500, 0)
@@ -307,7 +309,8 @@ func pods(c *cluster, keys int) {
 	measurePages("pages of 500, after writes to a tenth of the keys", 500)
 	c.measureCPU("rewrite with compactions, per put", keys, 32, func(i int) {
 		must(c.Put(c.ctx, key("/pods/", i), randomValue(4096)))
-		// The interval is a multiple of the number of clients, so one client does all compactions, in order.
+		// The interval is a multiple of the number of clients, so one client does all compactions,
+		// in order.
 		if i%(32*300) == 0 {
 			c.compact()
 		}
@@ -340,8 +343,8 @@ func gigabyte(c *cluster, keys int) {
 	})
 }
 
-// churn ages a store as Kubernetes does. Each round rewrites all Leases, replaces the oldest Events, and compacts up to the
-// previous round.
+// churn ages a store as Kubernetes does. Each round rewrites all Leases, replaces the oldest
+// Events, and compacts up to the previous round.
 func churn(c *cluster, rounds int) {
 	const nodes, eventsPerRound, eventLifetime = 2000, 500, 10
 	var liveLeases []clientv3.LeaseID
@@ -428,7 +431,8 @@ func auth(c *cluster, keys int) {
 	defer user.Close()
 	c.measureCPU("get as a user, 32 clients", 1+keys/10, 32, func(i int) { must(user.Get(c.ctx, key("/leased/", i))) })
 	c.measureCPU("put with a large lease, as a user", 5, 1, func(i int) { must(user.Put(c.ctx, key("/leased/", i), "", clientv3.WithLease(lease))) })
-	// KeepAliveOnce would also measure a login, because the client authenticates for each new stream.
+	// KeepAliveOnce would also measure a login, because the client authenticates for each new
+	// stream.
 	stream := must(clientv3.RetryLeaseClient(user).LeaseKeepAlive(c.ctx))
 	c.measureCPU("keep-alive of a large lease, as a user", 5, 1, func(int) {
 		check(stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(lease)}))
@@ -482,7 +486,8 @@ func million(c *cluster, keys int) {
 		if _, err := c.Delete(c.ctx, "/million/", withPrefix); !errors.Is(err, rpctypes.ErrTimeout) {
 			check(err)
 		}
-		// Wait for the deletion with a put, which is applied after it. A read might overtake the deletion.
+		// Wait for the deletion with a put, which is applied after it. A read might overtake the
+		// deletion.
 		retry(c, func(ctx context.Context) (any, error) { return c.Put(ctx, "/other", "") })
 		// The read may reach another member, which is still deleting.
 		left := retry(c, func(ctx context.Context) (*clientv3.GetResponse, error) {

@@ -1,6 +1,7 @@
 //go:build suites
 
-// Package apiserver pins the version of kube-apiserver's storage tests. It is a module of its own because it needs a newer Go.
+// Package apiserver pins the version of kube-apiserver's storage tests. It is a module of its own
+// because it needs a newer Go.
 package apiserver
 
 // These imports make `go mod tidy` keep the test dependencies of these packages.

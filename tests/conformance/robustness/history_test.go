@@ -32,8 +32,9 @@ func (r revisions) add(revision int64, changes []change) error {
 	return nil
 }
 
-// committedHistory rebuilds the history that etcd's suite reads from the WAL: one transaction per revision. The sources
-// are each member's watch of all keys, and the acknowledged writes. It fails if the sources disagree or leave a gap.
+// committedHistory rebuilds the history that etcd's suite reads from the WAL: one transaction per
+// revision. The sources are each member's watch of all keys, and the acknowledged writes. It fails
+// if the sources disagree or leave a gap.
 func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error) {
 	observedRevisions := revisions{}
 	var compactions []model.EtcdRequest
@@ -57,7 +58,8 @@ func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error
 		for _, operation := range client.KeyValue {
 			request, response := operation.Input.(model.EtcdRequest), operation.Output.(model.MaybeEtcdResponse)
 			if request.Type == model.Compact && response.Error != "" {
-				// The outcome is unknown. Put the compaction last, so that the validators allow it but do not require it.
+				// The outcome is unknown. Put the compaction last, so that the validators allow it
+				// but do not require it.
 				compactions = append(compactions, request)
 			}
 			if changes := acknowledgedChanges(request, response); len(changes) > 0 {
@@ -111,9 +113,10 @@ func acknowledgedChanges(request model.EtcdRequest, response model.MaybeEtcdResp
 
 // withAmbiguousDeletes keeps the validator from mistaking a lease revocation for a client's delete.
 //
-// A watch event does not say why a key was deleted, so committedHistory records a revocation as a delete. If only one
-// request deletes a key, the validator attributes every deletion of the key to that request, and rejects valid
-// histories. This function adds a no-op transaction whose unused branch also deletes every leased key.
+// A watch event does not say why a key was deleted, so committedHistory records a revocation as a
+// delete. If only one request deletes a key, the validator attributes every deletion of the key to
+// that request, and rejects valid histories. This function adds a no-op transaction whose unused
+// branch also deletes every leased key.
 func withAmbiguousDeletes(reports []report.ClientReport) []report.ClientReport {
 	txn := &model.TxnRequest{}
 	noop := porcupine.Operation{Input: model.EtcdRequest{Type: model.Txn, Txn: txn}, Output: model.MaybeEtcdResponse{Error: "not sent"}}
@@ -123,7 +126,8 @@ func withAmbiguousDeletes(reports []report.ClientReport) []report.ClientReport {
 			if request := operation.Input.(model.EtcdRequest); request.Type == model.Txn {
 				for _, write := range request.Txn.AllOperations() {
 					if write.Put.LeaseID != 0 {
-						// Add the delete twice, so that it is ambiguous even if no client deletes this key.
+						// Add the delete twice, so that it is ambiguous even if no client deletes
+						// this key.
 						txn.OperationsOnFailure = append(txn.OperationsOnFailure, deleteKey(write.Put.Key), deleteKey(write.Put.Key))
 					}
 				}

@@ -1,6 +1,8 @@
-// Package robustness runs the traffic and the validators of etcd's robustness suite against three members under faults.
+// Package robustness runs the traffic and the validators of etcd's robustness suite against three
+// members under faults.
 //
-// etcd's own entry points cannot be used: they need gofail, and read the committed history from etcd's write-ahead log.
+// etcd's own entry points cannot be used: they need gofail, and read the committed history from
+// etcd's write-ahead log.
 package robustness
 
 import (
@@ -53,7 +55,8 @@ func TestKubernetesCreateDelete(t *testing.T) {
 	runEachFault(t, traffic.KubernetesCreateDelete, withCompaction(traffic.KeyValueMedium))
 }
 
-// Compaction is disabled, because all watches disconnect at once and must still see every revision afterwards.
+// Compaction is disabled, because all watches disconnect at once and must still see every revision
+// afterwards.
 func TestClusterCrash(t *testing.T) {
 	profile := traffic.Profile{KeyValue: &traffic.KeyValueMedium, Watch: &traffic.WatchDefault}
 	run(t, traffic.EtcdPutDeleteLease, profile, killAll)
@@ -66,8 +69,8 @@ func withCompaction(keyValue traffic.KeyValue) traffic.Profile {
 // A fault injects one failure, and returns when all members are running again.
 type fault func(context.Context, *testing.T, *e2e.EtcdProcessCluster)
 
-// runEachFault gives each fault its own history, as etcd does, because checking time grows exponentially with the
-// number of indeterminate requests.
+// runEachFault gives each fault its own history, as etcd does, because checking time grows
+// exponentially with the number of indeterminate requests.
 func runEachFault(t *testing.T, workload traffic.Traffic, profile traffic.Profile) {
 	t.Run("KillLeader", func(t *testing.T) { run(t, workload, profile, killLeader) })
 	t.Run("PauseLeader", func(t *testing.T) { run(t, workload, profile, pauseLeader) })
@@ -76,7 +79,8 @@ func runEachFault(t *testing.T, workload traffic.Traffic, profile traffic.Profil
 	}
 }
 
-// fromFailpoint adapts an etcd failpoint. It discards any client reports that the failpoint returns.
+// fromFailpoint adapts an etcd failpoint. It discards any client reports that the failpoint
+// returns.
 func fromFailpoint(point failpoint.Failpoint) fault {
 	return func(ctx context.Context, t *testing.T, cluster *e2e.EtcdProcessCluster) {
 		_, err := point.Inject(ctx, t, cluster.Cfg.Logger, cluster, time.Now(), identity.NewIDProvider())
@@ -135,7 +139,8 @@ func run(t *testing.T, workload traffic.Traffic, profile traffic.Profile, inject
 	assert.Equal(t, validate.Success, result.Serializable.Status)
 }
 
-// saveIfFailed writes each client's operations and watch responses, in the format of report.LoadClientReports.
+// saveIfFailed writes each client's operations and watch responses, in the format of
+// report.LoadClientReports.
 func saveIfFailed(t testing.TB, directory string, reports []report.ClientReport) {
 	testReport, err := report.NewTestReport(zap.NewNop(), directory, nil, nil)
 	require.NoError(t, err)

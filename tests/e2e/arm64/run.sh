@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `make e2e SUITE=arm64`: cross-compiles for arm64 on x86-64 Debian or Ubuntu, and runs a smoke test under QEMU.
-# Data directories, snapshots, archives and the peer protocol must work across the two architectures.
+# `make e2e SUITE=arm64`: cross-compiles for arm64 on x86-64 Debian or Ubuntu, and runs a smoke test
+# under QEMU. Data directories, snapshots, archives and the peer protocol must work across the two
+# architectures.
 #
 # BIN_DIR contains the x86-64 binaries (default: target/debug).
 set -euo pipefail
@@ -39,7 +40,8 @@ eventually() {
     done
 }
 
-# exec_on ARCHITECTURE BINARY ARGUMENTS... replaces the shell, so that a background job has the binary's PID.
+# exec_on ARCHITECTURE BINARY ARGUMENTS... replaces the shell, so that a background job has the
+# binary's PID.
 exec_on() {
     [ "$1" = arm64 ] || exec "$amd64_binaries/$2" "${@:3}"
     exec qemu-aarch64 -cpu neoverse-n1 -L $sysroot "$target/$triple/debug/$2" "${@:3}"

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Enforces ingress NetworkPolicies on all nodes. Started by up.sh; runs until stopped.
 #
-# All nodes get the same nftables rules: packets to a Pod that a policy selects are dropped by default. Traffic from a
-# node to its own Pods, such as probes, is allowed. `except` blocks and named ports are unsupported and rejected.
+# All nodes get the same nftables rules: packets to a Pod that a policy selects are dropped by
+# default. Traffic from a node to its own Pods, such as probes, is allowed. `except` blocks and
+# named ports are unsupported and rejected.
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 POLL_INTERVAL_SECONDS=1

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Provisions, expands and deletes a directory under $CLUSTER_DIR/volumes for each PVC of the StorageClass `standard`.
-# Started by up.sh; runs until stopped.
+# Provisions, expands and deletes a directory under $CLUSTER_DIR/volumes for each PVC of the
+# StorageClass `standard`. Started by up.sh; runs until stopped.
 #
-# The PVs are `local`, not hostPath, so that the kubelet applies fsGroup as it does for cloud volumes. All nodes share
-# the directories, so Pods can move between nodes.
+# The PVs are `local`, not hostPath, so that the kubelet applies fsGroup as it does for cloud
+# volumes. All nodes share the directories, so Pods can move between nodes.
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 CLASS=standard
@@ -31,7 +31,8 @@ spec:
 YAML
 }
 
-# expand_volume NAMESPACE NAME VOLUME SIZE: a directory has no size limit, so only the API objects are updated.
+# expand_volume NAMESPACE NAME VOLUME SIZE: a directory has no size limit, so only the API objects
+# are updated.
 expand_volume() {
   local capacity='{"capacity":{"storage":"'$4'"}}'
   admin patch pv "$3" --type=merge -p "{\"spec\":$capacity}" &&

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # A real Kubernetes control plane on MetaStore: kube-apiserver with its own consistency checks,
-# kube-controller-manager and kube-scheduler, with a node that exists only as an object. Creates, lists with
-# pagination, watches, schedules, scales and deletes objects, and fails if any step does not complete.
+# kube-controller-manager and kube-scheduler, with a node that exists only as an object. Creates,
+# lists with pagination, watches, schedules, scales and deletes objects, and fails if any step does
+# not complete.
 #
 #   scenario.sh 1                one member: about a minute
 #   scenario.sh 3                three members, which are killed and restarted in turn
@@ -23,7 +24,8 @@ members=${members/undo/1}
 members=${members/incidents/1}
 seconds_min=${SECONDS_MIN:-$([ "$mode" = 3 ] && echo 150 || echo 0)}
 kill_interval=${KILL_INTERVAL:-30}
-# How long a killed member stays down: longer than an election plus startup, but shorter than the kill interval.
+# How long a killed member stays down: longer than an election plus startup, but shorter than the
+# kill interval.
 down_seconds=3
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -112,7 +114,8 @@ kill_members() {
     done
 }
 
-# The source etcd cluster. Each member has one client port for the API server, and another for MetaStore to mirror.
+# The source etcd cluster. Each member has one client port for the API server, and another for
+# MetaStore to mirror.
 etcd_client_url() { echo "$scheme://127.0.0.1:$((23820 + $1))"; }
 etcd_mirror_url() { echo "$scheme://127.0.0.1:$((23830 + $1))"; }
 etcd_peer_url() { echo "$scheme://127.0.0.1:$((23840 + $1))"; }
@@ -198,7 +201,8 @@ watch_forever >"$work/watched" &
 processes+=($!)
 eventually "the watch has started" test -s "$work/watched"
 
-# round NAMESPACE: one iteration of the workload, which creates, lists, watches, scales and deletes objects.
+# round NAMESPACE: one iteration of the workload, which creates, lists, watches, scales and deletes
+# objects.
 round() {
     local namespace=$1 number count=25
     cat >"$work/namespace.yaml" <<SPACE
@@ -266,7 +270,8 @@ cache_initializations() { metric '^apiserver_watch_cache_initializations_total';
 
 error_counts() { echo "5xx responses: $(server_errors), watch cache initializations: $(cache_initializations)"; }
 
-# The workload keeps running while MetaStore mirrors etcd, starts serving etcd's clients, and cuts over.
+# The workload keeps running while MetaStore mirrors etcd, starts serving etcd's clients, and cuts
+# over.
 cut_over() {
     local counts_before_cutover member
     round "before"
@@ -294,7 +299,8 @@ cut_over() {
     say "the mirror has caught up; $(error_counts)"
     touch "$work/rounds"
     eventually "a round has finished while mirroring" has_finished_rounds 1
-    # Each etcd member releases its client address, and MetaStore binds it. This is as disruptive as any etcd restart.
+    # Each etcd member releases its client address, and MetaStore binds it. This is as disruptive as
+    # any etcd restart.
     for member in 1 2 3; do
         kill -TERM "$(cat "$work/etcd-$member.pid")"
         while kill -0 "$(cat "$work/etcd-$member.pid")" 2>/dev/null; do sleep 0.1; done
@@ -308,7 +314,8 @@ cut_over() {
     eventually "a round has finished with one etcd machine down" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
     counts_before_cutover=$(error_counts)
     say "before the cutover: $counts_before_cutover"
-    # --accept-direct-writers is needed because the API server wrote directly to etcd until recently.
+    # --accept-direct-writers is needed because the API server wrote directly to etcd until
+    # recently.
     try_cutover() { ctl cutover --accept-direct-writers >"$work/cutover"; }
     eventually "the cutover succeeds" try_cutover
     say "$(cat "$work/cutover")"

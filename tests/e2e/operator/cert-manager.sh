@@ -1,5 +1,5 @@
-# Sourced by run.sh: cert-manager issues, renews and rotates a cluster's certificates under client load.
-# cert-manager's controllers run on the host, without its validating webhook.
+# Sourced by run.sh: cert-manager issues, renews and rotates a cluster's certificates under client
+# load. cert-manager's controllers run on the host, without its validating webhook.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 cert_manager_directory=$("$root/tests/tools/install-cert-manager.sh" | tail -n 1)
@@ -17,8 +17,8 @@ secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x50
 presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && output_is "$serial" certificate_serial "$1"; }
 # Prints a value for each member that changes when the member restarts.
 member_incarnations() { for member in $(members issued); do incarnation "$member-0"; done; }
-# Checks that the members reloaded the Secrets without restarting, and that they accept the certificates of the operator
-# and a new client.
+# Checks that the members reloaded the Secrets without restarting, and that they accept the
+# certificates of the operator and a new client.
 uses_current_certificates() {
     local member
     for member in $(members issued); do
@@ -51,7 +51,8 @@ YAML
 step "cert-manager issues the certificates of a cluster" issue_certificates
 step "clients write and read with the issued certificates" start_clients issued-clients https://issued:2379
 
-# Changing renewBefore may cause an immediate renewal, so only a second renewal shows that cert-manager's timer fired.
+# Changing renewBefore may cause an immediate renewal, so only a second renewal shows that
+# cert-manager's timer fired.
 was_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]; }
 renew_certificates() {
     local name

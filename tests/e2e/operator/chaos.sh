@@ -1,5 +1,5 @@
-# Sourced by run.sh: injects random user errors and infrastructure faults for $MINUTES minutes under load, and sometimes
-# kills the operator. SEED replays the same events.
+# Sourced by run.sh: injects random user errors and infrastructure faults for $MINUTES minutes under
+# load, and sometimes kills the operator. SEED replays the same events.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 RANDOM=${SEED:=$RANDOM}
@@ -21,7 +21,8 @@ YAML
 all_ready() { has_converged busy "$(field msc busy '{.spec.replicas}')"; }
 # one_of NUMBER CHOICE…: prints the choice at index NUMBER, modulo the number of choices.
 one_of() { echo "${@:2 + $1 % ($# - 1):1}"; }
-# Prints the name of a member's Pod. Waits for one to exist, because the previous event may have deleted all Pods.
+# Prints the name of a member's Pod. Waits for one to exist, because the previous event may have
+# deleted all Pods.
 random_pod() {
     local pods
     has_pods() { mapfile -t pods < <(kubectl get pods -l metastore.io/cluster=busy,metastore.io/member -o name) && [ "${#pods[@]}" -gt 0 ]; }
@@ -29,8 +30,8 @@ random_pod() {
     one_of "$1" "${pods[@]#pod/}"
 }
 
-# --- Every function whose name starts with the_, a_ or no_ is a chaos event. Its arguments are a random number and the
-# duration of the fault in seconds.
+# --- Every function whose name starts with the_, a_ or no_ is a chaos event. Its arguments are a
+# random number and the duration of the fault in seconds.
 the_user_scales() { kubectl scale msc busy --replicas="$(one_of "$1" 3 5)"; }
 the_user_writes_an_invalid_spec() {
     local spec
@@ -110,8 +111,8 @@ a_control_plane_component_hangs() {
 }
 mapfile -t events < <(declare -F | sed -nE 's/^declare -f ((the|a|no)_.*)$/\1/p')
 
-# The cluster has no client TLS: the events delete its CA and root password, which would lock out the
-# clients for good. The example cluster would only compete for CPU.
+# The cluster has no client TLS: the events delete its CA and root password, which would lock out
+# the clients for good. The example cluster would only compete for CPU.
 kubectl delete msc example --timeout="${timeout_seconds}s" >/dev/null
 step "the cluster under test is created" eval 'apply_spec && eventually "three members serve" all_ready'
 step "clients write and read" start_clients busy-clients http://busy:2379

@@ -14,7 +14,8 @@ install_cluster_chart() {
     helm test team
 }
 step "helm creates a cluster" install_cluster_chart
-# The new member is scheduled onto a node that is already down, which takes Kubernetes 50 s to detect.
+# The new member is scheduled onto a node that is already down, which takes Kubernetes 50 s to
+# detect.
 new_member_on_lost_node() {
     local new_member
     kubectl cordon node-1 && kubectl cordon node-3 && kubectl uncordon node-2
@@ -68,8 +69,8 @@ spec:
 YAML
     eventually "the operator requests certificates" output_is 2 eval 'kubectl get certificates.cert-manager.io -o name | wc -l'
     eventually "the PodMonitor exists" kubectl get podmonitor managed
-    # If the operator set a field that the CRD lacks, the API server would prune it, and `kubectl metastore plan` would
-    # list an update.
+    # If the operator set a field that the CRD lacks, the API server would prune it, and
+    # `kubectl metastore plan` would list an update.
     eventually "the operator is only waiting for cert-manager" eval 'kubectl metastore plan managed | grep "the certificates have not been issued yet"'
     kubectl delete msc managed --timeout="${timeout_seconds}s"
 }

@@ -1,4 +1,5 @@
-# Sourced by run.sh: tests Helm's wait and rollback, and objects that reappear from a backup or from Git.
+# Sourced by run.sh: tests Helm's wait and rollback, and objects that reappear from a backup or from
+# Git.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 start_object_store
@@ -45,7 +46,8 @@ undo_did_not_run() {
     eventually "the task is reported as already started" output_is AlreadyStarted field mst git-undo '{.status.conditions[?(@.type=="Ready")].reason}'
     output_is new value git orders/1
 }
-# Recreates objects in Velero's order, without status, UID or owner references. Retained PVCs stand in for restored ones.
+# Recreates objects in Velero's order, without status, UID or owner references. Retained PVCs stand
+# in for restored ones.
 restore_namespace() {
     local kinds=serviceaccount,secret,configmap,mst,netpol,pdb,service,statefulset
     kubectl patch msc git --type=merge -p '{"spec": {"deletion": {"policy": "Retain"}}}' --field-manager=helm

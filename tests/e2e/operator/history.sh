@@ -7,7 +7,8 @@ backup_health_matches() { local health; health=$(backup_health) && echo "$health
 ledger_ctl() { in_shell ledger metastorectl "$@"; }
 # put_marker KEY: writes KEY and prints the revision.
 put_marker() { ledger_ctl put "$1" 1 -w json | jq -e .header.revision; }
-# archiving_continues KEY: writes KEY, and checks that it is archived and that the archive has no gaps.
+# archiving_continues KEY: writes KEY, and checks that it is archived and that the archive has no
+# gaps.
 archiving_continues() {
     local revision
     revision=$(put_marker "$1")

@@ -1,4 +1,5 @@
-# Sourced by run.sh: the lifecycle of a cluster under client load. The clients' history is checked for linearizability.
+# Sourced by run.sh: the lifecycle of a cluster under client load. The clients' history is checked
+# for linearizability.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 step "clients write and read" start_clients clients https://example:2379
@@ -42,7 +43,8 @@ spread_members() {
     kubectl patch msc example --type=merge -p '{"spec":{"pods":{"rebalanceAfter":"5s"}}}'
     eventually "the members are spread" output_is True condition example MembersSpread
     eventually "the replacement is complete" output_is True condition example Ready
-    # Disable rebalancing. Later steps put two members on one node again, and rebalancing would interfere with them.
+    # Disable rebalancing. Later steps put two members on one node again, and rebalancing would
+    # interfere with them.
     patch_cluster example 3 '{"spec":{"pods":{"rebalanceAfter":"0s"}}}'
 }
 step_under_load clients "moving a member back to the uncordoned node" rebalance
@@ -62,8 +64,8 @@ lose_volume() {
     wait_for_replacement example 3 "$member"
 }
 step_under_load clients "losing a volume and its PVC" lose_volume
-# unhealthyAfter exceeds the 50 s that Kubernetes takes to detect a lost node. Otherwise, the replacement member could
-# be scheduled onto the lost node.
+# unhealthyAfter exceeds the 50 s that Kubernetes takes to detect a lost node. Otherwise, the
+# replacement member could be scheduled onto the lost node.
 patch_cluster example 3 '{"spec":{"recovery":{"memberReplacement":{"unhealthyAfter":"60s","maxPerHour":5}}}}' >/dev/null
 # The member restarts on an empty volume: it must fail to start, and be replaced.
 wipe_member() {
@@ -78,7 +80,8 @@ wipe_member() {
     wait_for_replacement example 3 "$member"
 }
 step_under_load clients "wiping the leader" wipe_member
-# The next step needs exactly one member on node 2, but the replacements may have been scheduled elsewhere.
+# The next step needs exactly one member on node 2, but the replacements may have been scheduled
+# elsewhere.
 output_is 1 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member --field-selector spec.nodeName=node-2 -o name | wc -l' ||
     step_under_load clients "spreading the members again" spread_members
 # Partitions the node without closing its connections.

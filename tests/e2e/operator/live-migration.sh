@@ -1,8 +1,9 @@
-# Sourced by run.sh: kubeadm creates a three-node etcd, which is then live-migrated to MetaStore with the commands
-# and the manifest from docs/guides/live-migration.md. They assume IPv4.
+# Sourced by run.sh: kubeadm creates a three-node etcd, which is then live-migrated to MetaStore
+# with the commands and the manifest from docs/guides/live-migration.md. They assume IPv4.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
-# urls PORT [names]: prints the nodes' URLs, comma-separated. With `names`, each is prefixed with `node-N=`.
+# urls PORT [names]: prints the nodes' URLs, comma-separated. With `names`, each is prefixed with
+# `node-N=`.
 urls() { for node in 1 2 3; do echo "${2:+node-$node=}https://$(host_port "$(node_ip "$node")" "$1")"; done | paste --serial --delimiters=,; }
 # guide_commands TEXT: prints the first code block in the guide that contains TEXT.
 guide_commands() {
@@ -39,7 +40,8 @@ YAML
     done
     wait_for_all_members
 }
-# can_write NODE: writes a key, using the same endpoint and certificate as the node's kube-apiserver.
+# can_write NODE: writes a key, using the same endpoint and certificate as the node's
+# kube-apiserver.
 can_write() {
     local pki=/etc/kubernetes/pki
     in_node "$1" "$tools/etcdctl" --endpoints https://127.0.0.1:2379 --cacert $pki/etcd/ca.crt \
@@ -60,7 +62,8 @@ start_mirror() {
     write_manifest 1 new "$members"
     for node in 2 3; do
         eventually "member $((node - 1)) is ready" pod_is_ready "metastore-node-$((node - 1))"
-        # As with etcd, adding a member fails until the previous one has been connected for a few seconds.
+        # As with etcd, adding a member fails until the previous one has been connected for a few
+        # seconds.
         eventually "member $node is added" ctl member add "node-$node" --peer-urls="https://$(host_port "$(node_ip "$node")" 12380)"
         members+=,node-$node=https://$(host_port "$(node_ip "$node")" 12380)
         write_manifest "$node" existing "$members"
@@ -78,7 +81,8 @@ move_client_address() {
     done
     wait_for_all_members
 }
-# is_listening NODE BINARY: checks that BINARY is listening on the address that kube-apiserver uses for its store.
+# is_listening NODE BINARY: checks that BINARY is listening on the address that kube-apiserver uses
+# for its store.
 is_listening() { in_node "$1" ss -Hltnp 'src 127.0.0.1:2379' | grep "\"$2\""; }
 step "MetaStore binds etcd's client address" move_client_address
 

@@ -7,7 +7,8 @@ dry_run() { kubectl create --dry-run=server --validate=strict "$@"; }
 
 # --- the guides and examples
 # A YAML block in a guide is a complete manifest, unless its first line is `# Helm values`,
-# `# not a manifest`, or the kind of a fragment that starts with `spec:`, as in `# MetaStoreCluster`.
+# `# not a manifest`, or the kind of a fragment that starts with `spec:`, as in
+# `# MetaStoreCluster`.
 extract_manifests() {
     git ls-files -z '*.md' | xargs -0 awk -v directory="$1" '
         /^ *```ya?ml/ {

@@ -3,7 +3,8 @@
 
 pvc_uids() { kubectl get pvc -l "metastore.io/cluster=$1,!metastore.io/retired" -o jsonpath='{.items[*].metadata.uid}' | tr ' ' '\n' | sort; }
 
-# manifests NAMESPACE: a cluster `shop` with TLS, authentication, access limited to its own clients, and backups to a volume.
+# manifests NAMESPACE: a cluster `shop` with TLS, authentication, access limited to its own clients,
+# and backups to a volume.
 manifests() {
     cat <<YAML
 apiVersion: metastore.io/v1alpha1
@@ -48,7 +49,8 @@ create_shop() {
 }
 step "a cluster with TLS, users and backups" create_shop
 
-# From here on, the operator is killed after each of its Kubernetes API writes, except Leases, Events and dry runs.
+# From here on, the operator is killed after each of its Kubernetes API writes, except Leases,
+# Events and dry runs.
 kill_operators() {
     local line
     tail --follow=name --lines=0 "$audit" |
@@ -64,7 +66,8 @@ kill_operators() {
 kill_operators &
 operator_killer_pid=$!
 
-# expect_rollback BAD GOOD: the bad spec is rolled back without losing a volume. Then the user corrects it.
+# expect_rollback BAD GOOD: the bad spec is rolled back without losing a volume. Then the user
+# corrects it.
 expect_rollback() {
     local before
     before=$(pvc_uids shop)

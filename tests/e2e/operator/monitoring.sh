@@ -1,5 +1,5 @@
-# Sourced by run.sh: a real Prometheus discovers its targets through our PodMonitors, and evaluates our dashboard
-# and alerts as well as etcd's. jq stands in for the Prometheus Operator.
+# Sourced by run.sh: a real Prometheus discovers its targets through our PodMonitors, and evaluates
+# our dashboard and alerts as well as etcd's. jq stands in for the Prometheus Operator.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 monitoring=$("$root/tests/tools/install-monitoring.sh" | tail -n 1)
@@ -35,8 +35,8 @@ configure_prometheus() {
 reload_prometheus() { configure_prometheus && curl -fsS -X POST "http://$prometheus_address/-/reload"; }
 query() { curl -fsS "http://$prometheus_address/api/v1/query" --data-urlencode "query=$1" | jq -c .data.result; }
 has_data() { query "$1" | jq -e 'length > 0' >/dev/null || { echo "no data: $1" && return 1; }; }
-# Fails if any alert is firing or pending. Counting pending alerts avoids waiting out their `for` durations.
-# Latency and growth alerts depend on the machine, so they count only when firing.
+# Fails if any alert is firing or pending. Counting pending alerts avoids waiting out their `for`
+# durations. Latency and growth alerts depend on the machine, so they count only when firing.
 no_alerts() {
     has_data 'metastore_operator_leader == 1' || return
     query 'ALERTS unless ALERTS{alertstate="pending", alertname=~".*(Slow|Stalls|Durations|Late|FillingUp|Growth)"}' | jq -e 'debug == []'
@@ -52,7 +52,8 @@ dashboard_has_data() {
 }
 
 create_monitored_clusters() {
-    # Delete the other clusters, because the queries below count the leaders and alerts of all clusters.
+    # Delete the other clusters, because the queries below count the leaders and alerts of all
+    # clusters.
     kubectl delete msc --all --timeout="${timeout_seconds}s"
     kubectl apply --server-side -f "$("$root/tests/tools/install-crds.sh" | tail -n 1)"
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values --wait \
@@ -121,7 +122,8 @@ step "a lost quorum raises our alerts and those of etcd" lost_quorum
 hibernate() {
     kubectl patch msc etcd --type=merge -p '{"spec": {"hibernated": true}}'
     eventually "no member is left" has_data "absent(up{job=\"$job\"})"
-    # Extend the timeout, because the alerts' rate windows still include the quorum loss of the previous step.
+    # Extend the timeout, because the alerts' rate windows still include the quorum loss of the
+    # previous step.
     timeout_seconds=$((timeout_seconds + 600)) eventually "there is no alert" no_alerts
 }
 step "a hibernated cluster raises no alert" hibernate

@@ -81,8 +81,9 @@ step() {
 
 now() { date +%s%N; }
 
-# step_under_load POD NAME COMMAND…: runs a step and logs its time span, so that check-history can report the
-# downtime during that step. POD is the name of the client Pod that start_clients created.
+# step_under_load POD NAME COMMAND…: runs a step and logs its time span, so that check-history can
+# report the downtime during that step. POD is the name of the client Pod that start_clients
+# created.
 step_under_load() {
     local pod=$1 name=$2 begin
     shift
@@ -99,7 +100,8 @@ rbac_denied_nothing() {
     return 1
 }
 
-# eventually WHAT COMMAND…: retries COMMAND until it succeeds. WHAT describes the condition in the timeout message.
+# eventually WHAT COMMAND…: retries COMMAND until it succeeds. WHAT describes the condition in the
+# timeout message.
 eventually() {
     local what=$1 end=$((SECONDS + timeout_seconds))
     shift
@@ -122,7 +124,8 @@ field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
 in_shell() { kubectl metastore shell "$1" -- "${@:2}"; }
 # value CLUSTER KEY: prints the value of a key.
 value() { in_shell "$1" metastorectl get --print-value-only "$2"; }
-# restrict_namespace NAME: admits only restricted Pods with limits, and denies connections that no policy allows.
+# restrict_namespace NAME: admits only restricted Pods with limits, and denies connections that no
+# policy allows.
 restrict_namespace() {
     kubectl label namespace "$1" pod-security.kubernetes.io/enforce=restricted
     kubectl apply -n "$1" -f - <<'YAML'
@@ -143,7 +146,8 @@ resources='{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"cpu": "2",
 production='"pods": {"resources": '$resources'}, "auth": {"enabled": true},
   "tls": {"client": {"mode": "Required", "clientAuth": true}, "issuer": {"operatorCA": {}}}'
 production=${production//$'\n'/}
-# create_pod NAME CONTAINER [SPEC]: a Pod that the namespace admits, with extra container and spec fields.
+# create_pod NAME CONTAINER [SPEC]: a Pod that the namespace admits, with extra container and spec
+# fields.
 create_pod() {
     kubectl apply -f - <<YAML
 apiVersion: v1
@@ -170,8 +174,8 @@ condition_is() {
         .status.conditions[] | select(.type == $type) | debug | "\(.status) \(.reason)" == $expected'
 }
 
-# has_converged CLUSTER N: whether the cluster has N ready, up-to-date members, according to both the operator and the
-# kubelets.
+# has_converged CLUSTER N: whether the cluster has N ready, up-to-date members, according to both
+# the operator and the kubelets.
 has_converged() {
     kubectl get msc "$1" -o json | jq -e --argjson count "$2" '
         (.metadata.generation == .status.observedGeneration) and (.status.voters == $count) and
@@ -185,7 +189,8 @@ scale() { kubectl scale msc "$1" --replicas="$2" && eventually "$1 has $2 member
 is_removed() { [[ " $(members "$1") " != *" $2 "* ]]; }
 # wait_for_replacement CLUSTER N MEMBER
 wait_for_replacement() { eventually "$3 is replaced" is_removed "$1" "$3" && eventually "$1 has recovered" has_converged "$1" "$2"; }
-# incarnation POD: prints a value that changes whenever the Pod is recreated or its container restarts.
+# incarnation POD: prints a value that changes whenever the Pod is recreated or its container
+# restarts.
 incarnation() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].restartCount}'; }
 # wait_for_restart CLUSTER N POD INCARNATION
 wait_for_restart() { eventually "$3 has restarted" output_is_not "$4" incarnation "$3" && eventually "$1 has recovered" has_converged "$1" "$2"; }
@@ -202,8 +207,8 @@ operator_leader() { kubectl get lease -n metastore-system metastore-operator -o 
 kill_operator() { { kubectl delete pod -n metastore-system --grace-period=0 --force "$(operator_leader)" || true; } >/dev/null 2>&1; }
 # disconnect_node N
 disconnect_node() { set_node_link "$1" down; }
-# reconnect_node N: reconnects node N, and waits for the node and for its kube-proxy, whose watches can back off for a
-# minute after the node is ready.
+# reconnect_node N: reconnects node N, and waits for the node and for its kube-proxy, whose watches
+# can back off for a minute after the node is ready.
 reconnect_node() {
     local ip port
     set_node_link "$1" up
@@ -250,7 +255,8 @@ YAML
 }
 # The serial number of the certificate that a member presents.
 certificate_serial() {
-    # The handshake may fail without a client certificate, but the server has sent its certificate by then.
+    # The handshake may fail without a client certificate, but the server has sent its certificate
+    # by then.
     { openssl s_client -connect "$(pod_address "$1" 2379)" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
 }
 # A local S3 server with the bucket `backups`, and a certificate from a private CA.
@@ -351,9 +357,9 @@ output_is hello value example greeting || die "cannot read back the key that was
 step "helm test" helm test metastore-operator --namespace metastore-system
 
 # --- continuous client load
-# start_clients POD CLUSTER-URL: starts a client Pod named POD, which records its operations. It uses
-# the cluster's client certificate and root password, if they exist. It runs on node 3, which stays
-# up while the clients run.
+# start_clients POD CLUSTER-URL: starts a client Pod named POD, which records its operations. It
+# uses the cluster's client certificate and root password, if they exist. It runs on node 3, which
+# stays up while the clients run.
 start_clients() {
     local pod=$1 url=$2 cluster=${2#*//} flags=
     cluster=${cluster%:*}
@@ -375,7 +381,8 @@ start_clients() {
     ln "$CLUSTER_DIR/node-3/var/lib/kubelet/pods/$(field pod "$pod" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$pod.jsonl"
 }
 clients_are_ready() { kubectl logs "$1" | grep READY; }
-# stop_clients POD: the clients do a final write and wait for its watch event, then their history is checked.
+# stop_clients POD: the clients do a final write and wait for its watch event, then their history is
+# checked.
 stop_clients() {
     local pod=$1
     kubectl delete pod "$pod" --wait=false
@@ -389,7 +396,8 @@ stop_clients() {
 }
 show_verdict() { cat "$work/$1.verdict" >&2; [ -z "${REPORT:-}" ] || { echo "## $1" && cat "$work/$1.verdict"; } >>"$REPORT"; }
 
-# Frees the ResourceQuota, CPU and disk for the next part. Keeps the cluster `example`, which several parts use.
+# Frees the ResourceQuota, CPU and disk for the next part. Keeps the cluster `example`, which
+# several parts use.
 delete_leftovers() {
     kubectl delete msc --field-selector 'metadata.name!=example' --timeout="${timeout_seconds}s"
     kubectl delete pvc,secret,configmap -l 'metastore.io/cluster,metastore.io/cluster!=example' --wait=false
@@ -402,7 +410,8 @@ done
 
 # --- teardown
 step "clusters are deleted" kubectl delete msc --all --timeout="${timeout_seconds}s"
-# During the uninstall, the operator must remove this cluster's finalizer even if the other CRDs are already gone.
+# During the uninstall, the operator must remove this cluster's finalizer even if the other CRDs are
+# already gone.
 create_last_cluster() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
@@ -418,8 +427,9 @@ rbac_denied_nothing
 say "$(wc -l <"$audit") API calls by the operator, none forbidden"
 mkdir -p "$work/objects"
 count_backups() { find "$work/objects" -name '*.manifest.json' | wc -l; }
-# Uninstall only after the audit log check, because Helm removes the operator's RBAC role before its Pods have
-# terminated, so their last calls are forbidden. The commands are in the same order as in the operator guide.
+# Uninstall only after the audit log check, because Helm removes the operator's RBAC role before its
+# Pods have terminated, so their last calls are forbidden. The commands are in the same order as in
+# the operator guide.
 uninstall() {
     local before
     before=$(count_backups)

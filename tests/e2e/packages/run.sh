@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # `make e2e SUITE=packages`: tests the artifacts of `make dist`.
 #
-# The packages and the tarball are installed on two Debian machines, which systemd-nspawn boots. The commands come from
-# docs/guides/user-guide.md. The image runs in a chroot, with the command lines that third-party tools pass to etcd's image.
+# The packages and the tarball are installed on two Debian machines, which systemd-nspawn boots. The
+# commands come from docs/guides/user-guide.md. The image runs in a chroot, with the command lines
+# that third-party tools pass to etcd's image.
 #
 #   KUBEADM=PATH   a kubeadm binary; its static Pod for etcd is tested, too
 set -euo pipefail
@@ -147,13 +148,14 @@ grep -q ^Version: "$work/image/var/lib/dpkg/status.d/libc6"
 image_config() { jq --raw-output ".config.$1" "$work/images/metastore.json"; }
 expect null image_config Entrypoint
 expect metastore image_config 'Labels["org.opencontainers.image.title"]'
-# in_image COMMAND…: runs COMMAND in the image like a container engine, in the network namespace of machine a.
+# in_image COMMAND…: runs COMMAND in the image like a container engine, in the network namespace of
+# machine a.
 in_image() {
     exec ip netns exec "$netns-a" env -i "$(image_config 'Env[]')" "$(command -v unshare)" --mount --pid --kill-child --mount-proc \
         --root "$work/image" --wd "$(image_config WorkingDir)" --setuid "$(image_config User)" "$@"
 }
-# check_server_starts COMMAND…: starts a server from the image, waits until a typical Docker Compose health check
-# passes, and kills the server.
+# check_server_starts COMMAND…: starts a server from the image, waits until a typical Docker Compose
+# health check passes, and kills the server.
 check_server_starts() {
     say "image: $*"
     in_image "$@" >"$work/image.log" 2>&1 &

@@ -56,7 +56,8 @@ add_second_control_plane() {
 # Prints the identity of the leading controller manager, which is new after each restart.
 leader() { kubectl -n kube-system get lease kube-controller-manager -o jsonpath='{.spec.holderIdentity}'; }
 
-# Waits until the garbage collector works, and has had time for the objects that it found at its start.
+# Waits until the garbage collector works, and has had time for the objects that it found at its
+# start.
 wait_for_controllers() {
     local owner='{apiVersion: v1, kind: ConfigMap, name: gone, uid: gone}'
     echo "{apiVersion: v1, kind: ConfigMap, metadata: {namespace: kube-system, name: orphan, ownerReferences: [$owner]}}" |

@@ -1,5 +1,6 @@
-# Sourced by ../control-plane/scenario.sh after undo.sh. Replays publicly reported incidents, then random ones. Each PV is a
-# directory with a file, which kube-controller-manager deletes if the reclaim policy is Delete. Secrets are encrypted.
+# Sourced by ../control-plane/scenario.sh after undo.sh. Replays publicly reported incidents, then
+# random ones. Each PV is a directory with a file, which kube-controller-manager deletes if the
+# reclaim policy is Delete. Secrets are encrypted.
 #
 #   INCIDENTS   the incidents of this file and of hazards.sh to replay [default: all]
 #   ROUNDS      the number of random incidents [default: 6]
@@ -11,7 +12,8 @@ disks=$work/disks
 [[ $disks == /tmp/* ]] || { say "the work directory must be below /tmp: unset TMPDIR" && exit 1; }
 mkdir "$disks"
 ensure_packages python3=python3
-# Compact rarely, because the random incidents are undone from the store's MVCC history, not from the history archive.
+# Compact rarely, because the random incidents are undone from the store's MVCC history, not from
+# the history archive.
 compaction_interval=5m
 
 helm() { "$bin/helm" --kubeconfig="$KUBECONFIG_ADMIN" "$@"; }
@@ -79,7 +81,8 @@ print_state() {
 matches_recorded_state() { print_state | diff "$work/state" - >&2; }
 pvcs_are_bound() { local phases && phases=$(kubectl get -n "$1" pvc -o jsonpath='{.items[*].status.phase}') && [[ $phases =~ ^(Bound ?)*$ ]]; }
 is_missing() { [[ $(kubectl get "$@" 2>&1) == *NotFound* ]]; }
-# Force-deletes the Pods, because there is no kubelet to terminate them. Succeeds once the namespace is gone.
+# Force-deletes the Pods, because there is no kubelet to terminate them. Succeeds once the namespace
+# is gone.
 finish_namespace_deletion() { kubectl -n "$1" delete pods --all --grace-period=0 --force && is_missing namespace "$1"; }
 # is_owned NAMESPACE NUMBER: whether the StatefulSet of `database` owns this many PVCs.
 is_owned() { [ "$(kubectl -n "$1" get pvc -o jsonpath='{range .items[*]}{.metadata.ownerReferences[*].name}{"\n"}{end}' | grep -cx db)" = "$2" ]; }
@@ -95,7 +98,8 @@ job_did_not_run_again() {
 }
 list_volume_files() { find "$disks" -type f | sort; }
 # record_state NAMESPACE: records the state that the undo must restore.
-# Pauses first, so that `metastore-history incidents` does not count the setup as part of the incident.
+# Pauses first, so that `metastore-history incidents` does not count the setup as part of the
+# incident.
 record_state() {
     eventually "the PVCs are bound" pvcs_are_bound "$1"
     sleep 7
@@ -106,7 +110,8 @@ no_file_is_lost() { ! list_volume_files | comm -13 - "$work/files" | grep . >&2;
 # newest_incident [FLAG…]: prints the ID of the newest incident.
 newest_incident() { "$history" incidents "$@" | tee "$work/incidents" | awk 'NR == 2 { print $1 }'; }
 
-# undo STATUS ARGUMENT…: runs an undo, which must have this exit status. Its output is in $work/undo-output.
+# undo STATUS ARGUMENT…: runs an undo, which must have this exit status. Its output is in
+# $work/undo-output.
 undo() {
     local status=0
     "$history" undo --yes "${@:2}" >"$work/undo-output" 2>&1 || status=$?
@@ -116,7 +121,8 @@ undo() {
 }
 undo_said() { grep -qE -- "$1" "$work/undo-output" || { say "the undo did not print $1" && false; }; }
 
-# expect_incident PATTERN: the first incident that `metastore-history incidents` lists must match. Sets `incident`.
+# expect_incident PATTERN: the first incident that `metastore-history incidents` lists must match.
+# Sets `incident`.
 expect_incident() {
     sleep 3
     incident=incident/$(newest_incident --from="$work/history")
@@ -124,7 +130,8 @@ expect_incident() {
     sed -n 2p "$work/incidents" | grep -qE "$1"
 }
 
-# check_recovered NAMESPACE [CHECK]: the recorded state must be back, and survive the controllers' restart.
+# check_recovered NAMESPACE [CHECK]: the recorded state must be back, and survive the controllers'
+# restart.
 check_recovered() {
     wait_for_controllers
     eventually "all objects are as before" "${2:-matches_recorded_state}"
@@ -132,7 +139,8 @@ check_recovered() {
     no_file_is_lost
 }
 
-# recover NAMESPACE PATTERN [CHECK [FLAG…]]: one undo of the first incident must restore the recorded state.
+# recover NAMESPACE PATTERN [CHECK [FLAG…]]: one undo of the first incident must restore the
+# recorded state.
 recover() {
     local old_leader
     old_leader=$(leader)
@@ -182,7 +190,8 @@ incident_crds() {
     helm status issuer | grep 'STATUS: deployed'
 }
 
-# The garbage collector remembers the deleted owners, and must not act on that when it regains its permissions.
+# The garbage collector remembers the deleted owners, and must not act on that when it regains its
+# permissions.
 incident_wipe() {
     local number owner
     { object v1/Namespace "" fifth && volume fifth-data Delete && claim fifth data && application fifth production &&
@@ -254,7 +263,8 @@ incident_passwords() {
     recover ninth "changed 3 objects in ninth: 3 Secrets" matches_recorded_state --with-unchecked
 }
 
-# argoproj/argo-cd#18780: an ApplicationSet deletes its Application, whose finalizer deletes the workloads.
+# argoproj/argo-cd#18780: an ApplicationSet deletes its Application, whose finalizer deletes the
+# workloads.
 incident_applications() {
     local name
     { crd Application v1 | sed 's/shop.example/argoproj.io/g' && object v1/Namespace "" argocd && object v1/Namespace "" tenth &&
@@ -287,10 +297,12 @@ incident_apply() {
     recover sixth "changed 6 objects in sixth.* kubectl" is_restored --with-unchecked
 }
 
-# pick WORD…: stores a random WORD in `picked`. Printing it would need a subshell, which would not advance RANDOM.
+# pick WORD…: stores a random WORD in `picked`. Printing it would need a subshell, which would not
+# advance RANDOM.
 pick() { picked=${*:RANDOM % $# + 1:1}; }
 
-# random_incident NUMBER: causes an incident, makes further changes, runs an undo, then reverts the undo.
+# random_incident NUMBER: causes an incident, makes further changes, runs an undo, then reverts the
+# undo.
 random_incident() {
     local namespace=random-$1 kind=Widget$1 restore_point port name scenario informer
     crd "$kind" v1 | apply_stdin
@@ -298,7 +310,8 @@ random_incident() {
     { object v1/Namespace "" "$namespace" && application "$namespace" production && object "shop.example/v1/$kind" "$namespace" one && job "$namespace"; } | apply_stdin
     for name in a b; do
         pick Retain Delete
-        # The first PV always has the reclaim policy Delete, so that a faulty undo could destroy its data.
+        # The first PV always has the reclaim policy Delete, so that a faulty undo could destroy its
+        # data.
         [ $name = b ] || picked=Delete
         { volume "$namespace-$name" "$picked" && claim "$namespace" "$name"; } | apply_stdin
     done
@@ -374,7 +387,8 @@ check_invariants() {
     job_did_not_run_again "$1"
     eventually "the informer agrees with a fresh list" informer_agrees
     no_file_is_lost
-    # Each PV with the reclaim policy Delete must still have its PVC, or its files would be deleted later.
+    # Each PV with the reclaim policy Delete must still have its PVC, or its files would be deleted
+    # later.
     kubectl get -A pvc -o jsonpath='{range .items[*]}{.metadata.uid}{"\n"}{end}' | sort >"$work/pvc-uids"
     kubectl get pv -o jsonpath='{range .items[?(@.spec.persistentVolumeReclaimPolicy=="Delete")]}{.spec.claimRef.uid}{"\n"}{end}' | sed '/^$/d' | sort >"$work/claim-ref-uids"
     output_is "" comm -13 "$work/pvc-uids" "$work/claim-ref-uids"

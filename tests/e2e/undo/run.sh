@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# `make e2e SUITE=undo`: tests metastore-history with S3, against three versions of etcd, and under a real control plane.
+# `make e2e SUITE=undo`: tests metastore-history with S3, against three versions of etcd, and under
+# a real control plane.
 #
 #   LATE_SECONDS=420 HOLD_SECONDS=300 tests/e2e/undo/run.sh     simulates human reaction times: see undo.sh
 set -euo pipefail

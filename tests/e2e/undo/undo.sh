@@ -1,5 +1,6 @@
-# Sourced by ../control-plane/scenario.sh. Deletes a namespace and restores it, both long after the deletion and during it. The
-# namespace has encrypted Secrets, a retained PV, and custom resources with owners. Also restores a deleted CRD.
+# Sourced by ../control-plane/scenario.sh. Deletes a namespace and restores it, both long after the
+# deletion and during it. The namespace has encrypted Secrets, a retained PV, and custom resources
+# with owners. Also restores a deleted CRD.
 #
 #   LATE_SECONDS   minimum time between the deletion and the first undo; the store is compacted meanwhile [default: 0]
 #   HOLD_SECONDS   how long the restored objects must survive after each undo [default: 10]
@@ -30,7 +31,8 @@ workload_spec() { echo "selector: {matchLabels: {app: $1}}, template: {metadata:
 
 fill_namespace() {
     kubectl create namespace shop >/dev/null
-    # This Secret survives in another namespace. It proves to the undo that the encryption key is still in use.
+    # This Secret survives in another namespace. It proves to the undo that the encryption key is
+    # still in use.
     kubectl create secret generic other --from-literal=a=b >/dev/null
     local claim='accessModes: [ReadWriteOnce], storageClassName: "", resources: {requests: {storage: 1Gi}}'
     create v1/PersistentVolume data '[]' 'spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: Retain, hostPath: {path: /data}}'
@@ -106,14 +108,16 @@ undo_deletions() {
 
     start watch "$etcd_bin/etcdctl" watch --prefix /registry/configmaps/shop/
     kubectl delete namespace shop --wait=false
-    # The namespace controller deletes the other objects once the Pods are gone. Start the undo during that deletion.
+    # The namespace controller deletes the other objects once the Pods are gone. Start the undo
+    # during that deletion.
     shop delete pods --all --grace-period=0 --force --wait=false >/dev/null 2>&1
     timeout 120 bash -c "until grep -q DELETE '$work/watch.log'; do sleep 0.01; done"
     "$history" undo namespace/shop "$from" --yes | tee "$work/undo-output"
     grep -q 'the deletion is still in progress' "$work/undo-output"
     check_restored "in the middle of the deletion"
 
-    # Pods take time to terminate, and the namespace controller deletes no other object until the Pods are gone.
+    # Pods take time to terminate, and the namespace controller deletes no other object until the
+    # Pods are gone.
     kubectl delete namespace shop --wait=false
     pods_are_terminating() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
     eventually "the Pods are being deleted" pods_are_terminating

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# `make e2e SUITE=upgrade`: a rolling upgrade from an old build to the working tree and back, under load.
+# `make e2e SUITE=upgrade`: a rolling upgrade from an old build to the working tree and back, under
+# load.
 #
 #   OLD=REVISION   builds this git revision once, in target/upgrade (default: HEAD)
 #   OLD=FILE       uses this metastore binary
@@ -22,7 +23,8 @@ if [ ! -f "$old" ]; then
     cache=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/upgrade")
     old=$cache/metastore-$commit
     if [ ! -f "$old" ]; then
-        # All revisions share their compiled dependencies. Fresh timestamps make cargo rebuild our crates.
+        # All revisions share their compiled dependencies. Fresh timestamps make cargo rebuild our
+        # crates.
         rm -rf "$cache/source"
         mkdir -p "$cache/source"
         git archive "$commit" | tar --extract --touch --directory "$cache/source"

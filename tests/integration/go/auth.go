@@ -124,7 +124,8 @@ func authentication(ctx context.Context, c *check) {
 	c.fails("get as a deleted user", err, rpctypes.ErrAuthFailed)
 }
 
-// relogin writes as root while the test that runs this program restarts members. A restart discards auth tokens.
+// relogin writes as root while the test that runs this program restarts members. A restart discards
+// auth tokens.
 func relogin(ctx context.Context, c *check) {
 	root, err := c.login("root", "rootpw")
 	c.ok("login as root", err)
@@ -141,7 +142,8 @@ func relogin(ctx context.Context, c *check) {
 			callCtx, cancel := context.WithTimeout(ctx, time.Second)
 			_, err = root.Put(callCtx, c.prefix+"a", "again")
 			cancel()
-			// A restarting member may be unreachable, but must never treat the client as unauthenticated.
+			// A restarting member may be unreachable, but must never treat the client as
+			// unauthenticated.
 			if errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrInvalidAuthToken) {
 				fail("put while members restart: %v", err)
 			}
@@ -151,8 +153,8 @@ func relogin(ctx context.Context, c *check) {
 	c.ok("put after the restarts", err)
 }
 
-// tokenExpiry needs a store without users, and a token TTL of a second or two. It checks that requests, a watch and a
-// lease keep-alive survive several token expirations.
+// tokenExpiry needs a store without users, and a token TTL of a second or two. It checks that
+// requests, a watch and a lease keep-alive survive several token expirations.
 func tokenExpiry(ctx context.Context, c *check) {
 	_, err := c.client.UserAdd(ctx, "root", "rootpw")
 	c.ok("add root", err)

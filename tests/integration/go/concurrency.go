@@ -55,7 +55,8 @@ func mutex(ctx context.Context, c *check) {
 				fail("%d workers hold the lock", holders)
 			}
 			countersLock.Unlock()
-			// The OpGet makes the transaction linearizable. Without it, etcd would use local state, which may be stale.
+			// The OpGet makes the transaction linearizable. Without it, etcd would use local state,
+			// which may be stale.
 			ownerCheck, err := c.client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
 			if err != nil || !ownerCheck.Succeeded {
 				fail("Lock succeeded, but the IsOwner transaction failed: %v", err)
@@ -145,8 +146,9 @@ func softwareTransactionalMemory(ctx context.Context, c *check) {
 					for {
 						_, err = concurrency.NewSTM(c.client, transfer,
 							concurrency.WithIsolation(isolation), concurrency.WithAbortContext(ctx))
-						// The second key is read serializably at the revision of the first read, and
-						// the serving member may not have applied that revision yet. etcd behaves the same.
+						// The second key is read serializably at the revision of the first read,
+						// and the serving member may not have applied that revision yet. etcd
+						// behaves the same.
 						if err == nil || err.Error() != rpctypes.ErrFutureRev.Error() {
 							break
 						}

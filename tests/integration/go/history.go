@@ -18,13 +18,16 @@ import (
 )
 
 const (
-	// Two workers share each client. If one client hangs, the workers of the other clients keep recording operations.
+	// Two workers share each client. If one client hangs, the workers of the other clients keep
+	// recording operations.
 	historyWorkers = 6
 	historyClients = 3
-	// historyKeys is the number of keys in use at a time. New keys are chosen every historyEpoch, to keep the linearizability search short.
+	// historyKeys is the number of keys in use at a time. New keys are chosen every historyEpoch,
+	// to keep the linearizability search short.
 	historyKeys  = 4
 	historyEpoch = 10 * time.Second
-	// historyInterval is the delay between a worker's operations, for about two hundred operations per second.
+	// historyInterval is the delay between a worker's operations, for about two hundred operations
+	// per second.
 	historyInterval = 25 * time.Millisecond
 	// historyCallTimeout cancels a call, whose outcome is then unknown.
 	historyCallTimeout = 3 * time.Second
@@ -95,8 +98,9 @@ type clock struct{ start time.Time }
 
 func (c clock) now() int64 { return c.start.UnixNano() + int64(time.Since(c.start)) }
 
-// history runs puts, gets, compare-and-swaps and deletes until SIGTERM or until -duration has passed. It records every
-// operation and every watch event in the -output file, which `check-history` then checks for linearizability.
+// history runs puts, gets, compare-and-swaps and deletes until SIGTERM or until -duration has
+// passed. It records every operation and every watch event in the -output file, which
+// `check-history` then checks for linearizability.
 func history(ctx context.Context, c *check) {
 	file, err := os.Create(c.output)
 	c.ok("-output", err)
@@ -107,7 +111,8 @@ func history(ctx context.Context, c *check) {
 	runCtx, cancel := context.WithTimeout(runCtx, c.duration)
 	defer cancel()
 
-	// Send keepalive pings, as kube-apiserver does. Without them, a client hangs for minutes if its server's node is lost.
+	// Send keepalive pings, as kube-apiserver does. Without them, a client hangs for minutes if its
+	// server's node is lost.
 	c.config.DialKeepAliveTime, c.config.DialKeepAliveTimeout = keepAliveTime, keepAliveTimeout
 	clients := make([]*clientv3.Client, historyClients)
 	for i := range clients {
@@ -202,10 +207,12 @@ func recordEvents(ctx context.Context, c *check, output *recorder, nextRevision 
 	}
 }
 
-// lastWrite makes the final write and returns its revision. The watch has seen every event once it reaches that revision.
+// lastWrite makes the final write and returns its revision. The watch has seen every event once it
+// reaches that revision.
 func lastWrite(ctx context.Context, c *check, output *recorder, clk clock, valueCounter *atomic.Uint64) int64 {
 	for {
-		// Use a new key for each attempt, so that a lost response does not look like a duplicate write.
+		// Use a new key for each attempt, so that a lost response does not look like a duplicate
+		// write.
 		o := operation{Type: "operation", Client: finalWriteClientID, Action: "put", Value: valueCounter.Add(1)}
 		o.Key = fmt.Sprintf("%s~%d", c.prefix, o.Value)
 		o.Call = clk.now()

@@ -3,9 +3,9 @@
 //	clientv3-check -endpoints URL[,URL] [-cacert FILE [-cert FILE -key FILE]] [-user NAME -password FILE]
 //	               [-duration 10s] [-output FILE] COMMAND
 //
-// Each command uses its own keys under "check/COMMAND/". It prints one line of JSON and exits 0, or prints the failure
-// and exits 1. The commands `watch`, `keepalive`, `relogin` and `history` print READY first and then run for
-// -duration, while the caller restarts members.
+// Each command uses its own keys under "check/COMMAND/". It prints one line of JSON and exits 0, or
+// prints the failure and exits 1. The commands `watch`, `keepalive`, `relogin` and `history` print
+// READY first and then run for -duration, while the caller restarts members.
 package main
 
 import (

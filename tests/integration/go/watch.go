@@ -9,8 +9,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// watchWithResume writes and watches while the caller restarts members. The client resumes a broken watch
-// automatically, and must deliver every event exactly once, in order.
+// watchWithResume writes and watches while the caller restarts members. The client resumes a broken
+// watch automatically, and must deliver every event exactly once, in order.
 func watchWithResume(ctx context.Context, c *check) {
 	firstPut, err := c.client.Put(ctx, c.prefix+"start", "")
 	c.ok("put", err)
@@ -38,7 +38,8 @@ func watchWithResume(ctx context.Context, c *check) {
 			if watchCtx.Err() != nil {
 				return
 			}
-			// With WithRequireLeader, the channel closes when there is no leader. Resume after the last event.
+			// With WithRequireLeader, the channel closes when there is no leader. Resume after the
+			// last event.
 			next := firstPut.Header.Revision
 			lock.Lock()
 			if len(events) > 0 {

@@ -22,7 +22,8 @@ func init() {
 	encoding.RegisterCompressor(unsupportedCompressor{encoding.GetCompressor(gzip.Name)})
 }
 
-// wire checks the transport below the services: message encodings, unknown methods and the health service.
+// wire checks the transport below the services: message encodings, unknown methods and the health
+// service.
 func wire(ctx context.Context, c *check) {
 	connection := c.client.ActiveConnection()
 	compression(ctx, c, pb.NewKVClient(connection), pb.NewWatchClient(connection))

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `make planted-bugs`: applies each patch of this directory to a copy of the working tree, and counts the seeds until the
-# simulation fails. Each patch introduces one bug. Exits with 1 if the simulation misses a bug.
+# `make planted-bugs`: applies each patch of this directory to a copy of the working tree, and
+# counts the seeds until the simulation fails. Each patch introduces one bug. Exits with 1 if the
+# simulation misses a bug.
 #
 #   BUGS="forget-the-vote …"   default: all
 #   SEEDS=30                   the maximum number of seeds per bug; the default matches CI

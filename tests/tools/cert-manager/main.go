@@ -1,5 +1,5 @@
-// Runs cert-manager's certificate controllers, with its CA and self-signed issuers, against the cluster in KUBECONFIG.
-// cert-manager's own command is not part of its published Go module.
+// Runs cert-manager's certificate controllers, with its CA and self-signed issuers, against the
+// cluster in KUBECONFIG. cert-manager's own command is not part of its published Go module.
 package main
 
 import (

@@ -63,8 +63,8 @@ const post = (path, message, signal) => send(`v3/${path}`, { method: "POST", bod
 
 export const call = async (path, message = {}, signal = undefined) => (await post(path, message, signal)).json();
 
-// An error within a stream has only a gRPC code. These are the HTTP statuses for the codes that the UI handles:
-// DeadlineExceeded, PermissionDenied, Unavailable and Unauthenticated.
+// An error within a stream has only a gRPC code. These are the HTTP statuses for the codes that the
+// UI handles: DeadlineExceeded, PermissionDenied, Unavailable and Unauthenticated.
 const HTTP_STATUS = { 4: 504, 7: 403, 14: 503, 16: 401 };
 
 // Yields the messages of a streaming call.

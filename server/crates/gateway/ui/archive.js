@@ -11,7 +11,8 @@ const toVersion = (version) => ({ ...store.toVersion(version), time: version.tim
 // Returns the versions older than `revision`, newest first.
 export const before = async (key, revision, signal) => (await lookUp(key, revision, signal)).versions.map(toVersion);
 
-// Returns a deleted key's last version, like store.readDeleted, plus a description of what an undo would do (`plan`).
+// Returns a deleted key's last version, like store.readDeleted, plus a description of what an undo
+// would do (`plan`).
 export async function deleted(key, signal) {
   const {
     versions,
@@ -23,7 +24,8 @@ export async function deleted(key, signal) {
   return versions[0] && { ...toVersion(versions[0]), deleted: revision, deletedTime: time, plan, canUndo };
 }
 
-// Asks for confirmation, then restores the key if it is still missing. The result is truthy if the key was restored.
+// Asks for confirmation, then restores the key if it is still missing. The result is truthy if the
+// key was restored.
 export async function undo(key, signal) {
   const version = await deleted(key, signal);
   const plan = h("pre", { tabindex: 0 }, version?.plan ?? "The archive has no deletion of this key.");

@@ -1,4 +1,5 @@
-// Keys and values are bytes, here as Uint8Array. In JSON they are base64, and on screen they are text.
+// Keys and values are bytes, here as Uint8Array. In JSON they are base64, and on screen they are
+// text.
 
 export function fromBase64(text = "") {
   const binary = atob(text);
@@ -30,7 +31,8 @@ export function asText(bytes) {
 }
 
 const escaped = (byte) => `\\x${byte.toString(16).padStart(2, "0")}`;
-// Control characters, direction marks, invisible characters, and text that looks like an escaped byte.
+// Control characters, direction marks, invisible characters, and text that looks like an escaped
+// byte.
 const NEEDS_ESCAPE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|\\(?=x[0-9a-fA-F]{2})/gu;
 
 // Formats bytes as one line of text with \xNN escapes. `parse` is the inverse.
@@ -73,8 +75,8 @@ export function join(...parts) {
   return bytes;
 }
 
-// Returns an input field's key in the format of `show`. Escapes are interpreted only in the text that the UI prefilled.
-// What the user typed is taken literally.
+// Returns an input field's key in the format of `show`. Escapes are interpreted only in the text
+// that the UI prefilled. What the user typed is taken literally.
 export function inputKey({ value, defaultValue }) {
   const prefilled = value.startsWith(defaultValue) ? defaultValue : "";
   return show(join(parse(prefilled), encode(value.slice(prefilled.length))));

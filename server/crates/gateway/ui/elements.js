@@ -2,7 +2,8 @@
 
 const SVG_TAGS = ["svg", "path", "line", "circle", "text", "g", "rect"];
 
-// Creates an element: h("a.button", { href }, child, …). Strings become text nodes and are never parsed as HTML.
+// Creates an element: h("a.button", { href }, child, …). Strings become text nodes and are never
+// parsed as HTML.
 export function h(name, ...children) {
   const [tag, ...classes] = name.split(".");
   const element = SVG_TAGS.includes(tag)
@@ -20,7 +21,8 @@ export function h(name, ...children) {
   return element;
 }
 
-// Numbers, times and dates are formatted by hand, because each Intl formatter would add milliseconds to the page load.
+// Numbers, times and dates are formatted by hand, because each Intl formatter would add
+// milliseconds to the page load.
 const digits = (value) =>
   typeof value === "bigint" ? String(value) : value.toFixed(value < 10 ? 1 : 0).replace(".0", "");
 export const number = (value) => digits(value).replace(/\B(?=(\d{3})+$)/g, ",");
@@ -116,7 +118,8 @@ export function patch(parent, children) {
   for (const extra of old.slice(children.length)) extra.remove();
 }
 
-// Returns a table. Rows are lists of cells. A column whose heading begins with a space is right-aligned.
+// Returns a table. Rows are lists of cells. A column whose heading begins with a space is
+// right-aligned.
 export function table(caption, headers, rows) {
   const align = (head) => (head.startsWith(" ") ? ".number" : "");
   return h(
@@ -141,7 +144,8 @@ export function table(caption, headers, rows) {
   );
 }
 
-// Runs a form's action, and shows its progress in the form. The fields are read-only until the action is done.
+// Runs a form's action, and shows its progress in the form. The fields are read-only until the
+// action is done.
 export async function submitForm(form, work) {
   const [statusLine, button] = ["[role=status]", "footer > :last-child"].map((query) => form.querySelector(query));
   if (button.ariaBusy === "true") return false;
@@ -164,8 +168,8 @@ export async function submitForm(form, work) {
   }
 }
 
-// Opens a modal dialog with `fields` between the text and the buttons. It stays open until `work` is done. Returns the
-// fields' values, or null if the user cancelled.
+// Opens a modal dialog with `fields` between the text and the buttons. It stays open until `work`
+// is done. Returns the fields' values, or null if the user cancelled.
 export function openDialog(title, text, action, fields, isDangerous, work) {
   const closed = new AbortController();
   const values = () => Object.fromEntries(new FormData(form));
@@ -231,7 +235,8 @@ export function enableArrowKeys(list) {
   });
 }
 
-// Updates a list that uses `enableArrowKeys`. If the focused entry was removed, the first entry gets the focus.
+// Updates a list that uses `enableArrowKeys`. If the focused entry was removed, the first entry
+// gets the focus.
 export function updateList(list, entries, selectedId) {
   const hasFocus = list.contains(document.activeElement);
   const links = entries.map((entry) => entry.closest("a") ?? entry.querySelector("a")).filter(Boolean);

@@ -21,13 +21,14 @@ const revisionTime = (revision, timestamp) =>
   timestamp
     ? `${date(timestamp)} ${time(timestamp, false)}`
     : revisionTimestamp(Number(revision)) && time(revisionTimestamp(Number(revision)), false);
-// Calls a function of archive.js, if an archiver is connected. If the call fails, the cluster's own data is still
-// shown.
+// Calls a function of archive.js, if an archiver is connected. If the call fails, the cluster's own
+// data is still shown.
 const fromArchive = ({ status, signal, reportError }, name, ...rest) =>
   status.history && import("./archive.js").then((archive) => archive[name](...rest, signal)).catch(reportError);
 const leaseText = ({ lease }) => (lease === "0" ? "no lease" : `lease ${BigInt(lease).toString(16)}`);
 
-// Replaces a view's content, and restores the focus to the value or to the control with the same label.
+// Replaces a view's content, and restores the focus to the value or to the control with the same
+// label.
 function replace(main, children) {
   const labelOf = ({ tagName, textContent }) => (tagName === "PRE" ? tagName : textContent);
   const focused = main.contains(document.activeElement) && labelOf(document.activeElement);
@@ -56,8 +57,8 @@ function renderValue(lines) {
 }
 const unmarkedLines = (text) => text.split("\n").map((line) => [" ", line]);
 
-// Shows a key and keeps it up to date. A failed read is retried at the next status poll. On a redraw, `oldText` is the
-// previous value as text, which is used to highlight the changed lines.
+// Shows a key and keeps it up to date. A failed read is retried at the next status poll. On a
+// redraw, `oldText` is the previous value as text, which is used to highlight the changed lines.
 export function showKey(view, key, oldText) {
   const { signal, reportError } = view;
   const retry = () => {

@@ -21,7 +21,8 @@ import { show as watch } from "./watch.js";
 const PAGE_SIZE = 100;
 // Maximum number of prefixes that a member returns.
 const PREFIXES_MAX = 1000;
-// The delay between refreshes, as a multiple of the last refresh's duration. Limits the load on the member.
+// The delay between refreshes, as a multiple of the last refresh's duration. Limits the load on the
+// member.
 const BACKOFF_FACTOR = 50;
 // Display names for prefixes, such as kubectl's "nodes" for "minions".
 const ALIASES = { "/registry/": "Kubernetes", "/registry/minions/": "nodes" };
@@ -33,7 +34,8 @@ export async function show({ main, parameters: initialParameters, signal, status
   let prefix = null;
   let names = [];
   let shownKey = null;
-  // Set while the selected prefix contains no keys. The callback redraws the detail pane when the first key appears.
+  // Set while the selected prefix contains no keys. The callback redraws the detail pane when the
+  // first key appears.
   let onFirstKey = null;
   let latestRender = 0;
   let selectionController = new AbortController();
@@ -124,7 +126,8 @@ export async function show({ main, parameters: initialParameters, signal, status
     latestRender += 1;
     const renderId = latestRender;
     const treeRows = await rows("", 1).catch((error) => {
-      // A user who may read only one prefix cannot load the tree, but can still list and read those keys.
+      // A user who may read only one prefix cannot load the tree, but can still list and read those
+      // keys.
       if (error.status !== 403) throw error;
       tree.hidden = true;
       return [];
@@ -154,7 +157,8 @@ export async function show({ main, parameters: initialParameters, signal, status
     if (/^Arrow(Left|Right)$/.test(key)) toggle(target.id, key === "ArrowRight");
   });
 
-  // Shows the `known` names, and loads further pages until it has `minimum` names or reaches the end.
+  // Shows the `known` names, and loads further pages until it has `minimum` names or reaches the
+  // end.
   async function drawNames(known = [], minimum = PAGE_SIZE) {
     searchController.abort();
     searchController = new AbortController();
@@ -258,7 +262,8 @@ export async function show({ main, parameters: initialParameters, signal, status
   function autoRefresh(element, read) {
     let { revision } = status;
     let nextRefreshAt = 0;
-    // A new search resets the backoff, because that search may be much faster than the previous search.
+    // A new search resets the backoff, because that search may be much faster than the previous
+    // search.
     if (element === list)
       search.addEventListener("input", () => {
         nextRefreshAt = 0;

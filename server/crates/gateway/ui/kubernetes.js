@@ -1,16 +1,19 @@
-// Decodes objects that kube-apiserver stores as protobuf. kubernetes.txt has the names of their fields.
+// Decodes objects that kube-apiserver stores as protobuf. kubernetes.txt has the names of their
+// fields.
 
 import { asText, toBase64 } from "./bytes.js";
 
 // The first bytes of every value that an API server encodes as protobuf.
 const MAGIC = [0x6b, 0x38, 0x73, 0x00];
 const FIELD = /^(?:(\d+);)?([^#?!~:*%]*)([#?!~]|:[^*%]+)?(0?)([*%]?)$/;
-// Message name → its field descriptions from kubernetes.txt. On first use they are parsed into fields by number.
+// Message name → its field descriptions from kubernetes.txt. On first use they are parsed into
+// fields by number.
 let messages = null;
 
 export const isKubernetes = (bytes) => MAGIC.every((byte, offset) => bytes[offset] === byte);
 
-// The compression frame of Kubernetes 1.38 (KEP-6264): its magic bytes, header size and maximum inflated size.
+// The compression frame of Kubernetes 1.38 (KEP-6264): its magic bytes, header size and maximum
+// inflated size.
 const FRAME_MAGIC = [0x00, 0x6b, 0x38, 0x73];
 const HEADER_BYTES = 9;
 const INFLATED_BYTES_MAX = 1507328;
@@ -195,7 +198,8 @@ export function toObject(bytes) {
     const [apiVersion, name] = [asText(rawVersion), asText(kind)];
     const [group, version] = apiVersion.includes("/") ? apiVersion.split("/") : ["core", apiVersion];
     const shortGroup = group.split(".")[0];
-    // If this version is unknown, use another version of the same API group: its fields are nearly the same.
+    // If this version is unknown, use another version of the same API group: its fields are nearly
+    // the same.
     const messageName = messages.has(`${shortGroup}.${version}.${name}`)
       ? `${shortGroup}.${version}.${name}`
       : [...messages.keys()].find((key) => key.startsWith(`${shortGroup}.`) && key.endsWith(`.${name}`));

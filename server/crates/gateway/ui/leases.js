@@ -48,8 +48,8 @@ export async function show({ main, signal, reportError, isReadOnly }) {
           keys.length > KEYS_SHOWN && h("li.soft", `and ${keys.length - KEYS_SHOWN} more`),
         )
       : h("span.soft", "no keys"),
-    // Clients renew a lease well before it expires. With less than a third of the TTL left, the client is probably
-    // gone.
+    // Clients renew a lease well before it expires. With less than a third of the TTL left, the
+    // client is probably gone.
     [bar(ttl, grantedTtl, ttl < grantedTtl / 3), `${duration(ttl)} of ${duration(grantedTtl)}`],
     h("code", BigInt(id).toString(16)),
     !isReadOnly &&

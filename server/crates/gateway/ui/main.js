@@ -1,11 +1,12 @@
-// The application shell: navigation, the cluster's status at a glance, the login, and keyboard shortcuts.
+// The application shell: navigation, the cluster's status at a glance, the login, and keyboard
+// shortcuts.
 
 import { call, logIn, logOut, user } from "./api.js";
 import { openDialog, h, table } from "./elements.js";
 import { update } from "./recent.js";
 
-// Each view's module exports `show(view)`, which may return a callback that is invoked when only the URL parameters
-// change.
+// Each view's module exports `show(view)`, which may return a callback that is invoked when only
+// the URL parameters change.
 const VIEWS = {
   overview: ["Overview", () => import("./overview.js")],
   keys: ["Keys", () => import("./keys.js")],
@@ -16,8 +17,9 @@ const VIEWS = {
 };
 const LOGIN_SELECTOR = "[aria-label='Log in']";
 const ALARMS = { NOSPACE: "store full", CORRUPT: "data differs" };
-// Polling intervals. The Overview polls most often, so that it reports a failed member within two seconds. Other views
-// only need to update the status badge. `hidden` applies while the browser tab is hidden.
+// Polling intervals. The Overview polls most often, so that it reports a failed member within two
+// seconds. Other views only need to update the status badge. `hidden` applies while the browser tab
+// is hidden.
 const INTERVALS_MILLISECONDS = { overview: 1000, others: 5000, hidden: 30000 };
 
 const main = document.querySelector("main");
@@ -172,7 +174,8 @@ function openAndReportErrors() {
   return open().catch(reportError);
 }
 
-// Draws a ring with one arc per member, with a thicker arc for the leader. Also used as the favicon.
+// Draws a ring with one arc per member, with a thicker arc for the leader. Also used as the
+// favicon.
 function ring(members, colours = []) {
   const length = 100 / members.length;
   const gap = members.length > 1 ? 7 : 0;

@@ -1,4 +1,5 @@
-// Maintenance actions. A confirmation dialog shows each action's purpose, duration and impact on clients.
+// Maintenance actions. A confirmation dialog shows each action's purpose, duration and impact on
+// clients.
 
 import { call, stream } from "./api.js";
 import { fromBase64 } from "./bytes.js";
@@ -28,7 +29,8 @@ async function download(report, signal) {
 export async function show({ main, parameters, signal, reportError, status, isReadOnly }) {
   const statusLine = h("p", { role: "status" });
   let actionStatus = "";
-  // Shows the status of the last action. If no action is running, also shows the cluster's worst problem.
+  // Shows the status of the last action. If no action is running, also shows the cluster's worst
+  // problem.
   function renderState() {
     const [problem] = problems(status);
     const advice = problem
@@ -117,7 +119,8 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               action: "Compact",
               field: dropdown("Keep", "retention", retention),
               run: async ({ retention: period }) => {
-                // To keep only current values, fetch the current revision: the polled status is a few seconds old.
+                // To keep only current values, fetch the current revision: the polled status is a
+                // few seconds old.
                 const revision = RETENTION_SECONDS[period]
                   ? String(revisionBefore(RETENTION_SECONDS[period]))
                   : (await call("maintenance/status")).header.revision;

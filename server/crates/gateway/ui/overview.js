@@ -23,7 +23,8 @@ const EVENTS_SHOWN = 5;
 const names = (members) => new Intl.ListFormat("en").format(members.map(({ name }) => name));
 const taskLink = (id, text) => h("a", { href: `#/maintenance?open=${id}` }, text);
 
-// Returns the step for restarting a member. Operator-managed members have the address POD.SERVICE.NAMESPACE.svc.
+// Returns the step for restarting a member. Operator-managed members have the address
+// POD.SERVICE.NAMESPACE.svc.
 function restartStep({ name, host }) {
   const [, pod, namespace] = host?.match(/^([^.]+)\.[^.]+\.([^.]+)\.svc/) ?? [];
   return pod
@@ -40,10 +41,10 @@ export const memberLinks = (members) =>
     .filter(({ address }) => /^https?:/.test(address))
     .map(({ name, address }) => h("a", { href: `${address}/ui/` }, name));
 
-// Each rule detects one problem, and returns its severity, a headline, the effect on clients, and the steps to fix it.
-// The first rule that applies provides the view's headline.
-// A rule states only what this member knows: it cannot tell a member that is down from a network partition.
-// The thresholds are those of the alerts in charts/metastore-operator/files/rules.yaml.
+// Each rule detects one problem, and returns its severity, a headline, the effect on clients, and
+// the steps to fix it. The first rule that applies provides the view's headline.
+// A rule states only what this member knows: it cannot tell a member that is down from a network
+// partition. The thresholds are those of the alerts in charts/metastore-operator/files/rules.yaml.
 const RULES = [
   ({ isUnresponsive, now, local, up }) =>
     isUnresponsive && [
@@ -388,7 +389,8 @@ export async function show({ main, signal, status, isReadOnly }) {
     h("section.events", h("h3", "Events"), events),
   );
 
-  // `draw` measures the plot width before it changes the DOM, so that the browser does not reflow once per plot.
+  // `draw` measures the plot width before it changes the DOM, so that the browser does not reflow
+  // once per plot.
   let width = 0;
   let focus = 0;
   function draw() {

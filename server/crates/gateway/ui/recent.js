@@ -6,7 +6,8 @@ const WINDOW_SECONDS = 900;
 // Time between two measurements of a member.
 const STEP_SECONDS = 5;
 const POINTS = WINDOW_SECONDS / STEP_SECONDS + 1;
-// Identical events within this window are shown once, because several members report the same event.
+// Identical events within this window are shown once, because several members report the same
+// event.
 const EVENT_DEDUP_SECONDS = 30;
 // Number of recent measurements that must all be high for a problem to count as sustained.
 const SUSTAINED_POINTS = 6;
@@ -34,7 +35,8 @@ const toRow = ([, requests, median, p99, sync, size, watchers, cpu, revision]) =
 });
 const EMPTY = toRow(Array(9).fill(null));
 
-// Returns a member's samples at regular intervals, the newest last. `now` is the time of the member's own clock.
+// Returns a member's samples at regular intervals, the newest last. `now` is the time of the
+// member's own clock.
 function series(id, measurements, now) {
   if (!samples.has(id)) samples.set(id, new Map());
   const byTime = samples.get(id);
@@ -51,7 +53,8 @@ function series(id, measurements, now) {
   return rows;
 }
 
-// Returns when the store reached this revision, to within five seconds, or undefined if that predates all samples.
+// Returns when the store reached this revision, to within five seconds, or undefined if that
+// predates all samples.
 export function revisionTimestamp(revision) {
   let predatesSamples = false;
   for (const measurements of samples.values()) {
@@ -63,9 +66,11 @@ export function revisionTimestamp(revision) {
   return predatesSamples ? undefined : Date.now();
 }
 
-// Returns the newest revision that is at least this old, or 0 if the samples do not reach that far back.
+// Returns the newest revision that is at least this old, or 0 if the samples do not reach that far
+// back.
 export function revisionBefore(seconds) {
-  // The members' clocks may differ, so a sample's age is relative to the newest sample of the same member.
+  // The members' clocks may differ, so a sample's age is relative to the newest sample of the same
+  // member.
   return Math.max(
     0,
     ...[...samples.values()].flatMap((measurements) => {
@@ -77,7 +82,8 @@ export function revisionBefore(seconds) {
   );
 }
 
-// Returns the minimum of a metric's recent samples, which ignores spikes. Returns 0 if there are too few samples.
+// Returns the minimum of a metric's recent samples, which ignores spikes. Returns 0 if there are
+// too few samples.
 function sustained(rows, metric) {
   const values = rows
     .slice(-SUSTAINED_POINTS)

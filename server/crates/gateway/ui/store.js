@@ -26,7 +26,8 @@ export async function prefixes(prefix, signal) {
   }));
 }
 
-// Returns up to 100 keys with this prefix that contain every search term in `words`, and the number of matches.
+// Returns up to 100 keys with this prefix that contain every search term in `words`, and the number
+// of matches.
 export async function names(prefix, words, after, signal) {
   const [start, query, afterKey] = [prefix, words, after].map((text) => percentEncode(parse(text)));
   const { count, items } = await get(`names.json?prefix=${start}&words=${query}&after=${afterKey}`, signal);
@@ -41,8 +42,9 @@ export const toVersion = (kv) =>
     lease: kv.lease ?? "0",
   };
 
-// Reads a key at a revision (0 for the latest). Returns null if it does not exist. `isStale` is set if the latest value
-// came from a serializable read. Past revisions are immutable, so they always use a serializable read.
+// Reads a key at a revision (0 for the latest). Returns null if it does not exist. `isStale` is set
+// if the latest value came from a serializable read. Past revisions are immutable, so they always
+// use a serializable read.
 export async function read(key, revision, signal) {
   const request = { key: encodeKey(key), revision: String(revision) };
   const linearizable =
@@ -59,15 +61,16 @@ export async function read(key, revision, signal) {
     : null;
 }
 
-// Returns a deleted key's last version and its deletion revision (`deleted`), or null if no deletion is in the history.
+// Returns a deleted key's last version and its deletion revision (`deleted`), or null if no
+// deletion is in the history.
 export async function readDeleted(key, signal) {
   const { revision: deleted } = await get(`deletion.json?key=${percentEncode(parse(key))}`, signal);
   return deleted && { ...(await read(key, deleted - 1, signal)), deleted };
 }
 
-// Reads a key through the Raft log, retrying until the cluster responds. A plain read could overtake an unacknowledged
-// write. Only transactions that contain a write go through the log, so the request includes a delete whose condition
-// never holds.
+// Reads a key through the Raft log, retrying until the cluster responds. A plain read could
+// overtake an unacknowledged write. Only transactions that contain a write go through the log, so
+// the request includes a delete whose condition never holds.
 async function readAfterBarrier(encodedKey, signal) {
   const compare = [{ key: encodedKey, target: "VERSION", result: "LESS", version: "0" }];
   const request = {
@@ -90,9 +93,9 @@ async function readAfterBarrier(encodedKey, signal) {
   }
 }
 
-// Puts a key with the lease `expected.lease`, or deletes the key if `bytes` is null. Throws if the key's mod revision
-// is no longer `expected.revision`. If the outcome is unknown, notifies the user through `report` and waits until it is
-// known.
+// Puts a key with the lease `expected.lease`, or deletes the key if `bytes` is null. Throws if the
+// key's mod revision is no longer `expected.revision`. If the outcome is unknown, notifies the user
+// through `report` and waits until it is known.
 export async function compareAndSwap(key, expected, bytes, report, signal) {
   const encodedKey = encodeKey(key);
   const compare = [{ key: encodedKey, target: "MOD", result: "EQUAL", mod_revision: String(expected.revision) }];
@@ -138,19 +141,20 @@ export async function waitForChange(prefix, options) {
   options.signal.throwIfAborted();
 }
 
-// Watches a prefix, or one key if `isSingleKey`, from revision `next`, and reconnects after errors. Yields batches of
-// changes, or the compact revision if changes were lost to compaction.
+// Watches a prefix, or one key if `isSingleKey`, from revision `next`, and reconnects after errors.
+// Yields batches of changes, or the compact revision if changes were lost to compaction.
 export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, reportError = () => {} }) {
   const start = parse(prefix);
   const range = isSingleKey
     ? { key: toBase64(start) }
     : { key: toBase64(start.length ? start : Uint8Array.of(0)), range_end: toBase64(prefixEnd(start)) };
   let hasFailed = false;
-  // How many events at or after revision `next` were already yielded, from an incomplete fragmented response. After a
-  // reconnect, the member sends these events again, and they must be skipped.
+  // How many events at or after revision `next` were already yielded, from an incomplete fragmented
+  // response. After a reconnect, the member sends these events again, and they must be skipped.
   let yieldedCount = 0;
   watching: while (!signal.aborted) {
-    // A browser opens at most six connections to a member, so a hidden tab closes its watch connection.
+    // A browser opens at most six connections to a member, so a hidden tab closes its watch
+    // connection.
     const hidden = new AbortController();
     const onVisibilityChange = () => {
       if (document.hidden) hidden.abort();

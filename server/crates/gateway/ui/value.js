@@ -4,18 +4,20 @@ import { asText, bytesEqual } from "./bytes.js";
 import { size } from "./elements.js";
 import { content, inflate, isKubernetes, loadFields, toObject } from "./kubernetes.js";
 
-// If the product of the old and new line counts exceeds this limit, the diff is one removed and one added block.
+// If the product of the old and new line counts exceeds this limit, the diff is one removed and one
+// added block.
 const LINE_PAIRS_MAX = 2000000;
 const HEX_BYTES_MAX = 65536;
 // Indented JSON is not offered if it is this many times longer than the original.
 const JSON_GROWTH_MAX = 20;
 const SUMMARY_LENGTH_MAX = 160;
-// Limits for structured display: nesting depth, total indentation over all lines, and field path length.
+// Limits for structured display: nesting depth, total indentation over all lines, and field path
+// length.
 const DEPTH_MAX = 100;
 const INDENTATION_MAX = 2000000;
 const PATH_LENGTH_MAX = 2000;
-// Whether a changed field is a version counter or a timestamp. Such fields change even in updates that are only
-// heartbeats, such as the renewal of a Kubernetes Lease.
+// Whether a changed field is a version counter or a timestamp. Such fields change even in updates
+// that are only heartbeats, such as the renewal of a Kubernetes Lease.
 export const isBookkeeping = ([path, old, next]) =>
   /[gG]eneration$|resourceVersion$/.test(path) ||
   (/((\b|_)t|T)ime(stamp)?$/.test(path) && [old, next].every((value) => /^"?(\d{4}-\d\d|\d{10})/.test(value)));
@@ -37,14 +39,16 @@ const keepRawNumber = (_, value, context) =>
     ? new RawNumber(context.source)
     : value;
 
-// Inflates compressed values, and loads the names of protobuf fields when the first Kubernetes value needs them.
+// Inflates compressed values, and loads the names of protobuf fields when the first Kubernetes
+// value needs them.
 export async function prepare(...values) {
   const present = values.filter(Boolean);
   await Promise.all(present.map(inflate));
   if (present.map(content).some(isKubernetes)) await loadFields();
 }
 
-// Converts any parsed value to a string. `String()` throws for an object with a field named toString.
+// Converts any parsed value to a string. `String()` throws for an object with a field named
+// toString.
 const toText = (value) => (isNested(value) ? "" : String(value));
 
 // Whether a parsed value can be formatted without exhausting the stack or the memory.
@@ -101,7 +105,8 @@ function yaml(value, indent = "") {
     .join("\n");
 }
 
-// Indents JSON, changing only whitespace. JSON.stringify would reformat numbers, sort numeric keys and drop duplicates.
+// Indents JSON, changing only whitespace. JSON.stringify would reformat numbers, sort numeric keys
+// and drop duplicates.
 function indentJson(json) {
   let lineBreak = "\n";
   let length = 0;
@@ -188,20 +193,23 @@ function* leaves(value, path = "") {
   const areDistinct = new Set(names).size === names.length;
   for (const [index, [name, child]] of entries.entries())
     yield* leaves(child, `${path}.${areDistinct ? names[index] : name}`);
-  // Empty objects and lists are leaves too, because they can matter: an empty NetworkPolicy rule allows all traffic.
+  // Empty objects and lists are leaves too, because they can matter: an empty NetworkPolicy rule
+  // allows all traffic.
   if (!entries.length) yield [path, Array.isArray(value) ? "[]" : "{}"];
 }
 
 const isLarge = (bytes) => bytes?.length > SUMMARY_BYTES_MAX;
 
-// Returns [path, old, new] for each changed field, or null if either value is unstructured or too large.
+// Returns [path, old, new] for each changed field, or null if either value is unstructured or too
+// large.
 export function changes(before, after) {
   if (isLarge(before) || isLarge(after)) return null;
   const [old, next] = [before, after].map(parse);
   if (!old || !next) return null;
   const [from, to] = [old, next].map((object) => new Map(leaves(object)));
   const isRedacted = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
-  // Sort changes to or from `{}` and `[]` last, because the fields that were added or removed are more informative.
+  // Sort changes to or from `{}` and `[]` last, because the fields that were added or removed are
+  // more informative.
   const isEmpty = (path) => [from, to].some((fields) => /^(\[\]|\{\})$/.test(fields.get(path)));
   return [...new Set([...from.keys(), ...to.keys()])]
     .filter((path) => from.get(path) !== to.get(path))

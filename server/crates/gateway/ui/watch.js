@@ -7,7 +7,8 @@ import { revisionTimestamp } from "./recent.js";
 import * as store from "./store.js";
 import { changes, isBookkeeping, prepare, summary } from "./value.js";
 
-// Maximum number of visible rows. The same number of hidden rows is retained, in case the filter changes.
+// Maximum number of visible rows. The same number of hidden rows is retained, in case the filter
+// changes.
 const ROWS_MAX = 300;
 // Maximum number of changes processed per repaint. The excess is dropped and reported in one row.
 const PENDING_MAX = 1000;
@@ -15,7 +16,8 @@ const PENDING_MAX = 1000;
 const EARLIER_REVISIONS = 100;
 const CHART_SECONDS = 60;
 const HOVER_PAUSE_MILLISECONDS = 3000;
-// Only changes within this window count towards the rate. Their timestamps are accurate to five seconds.
+// Only changes within this window count towards the rate. Their timestamps are accurate to five
+// seconds.
 const RECENT_MILLISECONDS = 10000;
 const MARKS = { created: "+", changed: "~", deleted: "−", lost: "!" };
 
@@ -129,8 +131,8 @@ export async function show({ main, parameters: initial, signal, reportError }) {
         .replace(/\/$/, ""),
     });
   }
-  // Turns pending changes into rows, the newest first, until the list is full. A final row reports how many changes
-  // were dropped.
+  // Turns pending changes into rows, the newest first, until the list is full. A final row reports
+  // how many changes were dropped.
   function takePending() {
     const rows = [];
     for (let shown = 0; pending.length && shown < ROWS_MAX - 1; shown += matches(rows.at(-1)))
@@ -188,7 +190,8 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     { signal },
   );
   every(1000, updateRate, signal);
-  // Keeps the list readable under load: it is repainted a few times a second, and pauses while the pointer moves over it.
+  // Keeps the list readable under load: it is repainted a few times a second, and pauses while the
+  // pointer moves over it.
   every(
     300,
     () => {
@@ -213,7 +216,8 @@ export async function show({ main, parameters: initial, signal, reportError }) {
       emptyText = "Waiting for the next change.";
       const isCompacted = !Array.isArray(update);
       if (isCompacted && update <= headRevision) continue;
-      // A tab that becomes visible again receives its backlog in one burst, which must not inflate the rate.
+      // A tab that becomes visible again receives its backlog in one burst, which must not inflate
+      // the rate.
       const at = isCompacted ? Date.now() : update.length && revisionTimestamp(Number(update.at(-1).after.revision));
       if (!isCompacted && update.at(-1)?.after.revision > headRevision && Date.now() - at < RECENT_MILLISECONDS)
         counts[CHART_SECONDS - 1] += update.length;

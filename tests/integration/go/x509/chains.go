@@ -269,7 +269,8 @@ func (g *generator) extensions(c *certificate, isCA bool) (all []*node) {
 		add(standard(33), g.chance(50), sequence(sequence(policy(), policy())))
 	}
 	if g.chance(6) {
-		// Go knows none of these: a private one, the issuer's names, and Netscape's certificate type.
+		// Go knows none of these: a private one, the issuer's names, and Netscape's certificate
+		// type.
 		add(pick(g, oid(1, 2, 3), standard(18), oid(2, 16, 840, 1, 113730, 1, 1)), g.chance(25), pick(g, sequence(url()), text(3, "\x06\xc0")))
 	}
 	g.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })

@@ -67,7 +67,8 @@ func toPEM(certificates [][]byte) string {
 	return string(text)
 }
 
-// verify does what etcd does with its CA file and a peer's certificates. It returns the common name.
+// verify does what etcd does with its CA file and a peer's certificates. It returns the common
+// name.
 func verify(roots, chain [][]byte, host string) (string, error) {
 	options := x509.VerifyOptions{
 		Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: now, DNSName: host,

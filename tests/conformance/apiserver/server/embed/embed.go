@@ -1,5 +1,6 @@
-// Package embed replaces etcd's package of that name, which kube-apiserver's tests use to start etcd. It runs the
-// server under test as a child process. It defines only what those tests use, so a test that needs a new setting fails to compile.
+// Package embed replaces etcd's package of that name, which kube-apiserver's tests use to start
+// etcd. It runs the server under test as a child process. It defines only what those tests use, so
+// a test that needs a new setting fails to compile.
 package embed
 
 import (
