@@ -9,6 +9,12 @@ cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
 cargo fmt --manifest-path examples/rust/Cargo.toml --check
 "$(.ci/scripts/tool.sh prettier)" --log-level warn --check server/crates/gateway/ui/*.js
 "$(.ci/scripts/tool.sh rumdl)" check .
+# Indented comment text, such as a usage table, is exempt. So is what the charts render.
+if LC_ALL=C.UTF-8 git grep -nP '^(?=.{101})\s*(#|//) \S' -- '*.sh' '*.go' '*.js' '*.toml' \
+    '*.yaml' '*.yml' Makefile Dockerfile ':!charts/*/files/*' ':!charts/*/templates/*'; then
+    echo "check: wrap these comments at 100 columns" >&2
+    exit 1
+fi
 # These patches insert deliberate bugs that the tests must catch. Check that they still apply.
 git apply --check tests/simulation/planted-bugs/*.patch
 cargo clippy --workspace --all-targets -- -D warnings
