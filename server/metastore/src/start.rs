@@ -681,7 +681,8 @@ fn serve(
     let member = Arc::clone(member);
     let (mirror_settings, data_directory) = (config.mirror.clone(), config.data_dir.clone());
     tokio::spawn(async move {
-        // As in etcd, a member is not ready until it has published its name and client URLs.
+        // As in etcd's `EtcdServer.publishV3`, a member is not ready until it has published its
+        // name and client URLs.
         tasks::publish(Arc::clone(&member)).await;
         // Wait until this member has caught up with the leader. etcd needs no such step, because it
         // publishes its attributes through Raft at every start.
@@ -761,8 +762,8 @@ async fn wait_for_exit(signals: &mut Signals, mut events: mpsc::Receiver<PeerEve
     }
 }
 
-/// Handles this member's removal. As in etcd, the exit is clean only if the member had become
-/// ready.
+/// Handles this member's removal. As in etcd, the exit is clean only if the member had become ready
+/// (see `serveCtx.serve`).
 fn handle_removal(config: &Config, member: &Member) -> Result<(), RunError> {
     tracing::warn!(
         "local-member-id" = format!("{:x}", member.replication.member_id),

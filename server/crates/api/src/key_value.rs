@@ -325,7 +325,8 @@ fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
     ]
 }
 
-/// Records the duration of a range read. As in etcd, each chunk of a stream counts as one read.
+/// Records the duration of a range read. As in etcd's `EtcdServer.rangeStream`, each chunk of a
+/// stream counts as one read.
 fn observe_range(started: Instant, success: bool) {
     METRICS.range_duration[usize::from(success)].observe(started.elapsed().as_secs_f64());
 }
@@ -342,8 +343,8 @@ fn recheck_auth_at_end(
     chunks.chain(end)
 }
 
-/// The number of keys in the first chunk. As in etcd, a negative limit returns the whole range in
-/// one chunk.
+/// The number of keys in the first chunk. As in etcd's `EtcdServer.rangeStream`, a negative limit
+/// returns the whole range in one chunk.
 fn first_chunk_keys(request: &RangeRequest) -> usize {
     if request.limit < 0 {
         usize::MAX

@@ -277,8 +277,8 @@ fn permissions_are_granted_replaced_and_revoked() {
             row(Read, "k", "\0")
         ]
     );
-    // As in etcd, a grant can replace only the first permission with that start key, so this adds a
-    // duplicate.
+    // As in etcd's `authStore.RoleGrantPermission`, a grant can replace only the first permission
+    // with that start key, so this adds a duplicate.
     store.apply_all([grant_permission("a", Write, "k", "\0")]);
     assert_eq!(permissions_of_role(&store)[3], row(Write, "k", "\0"));
     store.apply_all([revoke_permission("a", "k", "\0")]);

@@ -24,8 +24,8 @@ use crate::raft_types::{
 };
 use crate::runtime::run_blocking;
 
-/// Maximum bytes per append message and per batch of entries to apply, as in etcd. A larger entry
-/// is sent on its own.
+/// Maximum bytes per append message and per batch of entries to apply, as in etcd's
+/// `maxSizePerMsg`. A larger entry is sent on its own.
 pub(crate) const READ_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum entries to read at a time for the state machine.
 const READ_ENTRIES_MAX: u64 = 256;

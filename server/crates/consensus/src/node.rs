@@ -692,7 +692,7 @@ impl PeriodicWork {
     async fn send_heartbeat(&mut self) {
         let is_leader = self.leadership.role().is_leader;
         // A stalled disk would soon block writes. Withholding heartbeats gets another member
-        // elected, as in etcd.
+        // elected, as in etcd's `raftNode.start`.
         if is_leader
             && self.has_peers()
             && !self.leadership.is_disk_stalled()

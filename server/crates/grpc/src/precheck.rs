@@ -42,7 +42,8 @@ pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
     parse_timeout(headers.get(TIMEOUT)?.as_bytes()).ok()
 }
 
-/// Whether a request is gRPC. As in etcd, that requires HTTP/2 and the gRPC content type.
+/// Whether a request is gRPC. As in etcd's `grpcHandlerFunc`, that requires HTTP/2 and the gRPC
+/// content type.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     if request.version() != Version::HTTP_2 {
         return false;

@@ -28,8 +28,8 @@ pub enum ListenerKind {
 }
 
 impl ListenerKind {
-    /// Waits until there are enough free descriptors for another connection. As in etcd, new
-    /// connections queue in the kernel's backlog meanwhile.
+    /// Waits until there are enough free descriptors for another connection. As in etcd's
+    /// `limitListener.Accept`, new connections queue in the kernel's backlog meanwhile.
     pub async fn wait_for_capacity(self, listener: &impl AsFd) {
         let mut capacity = pin!(async {
             while !self.has_capacity(listener) {

@@ -55,7 +55,7 @@ impl Scheme {
 
 /// A URL from a flag such as `--listen-client-urls`.
 ///
-/// Like etcd, it accepts only a scheme with `host:port` or a socket path.
+/// Like etcd's `types.NewURLs`, it accepts only a scheme with `host:port` or a socket path.
 ///
 /// # Examples
 /// ```

@@ -1,7 +1,7 @@
 //! `--initial-cluster`, and its validation for a member that starts without data.
 //!
-//! As in etcd, a member with data ignores the bootstrap options: they become stale after the first
-//! membership change, but often stay in manifests for years.
+//! As in etcd's `bootstrapCluster`, a member with data ignores the bootstrap options: they become
+//! stale after the first membership change, but often stay in manifests for years.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

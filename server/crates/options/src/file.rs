@@ -225,7 +225,8 @@ fn unsigned(json: &Json) -> Option<u64> {
 }
 
 /// YAML reads `name: off` as a boolean and `name: 010` as a number. Converting such a value back to
-/// a string would change its spelling, so only strings are accepted, as in etcd.
+/// a string would change its spelling, so only strings are accepted, as in etcd's
+/// `configYAML.configFromFile`.
 fn as_string(json: &Json) -> Option<String> {
     json.as_str().map(str::to_owned)
 }

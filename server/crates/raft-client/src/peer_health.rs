@@ -130,7 +130,7 @@ impl PeerHealth {
 /// Pings all peers periodically, and immediately when one starts or joins.
 ///
 /// The immediate ping connects a member to its peers by the time it serves clients, so membership
-/// changes are allowed five seconds later, as in etcd.
+/// changes are allowed five seconds later, as in etcd's `HealthInterval`.
 pub async fn run(replication: Arc<Replication>) {
     let mut status = replication.watch_status();
     while !replication.is_stopping() {

@@ -1,5 +1,5 @@
 //! Computes HashKV and the hash of the whole store. For the same history, HashKV gives the same
-//! result as in etcd.
+//! result as in etcd's `unsafeHashByRev`.
 //!
 //! HashKV(R) with compact revision C is the CRC-32C of the bucket name `key`, followed by the
 //! revision key and the encoded `KeyValue` of each of these records, in revision order:

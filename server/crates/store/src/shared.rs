@@ -23,8 +23,8 @@ pub(crate) const SERVER_META_PREFIX: &[u8] = b"server/";
 
 /// The revision of an empty store, as in etcd.
 const FIRST_REVISION: i64 = 1;
-/// The compact revision of a store that was never compacted. As in etcd, a first `Compact(0)`
-/// succeeds.
+/// The compact revision of a store that was never compacted. As in etcd's `store.updateCompactRev`,
+/// a first `Compact(0)` succeeds.
 const NEVER_COMPACTED: i64 = -1;
 /// The format version, stored as the first byte of [`STATE_ROW`] and [`GC_PROGRESS_ROW`].
 const FORMAT: u8 = 1;

@@ -83,7 +83,7 @@ impl Applier {
         let mut path = TxnPath::new();
         choose_path(self, txn, &mut path).map_err(ScanError::into_engine_error)?;
         let check_result = self.check_txn(txn, &mut path.iter())?;
-        // As in etcd, the compares and checks count as a separate read transaction.
+        // As in etcd's `txn.Txn`, the compares and checks count as a separate read transaction.
         self.op_counts.finish_command();
         if let Err(error) = check_result {
             return Ok(Err(error));

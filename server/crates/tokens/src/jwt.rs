@@ -14,7 +14,7 @@ use super::{TokenOptionsError, backend};
 
 /// etcd's default for `ttl`.
 const DEFAULT_TTL: Duration = Duration::from_secs(5 * 60);
-/// As in etcd, other options are ignored with a warning.
+/// As in etcd's `newTokenProviderJWT`, other options are ignored with a warning.
 const KNOWN_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 const SIGN_METHODS: &str =
     "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or HS512";

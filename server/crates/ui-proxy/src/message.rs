@@ -54,7 +54,8 @@ impl Failure {
 
     /// Whether the same request would fail again.
     pub fn is_permanent(&self) -> bool {
-        // As in etcd, a login fails with 500 if the user has no password.
+        // As in etcd, a login fails with 500 if the user has no password: `togRPCError` does not
+        // map `ErrNoPasswordUser`.
         [StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED].contains(&self.status)
             || self.message.contains("authentication failed")
     }

@@ -116,7 +116,7 @@ struct StreamState {
     queue: Arc<StreamQueue>,
     watchers: HashMap<i64, WatcherKey>,
     /// The ids of watchers canceled by compaction. As in etcd, such an id stays in use until the
-    /// client cancels it.
+    /// client cancels it (see `watchStream.Cancel`).
     compacted_ids: HashSet<i64>,
     next_watch_id: i64,
     /// Watchers waiting for the queue to drain. May contain stale keys.

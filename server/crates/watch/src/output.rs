@@ -15,7 +15,8 @@ use crate::event::EVENTS_FIELD_KEY;
 pub struct WatchOutput {
     /// The watcher's id, or -1 for a rejection or stream-wide progress.
     pub watch_id: i64,
-    /// `header.revision`. As in etcd, it is 0 if the watcher was canceled by compaction.
+    /// `header.revision`. As in etcd's `watcherGroup.chooseAll`, it is 0 if the watcher was
+    /// canceled by compaction.
     pub header_revision: i64,
     /// The watcher was created or, together with `canceled`, rejected.
     pub created: bool,

@@ -17,7 +17,8 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    /// As in etcd, an empty key means `"\0"`, and unknown filters are ignored.
+    /// As in etcd's `serverWatchStream.recvLoop` and `FiltersFromRequest`, an empty key means
+    /// `"\0"`, and unknown filters are ignored.
     pub(crate) fn new(request: &WatchCreateRequest) -> Self {
         let mut key = request.key.clone();
         if key.is_empty() {

@@ -94,8 +94,8 @@ impl PrevKvCache {
     /// Fills in the previous values of events, and applies them. Returns `None` if an event
     /// contradicts the cache.
     fn fill_previous(&mut self, events: &mut [Event]) -> Option<()> {
-        // As in etcd, the previous value comes from the preceding revision, even if a revision
-        // changes a key twice.
+        // As in etcd's `serverWatchStream.sendLoop`, the previous value comes from the preceding
+        // revision, even if a revision changes a key twice.
         for revision in events.chunk_by_mut(|a, b| a.revision() == b.revision()) {
             let mut budget = PrevKvBudget::default();
             for event in revision

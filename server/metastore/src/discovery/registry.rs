@@ -28,7 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 
 /// Registers this member (`name=url[,name=url]`), waits for the others, and returns a value for
-/// `--initial-cluster`. As in etcd, an unresponsive registry is retried forever.
+/// `--initial-cluster`. As in etcd's `discovery.checkClusterRetry`, an unresponsive registry is
+/// retried forever.
 ///
 /// # Errors
 /// [`DiscoveryError::Join`] if the token is unknown or the cluster is already full. Treat it as

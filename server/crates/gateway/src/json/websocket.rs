@@ -1,5 +1,5 @@
-//! Websocket transport, as in etcd: each websocket message carries one line of the request or
-//! response body.
+//! Websocket transport, as in etcd's `serveCtx.createMux`, which uses `wsproxy`: each websocket
+//! message carries one line of the request or response body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

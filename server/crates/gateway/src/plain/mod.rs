@@ -105,8 +105,8 @@ impl<S: LocalService> PlainApi<S> {
     }
 }
 
-/// Copies the `Authorization` header into gRPC metadata. As in etcd, the `Bearer` prefix of the
-/// token is optional.
+/// Copies the `Authorization` header into gRPC metadata. As in etcd's `authStore.AuthInfoFromCtx`,
+/// the `Bearer` prefix of the token is optional.
 fn credentials(headers: &HeaderMap) -> HeaderMap {
     let mut credentials = HeaderMap::new();
     if let Some(token) = headers.get(header::AUTHORIZATION) {

@@ -193,7 +193,8 @@ impl Member {
     /// unknown: check the member list.
     pub async fn change_members(&self, change: Change) -> Result<Vec<MemberRecord>, RequestError> {
         // The leader runs the quorum checks. If there is no leader, run them on this member, so
-        // that the request fails fast, as in etcd, instead of timing out.
+        // that the request fails fast instead of timing out. etcd's `mayAddMember` and
+        // `mayRemoveMember` also run locally.
         if self.replication.leader().is_none() {
             match &change {
                 Change::Add(member) => self.check_can_add(member).await?,

@@ -19,7 +19,7 @@ use metastore_raft_client::PeerCall;
 
 use crate::Member;
 
-/// How often the leader polls the members' versions, as in etcd.
+/// How often the leader polls the members' versions, as in etcd's `monitorVersionInterval`.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
 /// The poll interval while the members of a new cluster are starting.
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(200);

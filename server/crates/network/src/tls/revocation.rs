@@ -21,8 +21,8 @@ pub(super) struct RevocationList {
 }
 
 impl RevocationList {
-    /// As in etcd, the file need not exist yet. Until it does, connections that present a
-    /// certificate are rejected.
+    /// As in etcd's `checkCRL`, the file need not exist yet. Until it does, connections that
+    /// present a certificate are rejected.
     pub(super) fn new(path: &Path) -> Self {
         let revocations = Self {
             path: path.to_owned(),
