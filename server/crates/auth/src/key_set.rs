@@ -65,8 +65,9 @@ impl KeySet {
     }
 
     /// Whether the set contains every key in a request's range. An empty `range_end` means one key,
-    /// and `"\0"` means all keys from `key` on. As in etcd, an inverted range is checked as the
-    /// single key `key`.
+    /// and `"\0"` means all keys from `key` on. An inverted range is checked as the single key
+    /// `key`. etcd's `checkKeyInterval` also requires `key`, but may deny the request even then,
+    /// depending on the shape of its interval tree.
     pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         let next_index = self
             .intervals

@@ -119,9 +119,9 @@ pub trait Observer: Send + Sync {
 /// Log options.
 #[derive(Clone)]
 pub struct LogOptions {
-    /// Segment size in bytes; default 64 MiB, as in etcd. Must be at least
-    /// [`LogOptions::SEGMENT_BYTES_MIN`], below 4 GiB, and a multiple of 512. It may change
-    /// across restarts. An oversized entry gets a larger segment.
+    /// Segment size in bytes; default 64 MiB, close to etcd's 64 MB. Must be at least
+    /// [`LogOptions::SEGMENT_BYTES_MIN`], below 4 GiB, and a multiple of 512. It may change across
+    /// restarts. An oversized entry gets a larger segment.
     pub segment_bytes: u64,
     /// Cache size for written entries, counting payloads plus a fixed overhead per entry. The
     /// default of 8 MiB is enough for the apply loop and up-to-date followers. With 0, only
