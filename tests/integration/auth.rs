@@ -184,6 +184,7 @@ async fn user_and_role_management_matches_etcd() {
             none: role-revoke role a b
             bad: status
             bad: put a b
+
             # Users.
             none: user-add root rootpw
             none: user-add root rootpw
@@ -202,6 +203,7 @@ async fn user_and_role_management_matches_etcd() {
             none: user-grant root root
             none: user-get root
             none: status
+
             # Roles.
             none: role-add ''
             none: role-add b
@@ -211,6 +213,7 @@ async fn user_and_role_management_matches_etcd() {
             none: role-list
             none: role-get a
             none: role-get root
+
             none: role-grant a none
             none: role-grant nothing none
             none: role-grant nothing read k ''
@@ -230,6 +233,7 @@ async fn user_and_role_management_matches_etcd() {
             none: role-revoke a k \\0
             none: role-revoke a k ''
             none: role-get a
+
             none: user-add alice alicepw
             none: user-grant alice b
             none: user-grant alice a
@@ -241,6 +245,7 @@ async fn user_and_role_management_matches_etcd() {
             none: user-get alice
             none: role-list
             none: status
+
             # Auth enabled.
             none: enable
             none: status
@@ -258,6 +263,7 @@ async fn user_and_role_management_matches_etcd() {
             none: login long 0123456789012345678901234567890123456789012345678901234567890123456789012
             none: login root rootpw
             none: login alice alicepw
+
             alice: enable
             alice: disable
             alice: status
@@ -278,9 +284,11 @@ async fn user_and_role_management_matches_etcd() {
             alice: role-delete a
             alice: role-grant a read x y
             alice: role-revoke a c ''
+
             bad: user-get alice
             bad: status
             bad: enable
+
             root: enable
             root: user-delete root
             root: user-revoke root root
@@ -294,6 +302,7 @@ async fn user_and_role_management_matches_etcd() {
             root: user-delete nobody
             root: user-passwd nobody x
             root: user-passwd certificate x
+
             # A new password invalidates the user's tokens.
             alice: get c
             root: user-passwd alice new
@@ -301,6 +310,7 @@ async fn user_and_role_management_matches_etcd() {
             none: login alice alicepw
             none: login alice new
             alice: get k l
+
             # An empty password locks the user out.
             root: user-passwd alice ''
             none: login alice ''
@@ -308,12 +318,14 @@ async fn user_and_role_management_matches_etcd() {
             root: user-passwd-hash alice !
             root: user-passwd-hash alice JDJhJDA0JDNZTWJ3N1l1T0hJdGFnRzd0VzlzL3VSbmZ3U2QyZVhHRTBaYm5qWGVvWk9oT2x3eFFUaDJx
             none: login alice x
+
             # Deleting a user invalidates their tokens.
             none: login empty ''
             empty: user-get empty
             root: user-delete empty
             empty: user-get empty
             none: login empty ''
+
             # Auth disabled.
             root: disable
             root: status

@@ -248,6 +248,7 @@ impl<'a> Parser<'a> {
                     physical: self.consume_if("physical"),
                 })
             }
+
             "grant" => Step::Grant(pb::LeaseGrantRequest {
                 id: self.next_number(),
                 ttl: self.next_number(),
@@ -266,10 +267,12 @@ impl<'a> Parser<'a> {
             "keepalive" => Step::KeepAlive(pb::LeaseKeepAliveRequest {
                 id: self.next_number(),
             }),
+
             "hashkv" => Step::HashKv(pb::HashKvRequest {
                 revision: self.next_number(),
             }),
             "status" => Step::Status,
+
             "watch" => self.watch(),
             "cancel" => Step::Cancel {
                 stream: self.word().to_owned(),
@@ -282,6 +285,7 @@ impl<'a> Parser<'a> {
                 stream: self.word().to_owned(),
             },
             "settle" => Step::Settle,
+
             "members" => Step::Members(pb::MemberListRequest {
                 linearizable: !self.consume_if("serializable"),
             }),
@@ -299,6 +303,7 @@ impl<'a> Parser<'a> {
                     peer_ur_ls: self.urls(),
                 })
             }
+
             "move_leader" => Step::MoveLeader(pb::MoveLeaderRequest {
                 target_id: self.next_member(),
                 ..Default::default()
@@ -315,6 +320,7 @@ impl<'a> Parser<'a> {
                 Step::Downgrade(pb::DowngradeRequest { action, version })
             }
             "defragment" => Step::Defragment,
+
             "raw" => {
                 let path = self.word().to_owned();
                 let message = self.peek().map_or_else(Bytes::new, decode_hex);

@@ -246,6 +246,7 @@ impl Store {
             channel,
             ..
         } = self.client.clone();
+
         Ok(match step {
             Step::Range(request) => describe_range_response(kv.range(request).await?.into_inner()),
             Step::RangeStream(request) => range_stream(&self.client, request).await?,
@@ -259,6 +260,7 @@ impl Store {
                 wait_for_compaction(&self.client, request.revision).await;
                 describe_header(response.header)
             }
+
             Step::Grant(request) => {
                 let response = lease.lease_grant(request).await?.into_inner();
                 let id = if request.id == 0 {
@@ -288,6 +290,7 @@ impl Store {
                 format!("{} {ids:?}", describe_header(response.header))
             }
             Step::KeepAlive(request) => keep_alive(&self.client, request).await?,
+
             Step::HashKv(request) => {
                 let response = maintenance.hash_kv(request).await?.into_inner();
                 format!(
@@ -299,6 +302,7 @@ impl Store {
                 )
             }
             Step::Status => describe_status_response(self.client.status().await?),
+
             Step::Watch { stream, request } => self.watch(stream, request).await,
             Step::Cancel { stream, id } => {
                 let request = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id });
@@ -313,6 +317,7 @@ impl Store {
                 String::new()
             }
             Step::Settle => String::new(),
+
             Step::Members(request) => {
                 let response = cluster.member_list(request).await?.into_inner();
                 describe_members(self.member, response.header, &response.members)
@@ -341,6 +346,7 @@ impl Store {
                 let response = cluster.member_update(request).await?.into_inner();
                 describe_members(self.member, response.header, &response.members)
             }
+
             Step::MoveLeader(request) => {
                 describe_header(maintenance.move_leader(request).await?.into_inner().header)
             }
@@ -369,6 +375,7 @@ impl Store {
                 let request = pb::DefragmentRequest::default();
                 describe_header(maintenance.defragment(request).await?.into_inner().header)
             }
+
             Step::Raw { path, message } => send_raw(channel, &path, message).await,
         })
     }

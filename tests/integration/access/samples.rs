@@ -15,6 +15,7 @@ pub const JSON_RANGE: &str = r#"{"key":"c2VjcmV0Lw==","range_end":"c2VjcmV0MA=="
 
 pub fn grpc(rpc: &Rpc) -> Body {
     let (key, range_end) = (bytes::Bytes::from("secret/"), bytes::Bytes::from("secret0"));
+
     match rpc.names().1 {
         "Range" | "RangeStream" | "DeleteRange" => one_message(&pb::DeleteRangeRequest {
             key,
@@ -40,6 +41,7 @@ pub fn grpc(rpc: &Rpc) -> Body {
                 keys: true,
             })
         }
+
         "MemberAdd" => {
             let peer_ur_ls = vec!["http://127.0.0.1:1".into()];
             one_message(&pb::MemberAddRequest {
@@ -56,6 +58,7 @@ pub fn grpc(rpc: &Rpc) -> Body {
             let (name, password) = ("root".into(), "stolen".into());
             one_message(&pb::AuthenticateRequest { name, password })
         }
+
         "Proclaim" | "Resign" => {
             let key = "secret/known".into();
             let leader = LeaderKey {
@@ -68,6 +71,7 @@ pub fn grpc(rpc: &Rpc) -> Body {
                 leader: Some(leader),
             })
         }
+
         // The first field of these is a name or a key.
         "Put" | "Unlock" => one_message(&"secret/known".to_owned()),
         "Lock" | "Campaign" | "Leader" | "Observe" => one_message(&"secret".to_owned()),

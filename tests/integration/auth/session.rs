@@ -381,6 +381,7 @@ impl Session {
     async fn run_kv(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
         let key = bytes_at(words, 0);
         let second = bytes_at(words, 1);
+
         match name {
             "get" | "get-serializable" => {
                 let request = RangeRequest {
@@ -392,6 +393,7 @@ impl Session {
                 self.get(caller, request).await
             }
             "stream" => self.stream(caller, key, second).await,
+
             "put" | "put-previous" | "put-lease" => {
                 let mut request = PutRequest {
                     key,
@@ -427,11 +429,13 @@ impl Session {
                     .await
                     .map(|_| "ok".to_owned())
             }
+
             "watch" => self.watch(caller, key, second, 0).await,
             "watch-from" => {
                 self.watch(caller, key, Bytes::new(), number_at(words, 1))
                     .await
             }
+
             name => {
                 let request = transaction(name, key, second);
                 let request = self.request(caller, request);

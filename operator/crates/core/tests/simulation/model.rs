@@ -515,6 +515,7 @@ impl World {
     fn act(&mut self, observed: &Observation, action: &Action) {
         match action {
             Action::Wait(_) | Action::ApplySharedObjects | Action::SetFinalizer { .. } => {}
+
             Action::CreateState { seed } => {
                 assert!(self.persisted.is_none() && self.bootstraps == 0);
                 self.persisted = Some(PersistedState {
@@ -529,6 +530,7 @@ impl World {
                 });
             }
             Action::UpdateState(change) => self.change_state(observed, change),
+
             Action::CreateMember { name, start } => self.create(observed, name, start),
             Action::SetStartMode {
                 name,
@@ -573,6 +575,7 @@ impl World {
                 self.assert_not_a_member(name, *deletes_claim);
                 self.retire(name, *deletes_claim);
             }
+
             Action::AddLearner { peer_url, .. } => {
                 let all_up = self.voters().iter().all(|id| self.is_up(*id));
                 if self.has_quorum() && all_up {
@@ -605,6 +608,7 @@ impl World {
                 }
             }
             Action::RemoveMember { id, .. } => self.remove(*id),
+
             Action::ForceNewCluster { name } => {
                 let mut others = self.sets.iter().filter(|(other, _)| *other != name);
                 let is_stopped = others.all(|(_, set)| set.replicas == 0);
@@ -622,6 +626,7 @@ impl World {
                 set.replicas = 1;
                 set.down_steps = 2;
             }
+
             Action::Task { step, .. } => {
                 let status = &mut self.task.as_mut().unwrap().status;
                 status.phase = match step {
