@@ -34,14 +34,3 @@ pub fn conditions(conditions: &[Condition]) -> String {
         .map(|row| [row.type_, row.status, row.reason, row.message]);
     format(["CONDITION", "STATUS", "REASON", "MESSAGE"], rows)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn columns_are_measured_in_characters() {
-        let table = format(["A", "B"], [["5µs", "x"].map(str::to_owned)]);
-        assert_eq!(table, "A     B\n5µs   x\n");
-    }
-}

@@ -375,3 +375,9 @@ async fn stale_result_is_not_returned_for_a_new_request() {
     tokio::time::sleep(std::time::Duration::from_secs(3600)).await;
     assert_eq!(poll(0).await.unwrap().unwrap().1, "0 s");
 }
+
+#[test]
+fn table_columns_are_measured_in_characters() {
+    let table = metastore_operator::table::format(["A", "B"], [["5µs", "x"].map(str::to_owned)]);
+    assert_eq!(table, "A     B\n5µs   x\n");
+}
