@@ -27,7 +27,7 @@ unpacked=$output/run-$$
 
 # Each part, and its command.
 parts=(
-    'conformance: make conformance'
+    'conformance: keep_failure make conformance'
     'seeds: make simulate SEEDS=500 PROFILE=dev'
     'endurance: make e2e SUITE=endurance DURATION=60m'
     'robustness: robustness 50'
@@ -50,15 +50,21 @@ parts+=(
     'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--cpu-limit 0.5"'
 )
 
-# robustness RUNS: repeats the test that once reported a history that was not linearizable, and
-# keeps what each failed run has saved.
+# keep_failure COMMAND…: keeps what a failed conformance run has saved, which the next one deletes.
+keep_failure() {
+    "$@" && return
+    cp -r "$target/conformance/results" "$output/failed-$(date +%s)"
+    return 1
+}
+
+# robustness RUNS: repeats the test that once reported a history that was not linearizable.
 robustness() {
-    local run failures=0
-    for run in $(seq "$1"); do
-        make conformance SUITES=robustness TESTS='^TestEtcdPutDeleteLease$' && continue
-        failures=$((failures + 1))
-        cp -r "$target/conformance/results" "$output/failed-$(date +%s)-$run"
+    local failures=0
+    for _ in $(seq "$1"); do
+        keep_failure make conformance SUITES=robustness TESTS='^TestEtcdPutDeleteLease$' ||
+            failures=$((failures + 1))
     done
+    say "$failures of $1 runs failed"
     [ "$failures" = 0 ]
 }
 
