@@ -5,7 +5,7 @@
 #   make qualify                        every part that has not passed on this build yet
 #   make qualify PARTS="seeds kind"     only these parts, even if they have passed
 #   make qualify OLD=REVISION           upgrades from this revision or binary instead of the last
-#                                       release, or the previous commit if there is none
+#                                       release, or the 100th last commit if there is none
 #
 # The logs are in target/qualify.
 set -euo pipefail
@@ -15,7 +15,8 @@ SAY_AS=qualify
 source tests/tools/common.sh
 
 previous_release() {
-    git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || git rev-parse --short=12 HEAD~
+    git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null ||
+        git rev-parse --short=12 HEAD~100
 }
 
 results=docs/design/results.md

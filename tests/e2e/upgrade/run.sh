@@ -16,8 +16,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 if [ ! -f "$old" ]; then
     commit=$(git rev-parse --verify "$old^{commit}")
-    if git diff --quiet "$commit"; then
-        echo "upgrade: the working tree equals $old: set OLD to an older revision" >&2
+    if git diff --quiet "$commit" -- Cargo.lock server proto; then
+        echo "upgrade: the server is the same in $old: set OLD to an older revision" >&2
         exit 1
     fi
     cache=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/upgrade")
