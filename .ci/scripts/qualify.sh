@@ -44,7 +44,8 @@ for suite in arm64 control-plane kind live-migration object-stores packages quic
 done
 parts+=(
     "upgrade: make e2e SUITE=upgrade OLD=${OLD:-$(previous_release)}"
-    'bench: make bench ARGUMENTS="--members 3"'
+    'bench: make bench ARGUMENTS="--members 3 --only ^requests"'
+    'bench-one-member: make bench'
     'bench-large-cluster: make bench ARGUMENTS="--members 3 --nodes 2000"'
     'bench-cacher: make bench SUITE=cacher'
     'bench-overload: make bench SUITE=overload'
