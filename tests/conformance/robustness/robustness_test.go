@@ -128,7 +128,8 @@ func run(t *testing.T, workload traffic.Traffic, profile traffic.Profile, inject
 	history, err := committedHistory(reports)
 	require.NoError(t, err)
 	config := validate.Config{ExpectRevisionUnique: workload.ExpectUniqueRevision()}
-	result := validate.ValidateAndReturnVisualize(logger, config, withAmbiguousDeletes(reports), history, linearizationTimeout)
+	checked := withAmbiguousDeletes(withKnownOutcomes(reports, history))
+	result := validate.ValidateAndReturnVisualize(logger, config, checked, history, linearizationTimeout)
 	if !assert.NoError(t, result.Error()) && result.Linearization.Status == validate.Failure {
 		// etcd's Visualize skips histories that failed.
 		path := filepath.Join(resultDirectory, filepath.Base(t.Name())+".html")
