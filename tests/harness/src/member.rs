@@ -484,9 +484,26 @@ impl Member {
     /// responses.
     pub async fn wait_for_versions(&mut self) {
         // METASTORE_TEST_ETCD may name an older etcd, which never logs storage version 3.7.0.
-        if std::env::var_os("METASTORE_TEST_ETCD").is_none() {
-            self.wait_for_log_line(&["updated storage version", "3.7.0"])
-                .await;
+        if std::env::var_os("METASTORE_TEST_ETCD").is_some() {
+            return;
+        }
+        self.wait_for_log_line(&["updated storage version", "3.7.0"])
+            .await;
+
+        // etcd logs this before it unlocks the transaction (`UpdateStorageVersion`), so it can
+        // still report the old version. Ask the peer port, which needs no credentials without TLS.
+        if self.builder.binary == Binary::Etcd && self.builder.peer_scheme == "http" {
+            let address = self.builder.peer_address();
+            eventually(
+                "etcd reports its storage version",
+                START_TIMEOUT,
+                || async {
+                    let versions = http::get(&address, "/version").text();
+                    let is_updated = versions.contains(r#""storage":"3.7.0""#);
+                    is_updated.then_some(()).ok_or(versions)
+                },
+            )
+            .await;
         }
     }
 
