@@ -114,10 +114,10 @@ record() {
     [[ $1 == bench* ]] && grep -q '^|' "$log" || return 0
 
     printf '%s\n\n%s\n' "$conditions" "$(grep '^|' "$log")" | replace_section "$benchmarks" "$1"
-    [ "$3" = passed ] || return 0
 
     case $1 in
     bench)
+        [ "$3" = passed ] || return 0
         for page in README.md docs/design/performance.md; do
             printf '%s\n\n%s\n' "$(awk -f tests/bench/summary.awk "$log")" "$conditions" |
                 replace_section "$page" summary
