@@ -144,7 +144,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
 
         self.read_budget = self.read_budget.saturating_sub(cost);
         if self.read_budget == 0 {
-            context.waker().wake_by_ref();
+            // Unlike a direct wakeup, this lets tokio check the other sockets first.
+            let _ = pin!(tokio::task::yield_now()).poll(context);
         }
         Poll::Ready(Ok(bytes))
     }
@@ -256,6 +257,7 @@ mod tests {
 
     use futures::poll;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, sink};
+    use tokio::net::UnixStream;
     use tokio_util::io::InspectWriter;
 
     use super::*;
@@ -348,6 +350,38 @@ mod tests {
             _ = serving => panic!("the connection ended"),
             () = wait_until_all_read => {}
         }
+    }
+
+    #[tokio::test]
+    async fn other_sockets_are_served_between_two_read_budgets() {
+        const BACKLOG_BYTES: usize = 40 * READ_BUDGET_BYTES;
+        let (mut client, socket) = duplex(2 * BACKLOG_BYTES);
+        let backlog = frames::encode(frames::DATA, 0, 1, &vec![0; BACKLOG_BYTES]);
+        client.write_all(PREFACE).await.unwrap();
+        client.write_all(&backlog).await.unwrap();
+
+        // Only the runtime's I/O driver can notice that this socket has become readable.
+        let (mut other_client, mut other) = UnixStream::pair().unwrap();
+        other_client.write_all(b"x").await.unwrap();
+        other.read_u8().await.unwrap();
+        other.try_read(&mut [0]).unwrap_err();
+        other_client.write_all(b"x").await.unwrap();
+
+        let stream = FrameStream::new(socket, None);
+        let mut hyper_side = stream.clone();
+        let bytes_read = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&bytes_read);
+        tokio::spawn(stream.serve(async move {
+            let mut buffer = [0; 1000];
+            loop {
+                let bytes = hyper_side.read(&mut buffer).await.unwrap();
+                count.fetch_add(bytes, Ordering::Relaxed);
+            }
+        }));
+
+        other.read_u8().await.unwrap();
+        let read_before = bytes_read.load(Ordering::Relaxed);
+        assert!(read_before < 3 * READ_BUDGET_BYTES, "{read_before}");
     }
 
     #[tokio::test]
