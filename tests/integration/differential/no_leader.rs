@@ -69,6 +69,8 @@ async fn logins_that_queue_without_a_leader_are_not_reported_as_overload() {
         let contains = |text| errors.iter().any(|status| status.message() == text);
         assert!(!contains("etcdserver: too many requests"), "{errors:?}");
         assert!(contains("etcdserver: no leader"), "{errors:?}");
+        let throttled = cluster.members[0].metric("metastore_throttled_requests_total");
+        assert_eq!(throttled, 0.0);
     })
     .await;
 }

@@ -192,17 +192,6 @@ impl Throttle {
             .ok_or_else(|| self.reject(resource))
     }
 
-    /// Awaits `permit` until the request's patience ends.
-    async fn wait_or_reject(
-        &self,
-        resource: Resource,
-        timing: Timing,
-        permit: impl Future<Output = Permit>,
-    ) -> Result<Permit, EtcdError> {
-        let permit = timeout_at(timing.end_of_patience(resource), permit).await;
-        permit.map_err(|_| self.reject(resource))
-    }
-
     /// Counts and logs a rejection, and returns its error.
     pub fn reject(&self, resource: Resource) -> EtcdError {
         METRICS
@@ -289,6 +278,15 @@ impl Timing {
         });
         self.ready + resource.patience(time_left)
     }
+
+    /// Awaits `permit` until the request's patience ends.
+    async fn wait_for(
+        self,
+        resource: Resource,
+        permit: impl Future<Output = Permit>,
+    ) -> Option<Permit> {
+        with_deadline(Some(self.end_of_patience(resource)), permit).await
+    }
 }
 
 impl Client<'_> {
@@ -307,8 +305,8 @@ impl Client<'_> {
     /// Waits for a permit.
     ///
     /// # Errors
-    /// `too many requests` if too little of the request's timeout is left, or `no leader` if that is
-    /// why no permit was released.
+    /// `too many requests` if too little of the request's timeout is left, or `no leader` if that
+    /// is why no permit was released.
     pub async fn acquire(&self, resource: Resource, amount: u64) -> Result<Permit, EtcdError> {
         match self
             .throttle
@@ -326,17 +324,16 @@ impl Client<'_> {
         amount: u64,
     ) -> Result<Permit, EtcdError> {
         let permit = self.wait(resource, amount);
-        let result = self
-            .throttle
-            .wait_or_reject(resource, self.timing(), permit)
-            .await;
+        if let Some(permit) = self.timing().wait_for(resource, permit).await {
+            return Ok(permit);
+        }
 
         // Those who hold these permits wait for a leader, so an outage uses them up.
         let needs_leader = matches!(resource, Resource::Logins | Resource::LeaseKeys);
-        if result.is_err() && needs_leader && self.member.replication.leader().is_none() {
+        if needs_leader && self.member.replication.leader().is_none() {
             return Err(EtcdError::NoLeader);
         }
-        result
+        Err(self.throttle.reject(resource))
     }
 
     async fn wait(&self, resource: Resource, amount: u64) -> Permit {
@@ -376,12 +373,6 @@ mod tests {
         request_timeout: Option<Duration>,
         leaderless: Duration,
     ) -> u64 {
-        let throttle = Throttle::new(&ThrottleOptions {
-            budget_bytes: 64 << 20,
-            limit_bytes: 1 << 30,
-            request_bytes: 16 << 20,
-            cores: 2,
-        });
         let arrived = Instant::now();
         sleep(leaderless).await;
         let timing = Timing {
@@ -390,12 +381,9 @@ mod tests {
             timeout: request_timeout,
         };
 
-        let wait = throttle.wait_or_reject(resource, timing, pending::<Permit>());
+        let wait = timing.wait_for(resource, pending());
         let outcome = timeout(Duration::from_secs(3600), wait).await;
-        assert!(matches!(
-            outcome,
-            Ok(Err(EtcdError::RequestTooManyRequests))
-        ));
+        assert!(matches!(outcome, Ok(None)));
         timing.ready.elapsed().as_secs()
     }
 
