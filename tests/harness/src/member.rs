@@ -415,10 +415,19 @@ impl Member {
 
     /// Returns the value of a metric, summed over all labels.
     pub fn metric(&self, sample: &str) -> f64 {
+        self.metric_where(sample, |_| true)
+    }
+
+    /// Returns the value of a metric, summed over the labels that `is_selected` accepts.
+    pub fn metric_where(
+        &self,
+        sample: &str,
+        is_selected: impl Fn(&exposition::Labels) -> bool,
+    ) -> f64 {
         let families = exposition::parse(&http::get(&self.address(), "/metrics").text());
         let samples = families.values().flat_map(|family| &family.samples);
         samples
-            .filter(|((name, _), _)| name == sample)
+            .filter(|((name, labels), _)| name == sample && is_selected(labels))
             .map(|(_, value)| value)
             .sum()
     }

@@ -69,8 +69,13 @@ async fn logins_that_queue_without_a_leader_are_not_reported_as_overload() {
         let contains = |text| errors.iter().any(|status| status.message() == text);
         assert!(!contains("etcdserver: too many requests"), "{errors:?}");
         assert!(contains("etcdserver: no leader"), "{errors:?}");
-        let throttled = cluster.members[0].metric("metastore_throttled_requests_total");
-        assert_eq!(throttled, 0.0);
+
+        // A login that arrives late can get a permit, and then counts as delayed.
+        let member = &cluster.members[0];
+        let rejected = member.metric_where("metastore_throttled_requests_total", |labels| {
+            labels["outcome"] == "rejected"
+        });
+        assert_eq!(rejected, 0.0);
     })
     .await;
 }

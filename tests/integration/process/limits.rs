@@ -10,9 +10,7 @@ use metastore_proto::v3electionpb::election_client::ElectionClient;
 use metastore_proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use metastore_proto::v3lockpb::LockRequest;
 use metastore_proto::v3lockpb::lock_client::LockClient;
-use metastore_tests::{
-    Binary, Client, Cluster, Member, MemberBuilder, exposition, http, scaled_timeout,
-};
+use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, http, scaled_timeout};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -420,14 +418,9 @@ async fn a_large_chunk_leaves_half_of_the_stream_memory_for_watches() {
 
 /// How many requests have been delayed or rejected for `resource`.
 fn throttled_for(member: &Member, resource: &str) -> f64 {
-    let families = exposition::parse(&http::get(&member.address(), "/metrics").text());
-    let family = families.get("metastore_throttled_requests_total");
-    family
-        .into_iter()
-        .flat_map(|family| &family.samples)
-        .filter(|((_, labels), _)| labels["resource"] == resource)
-        .map(|(_, value)| value)
-        .sum()
+    member.metric_where("metastore_throttled_requests_total", |labels| {
+        labels["resource"] == resource
+    })
 }
 
 /// These calls keep their permits while they wait for a leader, which must not block lists.
