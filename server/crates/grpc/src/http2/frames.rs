@@ -1,6 +1,7 @@
 //! HTTP/2 frame headers.
 
 use std::cell::RefCell;
+use std::ops::ControlFlow;
 
 pub(super) const HEADER_BYTES: usize = 9;
 /// The largest payload that hyper accepts. [`FrameQueue`] passes a larger frame on without waiting
@@ -121,12 +122,16 @@ impl FrameQueue {
     }
 
     /// Calls `visit` for each new frame header, with the payload if it is complete and within
-    /// hyper's size limit.
-    pub(super) fn inspect(&mut self, mut visit: impl FnMut(FrameHeader, &mut [u8])) {
+    /// hyper's size limit. If `visit` breaks, that frame is held, and the next call starts with it.
+    pub(super) fn inspect(
+        &mut self,
+        mut visit: impl FnMut(FrameHeader, &mut [u8]) -> ControlFlow<()>,
+    ) {
         loop {
             let skipped_bytes = self.payload_left.min(self.bytes.len() - self.inspected);
             self.inspected += skipped_bytes;
             self.payload_left -= skipped_bytes;
+
             let Some(header) = FrameHeader::parse(&self.bytes[self.inspected..]) else {
                 return;
             };
@@ -139,7 +144,10 @@ impl FrameQueue {
             if payload.is_none() && header.kind == HEADERS && fits {
                 return;
             }
-            visit(header, payload.unwrap_or_default());
+
+            if visit(header, payload.unwrap_or_default()).is_break() {
+                return;
+            }
             self.inspected = start;
             self.payload_left = header.payload_bytes;
         }
@@ -166,6 +174,11 @@ pub(super) fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn expect_no_payload(_: FrameHeader, payload: &mut [u8]) -> ControlFlow<()> {
+        assert!(payload.is_empty());
+        ControlFlow::Continue(())
+    }
 
     #[test]
     fn frames_are_parsed_across_chunk_boundaries() {
@@ -194,6 +207,7 @@ mod tests {
                         header.stream,
                         header.payload_bytes,
                     ));
+                    ControlFlow::Continue(())
                 });
                 // Simulate a slow reader that consumes one byte at a time.
                 while let Some(byte) = queue.ready().first() {
@@ -220,7 +234,7 @@ mod tests {
         let mut queue = FrameQueue::default();
         let header = &encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1])[..HEADER_BYTES];
         queue.buffer().extend(header);
-        queue.inspect(|_, payload| assert!(payload.is_empty()));
+        queue.inspect(expect_no_payload);
         assert_eq!(queue.ready(), header);
     }
 
@@ -230,7 +244,7 @@ mod tests {
         queue
             .buffer()
             .extend(encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1]));
-        queue.inspect(|_, payload| assert!(payload.is_empty()));
+        queue.inspect(expect_no_payload);
         assert!(queue.is_between_frames());
     }
 }

@@ -6,6 +6,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -115,39 +116,54 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
-    /// Reads from the socket. Returns 0 at EOF.
-    fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    /// Makes more incoming bytes ready, within the read budget. Returns `false` at EOF.
+    fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         if self.read_budget == 0 {
             return Poll::Pending;
         }
-        let buffer = self.incoming.buffer();
-        let Poll::Ready(result) = poll_read_buf(Pin::new(&mut self.socket), context, buffer) else {
-            self.read_budget = 0;
-            return Poll::Pending;
-        };
-        let bytes = result?;
-        let mut cost = bytes;
-        let (pings, last_stream) = (&mut self.pings, &mut self.last_stream);
-        self.incoming.inspect(|header, payload| match header.kind {
-            frames::HEADERS => {
-                cost += REQUEST_COST_BYTES;
-                *last_stream = header.stream.max(*last_stream);
-                authority::replace_invalid(header.flags, payload);
-            }
-            frames::PING if header.flags & frames::ACK == 0 => {
-                if let Some(pings) = pings {
-                    pings.record_ping(Instant::now());
-                }
-            }
-            _ => {}
-        });
 
-        self.read_budget = self.read_budget.saturating_sub(cost);
+        // The previous poll may have left requests in the buffer.
+        self.inspect_incoming();
+        if self.incoming.ready().is_empty() {
+            let (socket, buffer) = (Pin::new(&mut self.socket), self.incoming.buffer());
+            let Poll::Ready(result) = poll_read_buf(socket, context, buffer) else {
+                self.read_budget = 0;
+                return Poll::Pending;
+            };
+            let bytes = result?;
+            if bytes == 0 {
+                return Poll::Ready(Ok(false));
+            }
+            self.read_budget = self.read_budget.saturating_sub(bytes);
+            self.inspect_incoming();
+        }
+
         if self.read_budget == 0 {
             // Unlike a direct wakeup, this lets tokio check the other sockets first.
             let _ = pin!(tokio::task::yield_now()).poll(context);
         }
-        Poll::Ready(Ok(bytes))
+        Poll::Ready(Ok(true))
+    }
+
+    /// Passes the buffered frames on to hyper, up to the first request that exceeds the budget.
+    fn inspect_incoming(&mut self) {
+        self.incoming.inspect(|header, payload| {
+            match header.kind {
+                frames::HEADERS if self.read_budget == 0 => return ControlFlow::Break(()),
+                frames::HEADERS => {
+                    self.read_budget = self.read_budget.saturating_sub(REQUEST_COST_BYTES);
+                    self.last_stream = header.stream.max(self.last_stream);
+                    authority::replace_invalid(header.flags, payload);
+                }
+                frames::PING if header.flags & frames::ACK == 0 => {
+                    if let Some(pings) = &mut self.pings {
+                        pings.record_ping(Instant::now());
+                    }
+                }
+                _ => {}
+            }
+            ControlFlow::Continue(())
+        });
     }
 
     /// Queues frames for sending.
@@ -158,6 +174,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
             if let (frames::HEADERS | frames::DATA, Some(pings)) = (header.kind, &mut *pings) {
                 pings.record_response();
             }
+            ControlFlow::Continue(())
         });
     }
 
@@ -213,7 +230,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for FrameStream<T> {
         let mut shared = self.0.lock();
         // An incomplete HEADERS frame needs another read.
         while shared.incoming.ready().is_empty() {
-            if ready!(shared.poll_receive(context))? == 0 {
+            if !ready!(shared.poll_receive(context))? {
                 return Poll::Ready(Ok(()));
             }
         }
@@ -350,6 +367,36 @@ mod tests {
             _ = serving => panic!("the connection ended"),
             () = wait_until_all_read => {}
         }
+    }
+
+    #[tokio::test]
+    async fn small_requests_from_one_read_are_spread_over_several_polls() {
+        let request = |stream| frames::encode(frames::HEADERS, 5, stream, b"\x83");
+        let requests: Vec<u8> = (0..2000).flat_map(request).collect();
+        let (mut client, socket) = duplex(READ_BUDGET_BYTES);
+        client.write_all(PREFACE).await.unwrap();
+        client.write_all(&requests).await.unwrap();
+        drop(client);
+
+        let stream = FrameStream::new(socket, None);
+        let mut hyper_side = stream.clone();
+        let received = Mutex::new(Vec::<u8>::new());
+        let mut serving = pin!(stream.serve(async {
+            let mut buffer = [0; 1000];
+            while let bytes @ 1.. = hyper_side.read(&mut buffer).await.unwrap() {
+                received.lock().extend(&buffer[..bytes]);
+            }
+            Ok(())
+        }));
+
+        assert!(poll!(serving.as_mut()).is_pending());
+        let in_one_poll = (received.lock().len() - PREFACE.len()) / request(0).len();
+        assert!((1..=READ_BUDGET_BYTES / REQUEST_COST_BYTES).contains(&in_one_poll));
+
+        // The rest must follow without another byte from the client, and before EOF.
+        let result = tokio::time::timeout(Duration::from_secs(60), serving).await;
+        result.unwrap().unwrap();
+        assert!(*received.lock() == [PREFACE, &requests].concat());
     }
 
     #[tokio::test]
