@@ -14,9 +14,13 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 SAY_AS=qualify
 source tests/tools/common.sh
 
+product=(Cargo.{toml,lock} server operator proto charts crds)
+product+=(.ci/scripts/{dist,images,portability}.sh)
+
+# Counts from the last change of the product, so that committing results does not move it.
 previous_release() {
     git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null ||
-        git rev-parse --short=12 HEAD~100
+        git rev-parse --short=12 "$(git rev-list -1 HEAD -- "${product[@]}")~100"
 }
 
 results=docs/design/results.md
@@ -76,6 +80,14 @@ with_busy_cores() (
     "$@"
 )
 
+# Some parts compile the work tree, and others read target/dist, so neither may change during a run.
+check_candidate() {
+    git diff --quiet "$commit" -- "${product[@]}" ||
+        die "the product differs from that in target/dist ($commit): commit, and run 'make dist'"
+    (cd "$target/dist" && sha256sum --check --quiet "$unpacked"/*.sha256) ||
+        die "the files in target/dist have changed: run 'make dist', and start again"
+}
+
 # Exports the binaries of `make dist`, and sets $commit to the one that they were built from.
 use_dist() {
     local tarball
@@ -85,8 +97,8 @@ use_dist() {
     tar --extract --file "$tarball" --directory "$unpacked" --strip-components 1 --wildcards '*/bin'
 
     commit=$("$unpacked/bin/metastore" --version | sed -n 's/^Git SHA: //p')
-    git diff --quiet "$commit" -- Cargo.{toml,lock} server operator proto charts crds ||
-        die "the product differs from that in target/dist ($commit): commit, and run 'make dist'"
+    cp "${tarball%.tar.gz}.sha256" "$unpacked"
+    check_candidate
 
     # The operator is only released in an image, and the checker is a tool of the tests.
     tar --extract --to-stdout --file "${tarball%.tar.gz}-images.tar" metastore-operator.tar |
@@ -137,7 +149,10 @@ for part in ${PARTS:-}; do
 done
 selected=${PARTS:-}
 # make passes variables on, and these would narrow the parts. The operator's suite has PARTS, too.
-unset PARTS ARGUMENTS DURATION SEED SUITE SUITES TESTS MAKEFLAGS MAKELEVEL
+unset PARTS ARGUMENTS DURATION SEED SUITE SUITES TESTS MAKEFLAGS MAKELEVEL APISERVER_ARGS \
+    HOLD_SECONDS INCIDENTS IP_FAMILY KILL_INTERVAL LATE_SECONDS METASTORE_BIN MINUTES NODES PODS \
+    PROVIDER ROUNDS SECONDS_MIN TIMEOUT_FACTOR WITHOUT_TLS "${!METASTORE_TEST_@}"
+git diff --quiet HEAD -- tests || die "the tests have uncommitted changes: commit them first"
 use_dist
 
 failed=()
@@ -145,13 +160,14 @@ for part in "${parts[@]}"; do
     name=${part%%: *} command=${part#*: }
     if [ -n "$selected" ]; then
         [[ " $selected " == *" $name "* ]] || continue
-    elif grep -q "^| $name | .* | $commit | .* | passed |" "$results"; then
+    elif grep -F "| $name | \`$command\` | $commit |" "$results" | grep -q '| passed |$'; then
         continue
     fi
 
     say "$name: $command"
     result=passed SECONDS=0
     (eval "$command") &>"$output/$name.log" || { result=failed && failed+=("$name"); }
+    check_candidate
     record "$name" "$command" "$result" $(((SECONDS + 30) / 60))
 done
 [ ${#failed[@]} = 0 ] || die "these parts failed: ${failed[*]}. See $output"
