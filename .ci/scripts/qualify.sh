@@ -100,12 +100,11 @@ use_dist() {
     cp "${tarball%.tar.gz}.sha256" "$unpacked"
     check_candidate
 
-    # The operator is only released in an image, and the checker is a tool of the tests.
+    # The operator is only released in an image.
     tar --extract --to-stdout --file "${tarball%.tar.gz}-images.tar" metastore-operator.tar |
         tar --extract --directory "$unpacked" --strip-components 3 \
             ./usr/local/bin/metastore-operator
-    cp "$(.ci/scripts/binaries.sh)/check-history" "$unpacked/bin"
-    export BIN_DIR=$unpacked/bin CHECK_HISTORY=$unpacked/bin/check-history
+    export BIN_DIR=$unpacked/bin
     export SERVER=$unpacked/bin/metastore METASTORE_BENCH_SERVER=$unpacked/bin/metastore
 }
 
@@ -151,7 +150,7 @@ selected=${PARTS:-}
 # make passes variables on, and these would narrow the parts. The operator's suite has PARTS, too.
 unset PARTS ARGUMENTS DURATION SEED SUITE SUITES TESTS MAKEFLAGS MAKELEVEL APISERVER_ARGS \
     HOLD_SECONDS INCIDENTS IP_FAMILY KILL_INTERVAL LATE_SECONDS METASTORE_BIN MINUTES NODES PODS \
-    PROVIDER ROUNDS SECONDS_MIN TIMEOUT_FACTOR WITHOUT_TLS "${!METASTORE_TEST_@}"
+    PROVIDER ROUNDS SECONDS_MIN TIMEOUT_FACTOR WITHOUT_TLS CHECK_HISTORY "${!METASTORE_TEST_@}"
 git diff --quiet HEAD -- tests || die "the tests have uncommitted changes: commit them first"
 use_dist
 
@@ -163,6 +162,9 @@ for part in "${parts[@]}"; do
     elif grep -F "| $name | \`$command\` | $commit |" "$results" | grep -q '| passed |$'; then
         continue
     fi
+
+    # The operator's suite also expects this tool of the tests in BIN_DIR.
+    [[ $name != operator* ]] || cp "$(.ci/scripts/binaries.sh)/check-history" "$BIN_DIR"
 
     say "$name: $command"
     result=passed SECONDS=0
