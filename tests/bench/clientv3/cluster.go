@@ -70,8 +70,9 @@ func (c *cluster) try(action func()) {
 	action()
 }
 
-// withCluster calls run with a new cluster. After a failure, it keeps the members' logs.
-func withCluster(s server, name string, flags []string, run func(*cluster)) (succeeded bool) {
+// withCluster calls run with a new cluster. After a failure, it keeps the members' logs and returns
+// the cause.
+func withCluster(s server, name string, flags []string, run func(*cluster)) error {
 	ctx, cancel := context.WithTimeout(context.Background(), *duration+time.Hour)
 	defer cancel()
 	c := &cluster{server: s, dir: must(os.MkdirTemp(*dataRoot, "clientv3-bench-")), flags: flags}
@@ -108,12 +109,12 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) (suc
 	if err := context.Cause(c.ctx); err != nil {
 		failed = failed || !started || !s.isBaseline
 		log.Printf("%s failed on %s: %v; the logs are in %s", name, s.name, err, c.dir)
-		return false
+		return err
 	}
 	if !s.keepFiles {
 		check(os.RemoveAll(c.dir))
 	}
-	return true
+	return nil
 }
 
 // freeAddresses avoids ephemeral ports, which an outgoing connection could take while a member
@@ -175,7 +176,7 @@ func (c *cluster) start(m *member, state string) {
 		case <-m.stopping:
 		default:
 			log.Printf("member %s exited: %v", m.name, err)
-			c.fail(fmt.Errorf("member %s exited", m.name))
+			c.fail(fmt.Errorf("a member exited (%v)", command.ProcessState))
 		}
 	}()
 }

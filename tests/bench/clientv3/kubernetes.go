@@ -108,10 +108,10 @@ func compareLargeCluster(servers []server) {
 	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Longest stall ms | Cores | Memory MiB | Disk MiB |" +
 		" Per member and 1,000 nodes: cores, memory MiB, disk MiB | Steal median, max (%) | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|---|")
 	for _, s := range servers {
-		succeeded := withCluster(s, "the large cluster", []string{"--client-cert-auth"}, func(c *cluster) {
+		err := withCluster(s, "the large cluster", []string{"--client-cert-auth"}, func(c *cluster) {
 			(&largeCluster{cluster: c, clients: c.connectClients(apiServers)}).run()
 		})
-		if !succeeded {
+		if err != nil {
 			fmt.Printf("| %s | %d | %d | | | | | | | | | fail: aborted |\n", s.name, *memberCount, *nodes)
 		}
 	}

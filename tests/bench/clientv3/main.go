@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -107,9 +108,10 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 	for _, w := range selectedWorkloads {
 		var rows []row
 		values := map[row]map[string][]float64{}
+		failedRuns := map[string]int{}
 		for range *rounds {
 			for _, s := range servers {
-				succeeded := withCluster(s, w.name, w.flags, func(c *cluster) {
+				err := withCluster(s, w.name, w.flags, func(c *cluster) {
 					c.report = func(r row, value float64) {
 						if values[r] == nil {
 							rows, values[r] = append(rows, r), map[string][]float64{}
@@ -119,10 +121,14 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 					c.measurePeak("peak memory", c.memoryBytes, func() { w.run(c, max(1, int(float64(w.size)**scale))) })
 					c.report(row{"peak resident memory", "MiB"}, c.largest("VmHWM")/mebibyte)
 				})
-				if !succeeded {
-					fmt.Printf("| %s | **a run failed on %s** | | | | |\n", w.name, s.name)
+				if err != nil {
+					failedRuns[fmt.Sprintf("%s: %v", s.name, err)]++
 				}
 			}
+		}
+
+		for _, cause := range slices.Sorted(maps.Keys(failedRuns)) {
+			fmt.Printf("| %s | %d of %d runs failed on %s | | | | |\n", w.name, failedRuns[cause], *rounds, cause)
 		}
 		for _, r := range rows {
 			etcd, metastore := quantile(values[r]["etcd"], 0.5), quantile(values[r]["MetaStore"], 0.5)

@@ -202,7 +202,7 @@ func quantile(values []float64, q float64) float64 {
 
 func formatNumber(value float64) string {
 	switch {
-	case math.IsNaN(value):
+	case math.IsNaN(value) || math.IsInf(value, 0):
 		return "n/a"
 	case value >= 10:
 		return fmt.Sprintf("%.0f", value)
