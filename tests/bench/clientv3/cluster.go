@@ -43,6 +43,8 @@ type cluster struct {
 	// tls is the clients' configuration, or nil for plaintext.
 	tls    *tls.Config
 	report func(row, float64)
+	// peakBeforeRestart is the peak resident memory of the members' earlier processes, in bytes.
+	peakBeforeRestart float64
 	// mutex guards the members' processes, because CPU and memory sampling runs concurrently with
 	// restarts.
 	mutex   sync.Mutex
@@ -228,6 +230,7 @@ func (c *cluster) stop(m *member, signal syscall.Signal) {
 }
 
 func (c *cluster) restart() {
+	c.peakBeforeRestart = c.peakResidentBytes()
 	for _, m := range c.members {
 		c.stop(m, syscall.SIGTERM)
 		c.start(m, "existing")

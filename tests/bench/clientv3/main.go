@@ -119,7 +119,7 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 						values[r][s.name] = append(values[r][s.name], value)
 					}
 					c.measurePeak("peak memory", c.memoryBytes, func() { w.run(c, max(1, int(float64(w.size)**scale))) })
-					c.report(row{"peak resident memory", "MiB"}, c.largest("VmHWM")/mebibyte)
+					c.report(row{"peak resident memory", "MiB"}, c.peakResidentBytes()/mebibyte)
 				})
 				if err != nil {
 					failedRuns[fmt.Sprintf("%s: %v", s.name, err)]++

@@ -60,6 +60,9 @@ func machineTicks() (stolen, total float64) {
 // mapped database file.
 func (c *cluster) memoryBytes() float64 { return c.largest("RssAnon") }
 
+// peakResidentBytes is the most resident memory that any member has had, including mapped files.
+func (c *cluster) peakResidentBytes() float64 { return max(c.peakBeforeRestart, c.largest("VmHWM")) }
+
 // largest is the highest value of a memory field of /proc/PID/status among the members, in bytes.
 func (c *cluster) largest(field string) (largest float64) {
 	for _, pid := range c.pids() {
