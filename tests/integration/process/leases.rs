@@ -8,11 +8,11 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_proto::v3lockpb::LockRequest;
 use metastore_proto::v3lockpb::lock_client::LockClient;
 use metastore_tests::binaries::server_under_test;
-use metastore_tests::{Client, Cluster, eventually, scaled_timeout};
+use metastore_tests::{Binary, Client, Cluster, eventually, scaled_timeout};
 use tonic::Status;
 
 use super::with_test_timeout;
-use crate::support::put_txn;
+use crate::support::{put_txn, start_with_flags};
 
 /// clientv3's delay before it retries a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -254,7 +254,10 @@ async fn put_many(client: &Client, keys: usize, lease: i64) {
     const KEYS_PER_TXN: usize = 1000;
     for first in (0..keys).step_by(KEYS_PER_TXN) {
         let numbers = first..keys.min(first + KEYS_PER_TXN);
-        let txn = put_txn(numbers.map(|number| format!("many/{number:08}")), lease);
+        let txn = put_txn(
+            numbers.map(|number| format!("many/{lease}/{number:08}")),
+            lease,
+        );
         // An unoptimized build on a busy machine can exceed the request timeout. The puts are
         // idempotent, so retry.
         eventually("the keys are written", Duration::from_secs(30), || async {
@@ -327,6 +330,41 @@ async fn listing_many_lease_keys_causes_no_election() {
             assert_eq!(list.unwrap().into_inner().keys.len(), KEYS);
         }
         assert_eq!(cluster.leader_except(None).await, (leader, term));
+    })
+    .await;
+}
+
+/// One TTL after an election, the leases of all Kubernetes Events expire at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn writes_proceed_while_large_leases_expire_together() {
+    with_test_timeout(async {
+        const LEASES: i64 = 16;
+        const TTL: i64 = 15;
+        let mut member = start_with_flags(Binary::MetaStore, &["--max-txn-ops=5000"]).await;
+        let client = member.client();
+        for id in 1..=LEASES {
+            grant(&client, id, TTL).await;
+            put_many(&client, 1000, id).await;
+            for granted in 1..=id {
+                assert_eq!(renew(&client, granted).await.unwrap(), TTL);
+            }
+        }
+        let mut previous = client.put("other", "").await.unwrap();
+
+        // The election gives all leases the same deadline.
+        member.terminate().await;
+        member.restart().await;
+        let client = member.client();
+
+        // Each revocation has a revision of its own.
+        let mut revoked = 0;
+        while revoked < LEASES {
+            let revision = client.put("other", "").await.unwrap();
+            let between = revision - previous - 1;
+            assert!(between < 12, "a put waited for {between} revocations");
+            (previous, revoked) = (revision, revoked + between);
+        }
     })
     .await;
 }

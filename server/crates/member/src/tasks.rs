@@ -350,15 +350,8 @@ pub async fn expire_leases(member: Arc<Member>) {
         }
 
         let timeout = member.replication.request_timeout();
-        let leases = member.keyspace.leases();
-        let revoked = leadership::revoke_due_leases(
-            &member.replication.consensus,
-            leases,
-            term,
-            timeout,
-            REVOKES_PER_TICK,
-        )
-        .await;
+        let revoked =
+            leadership::revoke_due_leases(&member.keyspace, term, timeout, REVOKES_PER_TICK).await;
         METRICS.leases_expired.inc_by(revoked);
     }
 }

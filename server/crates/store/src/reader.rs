@@ -578,6 +578,24 @@ impl Reader {
         self.scan_lease_keys(id, TRY_LEASE_KEYS_BYTES_MAX)
     }
 
+    /// The number of keys that are attached to a lease, or `limit` if there are more.
+    ///
+    /// # Errors
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
+    pub fn count_lease_keys(&self, id: LeaseId, limit: usize) -> Result<usize, EngineError> {
+        let mut count = 0;
+        self.shared
+            .engine
+            .scan_rows(Table::LeaseKeys, &id.0.to_be_bytes(), &mut |_, _| {
+                if count == limit {
+                    return ControlFlow::Break(());
+                }
+                count += 1;
+                ControlFlow::Continue(())
+            })?;
+        Ok(count)
+    }
+
     /// Returns `None` if the lease's rows exceed `bytes_max`.
     fn scan_lease_keys(
         &self,

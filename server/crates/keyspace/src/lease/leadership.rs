@@ -1,5 +1,4 @@
-//! Lease renewal and expiry on the leader. Shared by [`Keyspace`](crate::Keyspace) and the cluster
-//! simulation.
+//! Lease renewal and expiry on the leader.
 
 use std::time::Duration;
 
@@ -11,9 +10,14 @@ use metastore_raft_client::{Consensus, ReadIndexError};
 use prost::Message;
 
 use super::LeaseManager;
+use crate::Keyspace;
 
 /// The delay before retrying a failed read index.
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// A batch of revocations is full once its leases have this many keys. Requests wait behind a
+/// batch, and one TTL after an election, the leases of all Kubernetes Events expire at once.
+const KEYS_PER_BATCH: usize = 2000;
 
 /// Makes the leader of `term` the primary lessor: every lease gets its full TTL again, plus
 /// `extend`. All grants of earlier leaders must be applied first, so this retries a read index
@@ -88,28 +92,48 @@ fn leader_term(consensus: &Consensus) -> Result<Term, LeaseError> {
 /// Revokes up to `limit` expired leases and returns how many it revoked. Does nothing unless this
 /// member is the leader of `term`, because another leader may have renewed the leases.
 pub async fn revoke_due_leases(
-    consensus: &Consensus,
-    leases: &LeaseManager,
+    keyspace: &Keyspace,
     term: Term,
     timeout: Duration,
     limit: usize,
 ) -> u64 {
-    let mut proposed = 0;
+    let (consensus, leases) = (&keyspace.replication.consensus, keyspace.leases());
     let mut revoked = 0;
-    while proposed < limit {
-        // The expiry queue caps the number of revocations in flight.
-        let due = leases.due(term, limit - proposed);
-        if due.is_empty() {
-            break;
-        }
-        proposed += due.len();
-        let revokes = due
+    while revoked < limit {
+        let revokes = next_batch(keyspace, term, limit - revoked)
             .into_iter()
             .map(|id| revoke_expired(consensus, leases, id, term, timeout));
         let outcomes = futures::future::join_all(revokes).await;
-        revoked += outcomes.into_iter().map(u64::from).sum::<u64>();
+        revoked += outcomes.iter().filter(|committed| **committed).count();
+
+        // A failed revocation is due again at once, and may fail again without yielding.
+        if outcomes.is_empty() || outcomes.contains(&false) {
+            break;
+        }
     }
-    revoked
+    revoked as u64
+}
+
+/// Takes up to `limit` expired leases to revoke together. The expiry queue also caps their number.
+fn next_batch(keyspace: &Keyspace, term: Term, limit: usize) -> Vec<LeaseId> {
+    let mut batch = Vec::new();
+    let mut keys_left = KEYS_PER_BATCH;
+    while batch.len() < limit && keys_left > 0 {
+        let Some(id) = keyspace.leases().due(term, 1).pop() else {
+            break;
+        };
+        batch.push(id);
+
+        match keyspace.reader().count_lease_keys(id, keys_left) {
+            Ok(keys) => keys_left -= keys,
+            // The lease must expire anyway. Applying its revocation reads the same rows again.
+            Err(error) => {
+                tracing::warn!(%error, "failed to count the keys of an expired lease");
+                break;
+            }
+        }
+    }
+    batch
 }
 
 async fn revoke_expired(

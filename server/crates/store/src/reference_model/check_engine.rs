@@ -649,6 +649,9 @@ impl DifferentialTest {
             .lease_keys(LeaseId(id))
             .expect("the engine works");
         assert_eq!(keys, self.model.lease_keys(id));
+
+        let count = self.reader.count_lease_keys(LeaseId(id), 2);
+        assert_eq!(count.ok(), Some(keys.len().min(2)));
         assert_eq!(
             self.reader.leases().expect("the engine works").len(),
             self.model.leases.len()
