@@ -43,6 +43,7 @@ var workloads = []workload{
 	{"auth", 100_000, auth, nil},
 	{"users", 500, users, []string{"--bcrypt-cost=4"}},
 	{"expiry", 3000, expiry, nil},
+	{"event-expiry", 30, eventExpiry, nil},
 	{"hot-key", 20_000, hotKey, nil},
 	{"idle", 3, idle, nil},
 	{"million", 1_000_000, million, nil},
@@ -450,6 +451,45 @@ func expiry(c *cluster, leases int) {
 		receive(deletions, leases)
 	})
 	c.report(row{"grant, put and expiry", "CPU ms"}, milliseconds(c.settle()-before)/float64(leases))
+}
+
+// eventExpiry lets the leases of many Events expire at once, as they do one TTL after an election.
+func eventExpiry(c *cluster, leases int) {
+	const batch = 100
+	ttl := int64(10 + leases/3)
+	c.parallel(leases, 4, func(n int) {
+		withLease := clientv3.WithLease(must(c.Grant(c.ctx, ttl)).ID)
+		var puts []clientv3.Op
+		for i := range eventsPerLease {
+			name := key(fmt.Sprintf("%sns-%d/event-", eventPrefix, i/5), n*eventsPerLease+i)
+			if puts = append(puts, clientv3.OpPut(name, randomValue(eventBytes), withLease)); len(puts) == batch {
+				must(c.Txn(c.ctx).Then(puts...).Commit())
+				puts = nil
+			}
+		}
+	})
+
+	c.restart()
+	liveLeases := func() int { return len(retry(c, c.Leases).Leases) }
+	expect("leases", liveLeases(), leases)
+	waitForFewerThan := func(count int) {
+		for liveLeases() >= count {
+			time.Sleep(200 * time.Millisecond)
+		}
+	}
+
+	var slowest time.Duration
+	c.measureCPU("leases of 1,000 keys expire at once, under ten puts per second", 1, 1, func(int) {
+		c.withBackground(100*time.Millisecond, func() {
+			start := time.Now()
+			retry(c, func(ctx context.Context) (any, error) { return c.Put(ctx, "/other", "") })
+			slowest = max(slowest, time.Since(start))
+		}, func() {
+			waitForFewerThan(leases)
+			c.measureWallTime("from the first expiry to the last", func() { waitForFewerThan(1) })
+		})
+	})
+	c.report(row{"slowest put", "ms"}, milliseconds(slowest))
 }
 
 func hotKey(c *cluster, versions int) {
