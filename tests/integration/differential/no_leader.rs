@@ -14,40 +14,61 @@ use metastore_proto::v3lockpb::lock_client::LockClient;
 use metastore_proto::v3lockpb::{LockRequest, UnlockRequest};
 use metastore_tests::client::Client;
 use metastore_tests::raw_http::HttpRequest;
-use metastore_tests::{Cluster, eventually, scaled_timeout, with_test_timeout};
+use metastore_tests::{Cluster, eventually, with_test_timeout};
 use pb::auth_client::AuthClient;
 use tonic::Status;
 
 use super::*;
 use crate::support::watch_requests;
 
-/// etcd's request timeout with the default election timeout.
-const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// The default `--election-timeout`.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// A call that takes this long has waited for the request timeout, which is seven seconds. Load
+/// only makes calls slower, so the threshold is close to that timeout.
+const WAITED_MIN: Duration = Duration::from_secs(6);
 /// Allows two request timeouts plus slack, because an etcd read first waits for the read index
-/// already in flight.
+/// already in flight. Not scaled, because two calls never get a response and wait this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Starts three members, kills two, and waits until the survivor notices that it has no leader.
-async fn cluster_without_quorum(binary: Binary) -> Cluster {
+/// The role that a member had before it lost its quorum.
+#[derive(Clone, Copy)]
+enum Role {
+    Leader,
+    Follower,
+}
+
+/// Starts three members, kills two, and waits until the survivor has no leader and accepts no
+/// writes. The survivor is the first member.
+async fn cluster_without_quorum(binary: Binary, role: Role) -> Cluster {
     let mut cluster = Cluster::start(binary, 3).await;
-    cluster.leader().await;
-    cluster.members[0].wait_for_versions().await;
+    for member in &mut cluster.members {
+        member.wait_for_versions().await;
+    }
+
+    let leader = cluster.leader().await;
+    let survivor = match role {
+        Role::Leader => leader,
+        Role::Follower => (leader + 1) % 3,
+    };
+    cluster.members.swap(0, survivor);
     for member in &mut cluster.members[1..] {
         member.kill();
     }
+
     let client = cluster.members[0].client();
-    eventually(
-        "the member has no leader",
-        scaled_timeout(RESPONSE_TIMEOUT),
-        || async {
-            let status = client.status().await.map_err(|error| error.to_string())?;
-            match status.leader {
-                0 => Ok(()),
-                leader => Err(format!("the leader is {leader:x}")),
-            }
-        },
-    )
+    eventually("the member has no leader", RESPONSE_TIMEOUT, || async {
+        let status = client.status().await.map_err(|error| error.to_string())?;
+        match status.leader {
+            0 => Ok(()),
+            leader => Err(format!("the leader is {leader:x}")),
+        }
+    })
     .await;
+
+    // Our leader reports the loss up to a quarter of an election timeout before its lease expires.
+    // Until then it appends writes, and they fail like those on an etcd leader that has not yet
+    // stepped down.
+    tokio::time::sleep(ELECTION_TIMEOUT).await;
     cluster
 }
 
@@ -55,7 +76,7 @@ async fn cluster_without_quorum(binary: Binary) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logins_that_queue_without_a_leader_are_not_reported_as_overload() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let cluster = cluster_without_quorum(Binary::MetaStore).await;
+        let cluster = cluster_without_quorum(Binary::MetaStore, Role::Follower).await;
         let auth = AuthClient::new(cluster.members[0].client().channel.clone());
 
         let cores = std::thread::available_parallelism().unwrap().get();
@@ -367,9 +388,9 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
 
     let pending = calls.into_iter().map(|(name, call)| async move {
         let started = Instant::now();
-        let result = tokio::time::timeout(scaled_timeout(RESPONSE_TIMEOUT), call).await;
+        let result = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
         let result = result.unwrap_or_else(|_| Err(Status::unknown("no response")));
-        let waited = started.elapsed() > ETCD_REQUEST_TIMEOUT / 2;
+        let waited = started.elapsed() >= WAITED_MIN;
         let description = match result {
             Ok(()) => "ok".to_owned(),
             Err(status) => format!("{:?} {}", status.code(), status.message()),
@@ -387,7 +408,7 @@ fn require_leader<T>(message: T) -> tonic::Request<T> {
     request
 }
 
-async fn call_gateway(address: &str) -> Vec<String> {
+async fn call_gateway(address: &str) -> Vec<(&'static str, String)> {
     let pending = [
         ("/v3/kv/range", r#"{"key":"YQ=="}"#),
         ("/v3/cluster/member/list", r#"{"linearizable":true}"#),
@@ -417,7 +438,7 @@ async fn call_gateway(address: &str) -> Vec<String> {
         let text = response.text();
         // Parse the JSON, since field order varies. A stream without responses has no JSON body.
         let body = serde_json::from_str(&text).unwrap_or(serde_json::Value::String(text));
-        format!("{path}: {} {body}", response.status)
+        (path, format!("{} {body}", response.status))
     });
     join_all(pending).await
 }
@@ -431,49 +452,56 @@ async fn counter(address: &str, name: &str) -> f64 {
     value.unwrap_or_else(|| panic!("no {name} in {text}"))
 }
 
+/// Calls every RPC and gateway path. Returns the responses and the changes of the counters.
+async fn observe(member: &Member) -> BTreeMap<&'static str, String> {
+    let address = member.address();
+    let failed_reads = async || counter(&address, "etcd_server_read_indexes_failed_total").await;
+    let slow_reads = async || counter(&address, "etcd_server_slow_read_indexes_total").await;
+    let failed_proposals = async || counter(&address, "etcd_server_proposals_failed_total").await;
+    let failed_reads_before = failed_reads().await;
+    let slow_reads_before = slow_reads().await;
+    let failed_proposals_before = failed_proposals().await;
+
+    let mut observed = call_rpcs(&member.client()).await;
+    let proposals = failed_proposals().await - failed_proposals_before;
+    observed.insert("failed proposals", proposals.to_string());
+
+    observed.extend(call_gateway(&address).await);
+    let reads = failed_reads().await - failed_reads_before;
+    observed.insert("failed reads", reads.to_string());
+
+    // The exact count depends on when the reads arrived.
+    assert!(
+        slow_reads().await > slow_reads_before,
+        "reads that time out count as slow"
+    );
+    observed
+}
+
+async fn assert_errors_match_etcd(role: Role) {
+    // Starting a cluster blocks this task at times, so both are ready before any call is timed.
+    let (etcd, ours) = tokio::join!(
+        cluster_without_quorum(Binary::Etcd, role),
+        cluster_without_quorum(binaries::server_under_test(), role),
+    );
+    let (etcd, ours) = tokio::join!(observe(&etcd.members[0]), observe(&ours.members[0]));
+
+    let differences: Vec<_> = etcd
+        .iter()
+        .filter(|(name, expected)| ours[*name] != **expected)
+        .map(|(name, expected)| format!("{name}: ours: {}; etcd: {expected}", ours[name]))
+        .collect();
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn errors_without_a_leader_match_etcd() {
-    with_test_timeout(TEST_TIMEOUT, async {
-        let binaries = [Binary::Etcd, binaries::server_under_test()];
-        let results = join_all(binaries.map(|binary| async move {
-            let cluster = cluster_without_quorum(binary).await;
-            let address = cluster.members[0].address();
-            let read_counter = async |name: &str| counter(&address, name).await;
-            let (failed_reads_metric, slow_reads_metric, failed_proposals_metric) = (
-                "etcd_server_read_indexes_failed_total",
-                "etcd_server_slow_read_indexes_total",
-                "etcd_server_proposals_failed_total",
-            );
+async fn errors_of_a_leader_without_a_quorum_match_etcd() {
+    with_test_timeout(TEST_TIMEOUT, assert_errors_match_etcd(Role::Leader)).await;
+}
 
-            let before = [
-                read_counter(failed_reads_metric).await,
-                read_counter(slow_reads_metric).await,
-                read_counter(failed_proposals_metric).await,
-            ];
-
-            let responses = call_rpcs(&cluster.members[0].client()).await;
-            let failed_proposals = read_counter(failed_proposals_metric).await - before[2];
-            let gateway_responses = call_gateway(&address).await;
-            let failed_reads = read_counter(failed_reads_metric).await - before[0];
-            // The exact count depends on when the reads arrived.
-            let has_slow_reads = read_counter(slow_reads_metric).await > before[1];
-
-            (
-                responses,
-                failed_proposals,
-                gateway_responses,
-                failed_reads,
-                has_slow_reads,
-            )
-        }))
-        .await;
-
-        let [etcd, ours] = &results[..] else {
-            panic!("expected two results")
-        };
-        assert_eq!(ours, etcd, "(left: ours, right: etcd)");
-        assert!(etcd.4, "reads that time out count as slow");
-    })
-    .await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn errors_of_a_follower_without_a_leader_match_etcd() {
+    with_test_timeout(TEST_TIMEOUT, assert_errors_match_etcd(Role::Follower)).await;
 }
