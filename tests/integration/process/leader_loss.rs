@@ -1,7 +1,9 @@
-//! Writes through followers while the leader is killed.
+//! Writes while the leader is killed, or loses its quorum.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Cluster};
 
 use super::with_test_timeout;
@@ -52,6 +54,53 @@ async fn writes_through_followers_survive_killing_the_leader() {
         }
 
         cluster.assert_equal_hashes().await;
+    })
+    .await;
+}
+
+/// A leader appends writes until its lease expires, which is after it first reports that there is
+/// no leader. They commit when the quorum returns, so they must not fail like writes that were
+/// never proposed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn only_writes_with_an_unknown_outcome_commit_when_the_quorum_returns() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
+        let leader = cluster.leader().await;
+        let client = cluster.members[leader].client();
+        client.put("connect", "").await.unwrap();
+
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        for follower in followers {
+            cluster.members[follower].kill();
+        }
+
+        // The writes span three election timeouts, which outlasts the lease.
+        let write = async |index: u32| {
+            tokio::time::sleep(Duration::from_millis(50) * index).await;
+            let key = index.to_string();
+            let status = client.put(key.clone(), "").await.unwrap_err();
+            (key, status)
+        };
+        let failures = futures::future::join_all((0..60).map(write)).await;
+
+        // With only one other member, the former leader's longer log wins the election.
+        cluster.members[followers[0]].restart().await;
+        cluster.leader().await;
+
+        let not_proposed: Vec<_> = failures
+            .into_iter()
+            .filter(|(_, status)| {
+                !status
+                    .message()
+                    .starts_with("etcdserver: request timed out")
+            })
+            .collect();
+        assert!(!not_proposed.is_empty(), "the leader never stepped down");
+        for (key, status) in not_proposed {
+            let (pair, _) = client.get(key.clone()).await.unwrap();
+            assert_eq!(pair, None, "write {key} was applied after: {status}");
+        }
     })
     .await;
 }
