@@ -258,14 +258,17 @@ async fn assert_heals(member: &Member, case_name: &str) {
                 .await
                 .map_err(|error| error.to_string())?
                 .errors;
-            errors
-                .is_empty()
-                .then_some(())
-                .ok_or_else(|| format!("{errors:?}"))
+            if !errors.is_empty() {
+                return Err(format!("{errors:?}"));
+            }
+            // This includes a linearizable read, which an election can fail.
+            match readyz(member) {
+                200 => Ok(()),
+                status => Err(format!("/readyz responds with {status}")),
+            }
         },
     )
     .await;
-    assert_eq!(readyz(member), 200, "{case_name}");
     assert!(!member.log().contains("panicked"), "{case_name}");
 }
 
@@ -292,14 +295,16 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
         assert_heals(member, case_name).await;
 
         let new_repairs = member.metric("metastore_storage_repairs_total") - repairs_before;
-        // After a slow restart, a snapshot can replace the store before its corrupt block is read.
-        let log = member.log();
-        if log.contains("detected storage corruption") || !log.contains("applied snapshot") {
-            assert_eq!(
-                new_repairs,
-                f64::from(u8::from(*needs_repair)),
-                "{case_name}"
+        if *needs_repair && new_repairs == 0.0 {
+            // After a slow restart, a snapshot can replace the store before damage is confirmed.
+            wait_for_log(member, &["applied snapshot"]).await;
+            let has_started_repair = member.log().contains("starting storage repair");
+            assert!(
+                !has_started_repair,
+                "{case_name}: the repair was not counted"
             );
+        } else {
+            assert_eq!(new_repairs, f64::from(*needs_repair), "{case_name}");
         }
     }
 
