@@ -24,9 +24,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes until the leader has purged every entry currently in its Raft log.
 async fn write_until_log_is_purged(cluster: &Cluster) {
-    let leader = &cluster.members[cluster.leader().await];
-    let client = leader.client();
-    let snapshot_count = || leader.metric("etcd_debugging_snap_save_total_duration_seconds_count");
+    write_until_member_has_purged(&cluster.members[cluster.leader().await]).await;
+}
+
+/// Writes until the member has purged every entry currently in its Raft log.
+pub(super) async fn write_until_member_has_purged(member: &Member) {
+    let client = member.client();
+    let snapshot_count = || member.metric("etcd_debugging_snap_save_total_duration_seconds_count");
     // A snapshot in progress may lack the newest entries, and the log is retained back to the
     // second-to-last snapshot.
     let target = snapshot_count() + 3.0;

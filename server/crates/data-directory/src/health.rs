@@ -362,6 +362,32 @@ impl Health {
         }
     }
 
+    /// Records that a verified snapshot has durably replaced the store, and forgets any corruption
+    /// of the old one. For confirmed damage, this counts as a repair, unless one is in progress.
+    pub fn record_replaced_store(&self) {
+        let (mut reason, mut is_repair) = (None, false);
+        self.update_best_effort(|record| {
+            let is_store = |known: &mut Corruption| known.kind == CorruptionKind::Store;
+            let Some(known) = record.corruption.take_if(is_store) else {
+                return;
+            };
+            reason = Some(known.reason);
+            is_repair = known.state == State::Damaged && record.repair.is_none();
+            if is_repair {
+                record.count_repair();
+            }
+        });
+        let Some(reason) = reason else { return };
+
+        tracing::warn!(reason, "a snapshot has replaced the corrupt store");
+        if is_repair {
+            tracing::info!(kind = ?CorruptionKind::Store, "finished storage repair");
+            event(Level::Info, "Storage repaired".to_owned());
+        }
+        // The record of the store may have hidden damage in the log.
+        self.request_scrub();
+    }
+
     fn observe(
         &self,
         subject: Option<&Corruption>,

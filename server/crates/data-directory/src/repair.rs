@@ -211,7 +211,8 @@ impl Storage {
     }
 
     /// Repairs confirmed damage as far as that needs no leader. Returns `None` if the member should
-    /// now try to run.
+    /// now try to run. Unless the previous process has restarted for this (`is_requested`), the
+    /// only possible repair is a switch to the replacement.
     ///
     /// # Errors
     /// A log, engine or I/O error. No data is lost, and the next start tries again.
@@ -219,6 +220,7 @@ impl Storage {
         &self,
         engines: &EngineDirectory,
         corruption: Corruption,
+        is_requested: bool,
     ) -> Result<Option<PendingRepair>, RepairError> {
         let Corruption {
             kind,
@@ -226,15 +228,7 @@ impl Storage {
             reason,
             ..
         } = corruption.clone();
-        // RocksDB repeats a background error until it is reopened, so verify in this process too.
-        let needs_verification = !corruption.has_failed_after_restart || corruption.is_inconsistent;
-        // A switch to a replacement loses nothing, and must not outlast the liveness probe.
         let replacement = engines.replacement()?;
-        let needs_verification = needs_verification && replacement.is_none();
-        if kind == CorruptionKind::Store && needs_verification && is_intact(engines)? {
-            self.health.record_passed_verification(Some(&corruption));
-            return Ok(None);
-        }
 
         let (mut log, mut is_missing) = (None, false);
         let condition = match self.inspect_log()? {
@@ -258,7 +252,23 @@ impl Storage {
         {
             situation.replacement = Replacement::Verified;
         }
-        let is_repaired = match decide(state, &situation) {
+
+        // A switch to a replacement loses nothing, and must not outlast the liveness probe.
+        let action = decide(state, &situation);
+        if action != Action::SwitchStore {
+            if !is_requested {
+                return Ok(None);
+            }
+            // RocksDB repeats a background error until it is reopened, so verify in this process.
+            let needs_verification =
+                !corruption.has_failed_after_restart || corruption.is_inconsistent;
+            if kind == CorruptionKind::Store && needs_verification && is_intact(engines)? {
+                self.health.record_passed_verification(Some(&corruption));
+                return Ok(None);
+            }
+        }
+
+        let is_repaired = match action {
             Action::SwitchStore => {
                 self.begin_store_switch(condition, reason)?;
                 true

@@ -63,6 +63,8 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     // Damage that an earlier process confirmed may be gone, for example if a volume has returned.
     let mut is_inherited = member.health.state() == State::Damaged;
     let (mut logged, mut replacement) = (None, Replacement::Missing);
+    // An earlier process may have left a replacement that it could not use.
+    let mut has_old_replacement = !matches!(member.state_machine.engines().replacement(), Ok(None));
     // When to fetch again, and how many attempts have failed.
     let (mut fetch_at, mut failures) = (Instant::now(), 0);
     while replication.sleep(POLL_INTERVAL).await {
@@ -72,9 +74,10 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             let _ = member.scrub(ScrubRate::Urgent).await;
         }
         let Some(corruption) = member.health.corruption() else {
-            if std::mem::replace(&mut replacement, Replacement::Missing) == Replacement::Verified {
+            if has_old_replacement || replacement == Replacement::Verified {
                 member.remove_replacement().await;
             }
+            (replacement, has_old_replacement) = (Replacement::Missing, false);
             (fetch_at, failures) = (Instant::now(), 0);
             continue;
         };
@@ -101,6 +104,11 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
         if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
             member.look_for_replacement(&mut situation).await;
         }
+        // Meanwhile, a scrub may have passed, or a snapshot may have replaced the store.
+        if state == State::Damaged && member.health.state() != State::Damaged {
+            continue;
+        }
+
         let action = decide(state, &situation);
         member.health.set_fetching(action == Action::FetchStore);
         if let Action::Wait(obstacle) = action
@@ -171,6 +179,7 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
         return Ok(());
     };
     let restart = restart.or(corruption.has_wrong_values().then_some(Restart::Failed));
+    let is_requested = restart.is_some();
     let restart = match engines.replacement() {
         Ok(replacement) => restart.or(replacement.map(|_| Restart::ForRepair)),
         // A member that can run fetches another replacement, and so keeps its log.
@@ -197,7 +206,7 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
         return Ok(());
     }
 
-    match storage.repair_locally(engines, corruption)? {
+    match storage.repair_locally(engines, corruption, is_requested)? {
         Some(pending) => {
             replace_from_leader(storage, pending, restart, election_timeout, find_leader).await
         }

@@ -319,6 +319,9 @@ impl StateMachine {
         self.member_list.replace(MemberList::load(&reader)?);
         self.applied
             .store(Arc::new(applied_position::read(&reader)?));
+
+        // Do this last, so that a scrub of the old store cannot confirm damage in the new one.
+        self.engines.health().record_replaced_store();
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ use metastore_tests::cluster::ClusterOptions;
 use metastore_tests::relay::{Direction, Link};
 
 use super::*;
+use crate::process::growth::write_until_member_has_purged;
 use crate::support::member_id;
 
 const REPAIRS: &str = "metastore_storage_repairs_total";
@@ -479,6 +480,68 @@ async fn a_running_member_keeps_its_files_while_the_quorum_needs_it() {
         cluster.members[down].respawn();
         wait_for_log(&cluster.members[follower], &["finished storage repair"]).await;
         assert_heals(&cluster.members[follower], "the third member is back").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_snapshot_from_the_leader_ends_a_pending_repair() {
+    with_test_timeout(async {
+        // The damaged member may not restart for its repair while the third is down.
+        let (mut cluster, [leader, follower, third]) = cold_cluster(&[]).await;
+        cluster.members[third].kill();
+        damage_running_store(&cluster.members[follower]).await;
+        wait_for_log(&cluster.members[follower], &["form an up-to-date quorum"]).await;
+
+        cluster.members[follower].kill();
+        cluster.members[third].restart().await;
+        write_until_member_has_purged(&cluster.members[leader]).await;
+        cluster.members[third].kill();
+        cluster.members[follower].respawn();
+
+        let member = &cluster.members[follower];
+        assert_heals(member, "snapshot installed").await;
+        assert_eq!(member.metric(REPAIRS), 1.0);
+        assert_nothing_is_quarantined(member);
+        assert!(scrub(member).status.success());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn an_outdated_replacement_does_not_quarantine_an_intact_store() {
+    with_test_timeout(async {
+        let (mut cluster, [_, follower, _]) = cold_cluster(&[]).await;
+        let member = &mut cluster.members[follower];
+        let directory = member.data_dir().join("member");
+        let outdated = tempfile::tempdir().unwrap();
+        member.terminate().await;
+        let marker = files(&directory.join("snapshot"), "COMPLETE").remove(0);
+        copy(marker.parent().unwrap(), outdated.path());
+        member.restart().await;
+        write_until_member_has_purged(member).await;
+
+        let replacement = directory.join("replacement");
+        for was_killed in [false, true] {
+            let member = &mut cluster.members[follower];
+            member.terminate().await;
+            copy(outdated.path(), &replacement);
+            record_damaged_store(member);
+            if was_killed {
+                Health::open(&directory, Vec::new()).unwrap().take_restart();
+            }
+            member.respawn();
+
+            assert_recovers_without_repair(&cluster, "key39").await;
+            eventually("the replacement is removed", TIMEOUT, || async {
+                (!replacement.exists())
+                    .then_some(())
+                    .ok_or_else(String::new)
+            })
+            .await;
+        }
     })
     .await;
 }
