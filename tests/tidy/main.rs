@@ -336,7 +336,7 @@ fn deterministic_crates_have_no_clock_thread_socket_or_randomness() {
 }
 
 /// A keyspace (one logical etcd: keys, watches, leases and auth) is independent of the machine it
-/// runs on, so that a member can host several keyspaces.
+/// runs on, so that the simulation can run it.
 #[test]
 fn keyspace_has_no_socket_file_or_process() {
     const FORBIDDEN: &[&str] = &[

@@ -14,10 +14,6 @@ pub struct Command {
     pub username: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub auth_revision: u64,
-    /// The keyspace that the command modifies. Only keyspace 0, which every member hosts, exists so
-    /// far. A member stops if a command names an unknown keyspace.
-    #[prost(uint32, tag = "5")]
-    pub keyspace: u32,
     #[prost(
         oneof = "command::Request",
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 20, 21, 22, 23, 24, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 60, 61"

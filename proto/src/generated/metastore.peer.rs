@@ -191,16 +191,12 @@ pub mod call_response {
 pub struct LeaseRenewRequest {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    #[prost(uint32, tag = "5")]
-    pub keyspace: u32,
 }
 /// Requests a lease's remaining TTL.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseTtlRequest {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    #[prost(uint32, tag = "5")]
-    pub keyspace: u32,
 }
 /// Requests the hash of the keys at a revision. 0: the current revision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -210,8 +206,6 @@ pub struct PeerHashKvRequest {
     /// The receiver first waits until it has applied this log index. 0: do not wait.
     #[prost(uint64, tag = "2")]
     pub applied_index: u64,
-    #[prost(uint32, tag = "5")]
-    pub keyspace: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteRequest {

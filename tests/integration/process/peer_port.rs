@@ -95,20 +95,11 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
             })),
             ..Default::default()
         };
-        let for_another_keyspace = Command {
-            keyspace: 7,
-            ..put.clone()
-        };
         // Field 59: a request type from a future version.
         let unknown_command = [0xda, 0x03, 0x00];
 
         let mut rogue = RoguePeer::handshake(&client, &member, Channel::Application).await;
-        for command in [
-            &[0xff][..],
-            &for_another_keyspace.encode_to_vec(),
-            &unknown_command,
-            &[],
-        ] {
+        for command in [&[0xff][..], &unknown_command, &[]] {
             let response = rogue.propose(term, command).result;
             let is_rejected = matches!(response, Some(CallResult::Error(_)));
             assert!(is_rejected, "{command:?}: {response:?}");

@@ -181,7 +181,6 @@ fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Comm
     };
 
     Ok(Command {
-        keyspace: 0,
         origin_member: 0,
         request_id: 0,
         username: header.username,

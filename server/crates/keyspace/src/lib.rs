@@ -103,9 +103,6 @@ pub struct KeyspaceOptions {
     pub auto_compaction: AutoCompaction,
 }
 
-/// The id of the keyspace that every member hosts, and so far the only one.
-pub const DEFAULT_KEYSPACE: u32 = 0;
-
 /// Serves the requests of one logical etcd.
 ///
 /// ```no_run

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use metastore_consensus::StorageHealth;
 use metastore_data_directory::health::CorruptionKind;
-use metastore_keyspace::DEFAULT_KEYSPACE;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{AlarmType, HashKvResponse};
 use metastore_proto::peer::PeerHashKvRequest;
@@ -86,7 +85,6 @@ impl Member {
         let request = PeerHashKvRequest {
             revision,
             applied_index,
-            keyspace: DEFAULT_KEYSPACE,
         };
         let body = request.encode_to_vec().into();
         let call = PeerCall::HashKv as u32;

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_data_directory::health::Health;
-use metastore_keyspace::{DEFAULT_KEYSPACE, Keyspace};
+use metastore_keyspace::Keyspace;
 use metastore_proto::RequestError;
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::internal::command::Request;
@@ -153,17 +153,6 @@ enum CommandError {
         metastore_proto::version::METASTORE_VERSION
     )]
     UnknownFields,
-    #[error("keyspace {0} was created by a newer version: start that version")]
-    UnknownKeyspace(u32),
-}
-
-/// Rejects a keyspace that this version does not host, rather than reading or writing the wrong
-/// one.
-fn check_keyspace(id: u32) -> Result<(), CommandError> {
-    match id {
-        DEFAULT_KEYSPACE => Ok(()),
-        _ => Err(CommandError::UnknownKeyspace(id)),
-    }
 }
 
 impl Member {

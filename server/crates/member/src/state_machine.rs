@@ -27,9 +27,9 @@ use metastore_telemetry::metrics::{self, METRICS};
 use parking_lot::Mutex;
 use prost::Message;
 
+use crate::CommandError;
 use crate::cluster::SharedMemberList;
 use crate::cluster::member_list::is_cluster_request;
-use crate::{CommandError, check_keyspace};
 
 /// The result of a cluster request: the new member list.
 pub type MemberListResult = Result<Vec<MemberRecord>, EtcdError>;
@@ -78,11 +78,10 @@ fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandErr
 /// Decodes a command from the Raft log.
 ///
 /// # Errors
-/// `Damaged` if the command is malformed, or `UnknownFields` or `UnknownKeyspace` if it needs a
-/// newer version. Never skip a committed command.
+/// `Damaged` if the command is malformed, or `UnknownFields` if it needs a newer version. Never
+/// skip a committed command.
 pub(crate) fn decode_command(bytes: Bytes) -> Result<Command, CommandError> {
     let command: Command = decode_replicated(bytes)?;
-    check_keyspace(command.keyspace)?;
     // prost would decode an unknown step as the default one.
     if let Some(Request::CutoverStep(step)) = &command.request
         && !cutover_step::Step::is_valid(step.step)

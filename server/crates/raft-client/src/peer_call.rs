@@ -88,9 +88,6 @@ pub trait LeaderOnlyRequest: Message + Default {
     const CALL: PeerCall;
     /// The leader's response.
     type Response: Message + Default;
-
-    /// The keyspace that the request targets, or 0 for a member-wide request.
-    fn keyspace(&self) -> u32;
 }
 
 /// Renews a lease. The response has TTL 0 only if the lease does not exist: clients treat that as
@@ -98,10 +95,6 @@ pub trait LeaderOnlyRequest: Message + Default {
 impl LeaderOnlyRequest for LeaseRenewRequest {
     const CALL: PeerCall = PeerCall::LeaseRenew;
     type Response = LeaseKeepAliveResponse;
-
-    fn keyspace(&self) -> u32 {
-        self.keyspace
-    }
 }
 
 /// Returns a lease's remaining TTL, or -1 if it does not exist. The calling member reads the
@@ -109,10 +102,6 @@ impl LeaderOnlyRequest for LeaseRenewRequest {
 impl LeaderOnlyRequest for LeaseTtlRequest {
     const CALL: PeerCall = PeerCall::LeaseTimeToLive;
     type Response = LeaseTimeToLiveResponse;
-
-    fn keyspace(&self) -> u32 {
-        self.keyspace
-    }
 }
 
 /// Changes the membership. The response is empty, because every member learns the result by
@@ -120,10 +109,6 @@ impl LeaderOnlyRequest for LeaseTtlRequest {
 impl LeaderOnlyRequest for MembershipCommand {
     const CALL: PeerCall = PeerCall::ChangeMembership;
     type Response = ();
-
-    fn keyspace(&self) -> u32 {
-        0
-    }
 }
 
 /// Result of a forwarded proposal.
@@ -241,7 +226,7 @@ mod tests {
         };
         // ID 0 encodes as an empty message, which must still decode as a value.
         for id in [0, 7] {
-            let lease = LeaseRenewRequest { id, keyspace: 0 };
+            let lease = LeaseRenewRequest { id };
             assert_eq!(round_trip(Ok(lease)).expect("a value"), lease);
         }
         let rejected = round_trip(Err(LeaderCallError::NotLeader));

@@ -17,8 +17,8 @@ use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest};
 use metastore_proto::{LeaseId, RequestError};
 use metastore_raft_client::{LeaderCallError, LeaderOnlyHandler};
 
+use crate::Keyspace;
 use crate::auth::Credentials;
-use crate::{DEFAULT_KEYSPACE, Keyspace};
 
 /// How long to wait for this member to apply the committed entries; etcd's `applyTimeout`.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -203,10 +203,7 @@ impl Keyspace {
         credentials: &Credentials,
     ) -> Result<i64, RequestError> {
         self.check_lease_renew(id, credentials).await?;
-        let request = LeaseRenewRequest {
-            id: id.0,
-            keyspace: DEFAULT_KEYSPACE,
-        };
+        let request = LeaseRenewRequest { id: id.0 };
         let timeout = self.replication.request_timeout();
         let local = || async {
             let call = self.replication.call_leader(&request, self, timeout);
@@ -233,10 +230,7 @@ impl Keyspace {
         &self,
         request: &LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, RequestError> {
-        let call = LeaseTtlRequest {
-            id: request.id,
-            keyspace: DEFAULT_KEYSPACE,
-        };
+        let call = LeaseTtlRequest { id: request.id };
         let timeout = self.replication.request_timeout();
         let mut response = self.replication.call_leader(&call, self, timeout).await?;
         if request.keys && response.ttl >= 0 {

@@ -18,8 +18,8 @@ use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use crate::Member;
 use crate::state_machine::decode_command;
-use crate::{Member, check_keyspace};
 
 /// Events from consensus that make the process exit.
 #[derive(Debug)]
@@ -64,7 +64,6 @@ async fn handle_as_leader<Req: LeaderOnlyRequest>(
     body: Bytes,
 ) -> Result<Bytes, HandlerError> {
     let request = Req::decode(body)?;
-    check_keyspace(request.keyspace())?;
     Ok(PeerResponse::encode_result(handler.handle(&request).await))
 }
 
@@ -108,7 +107,6 @@ async fn dispatch(
         }
         PeerCall::HashKv => {
             let request = PeerHashKvRequest::decode(body)?;
-            check_keyspace(request.keyspace)?;
             if request.applied_index > 0 {
                 member
                     .replication

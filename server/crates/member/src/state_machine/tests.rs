@@ -218,23 +218,6 @@ fn every_valid_transaction_can_be_decoded() {
     assert!(accepted > 30, "{accepted}");
 }
 
-#[test]
-fn a_command_for_another_keyspace_stops_the_member() {
-    let member = Member::new(EngineKind::Memory);
-    let put = PutRequest {
-        key: Bytes::from_static(b"key"),
-        ..PutRequest::default()
-    };
-    let command = Command {
-        keyspace: 7,
-        request: Some(Request::Put(put)),
-        ..Command::default()
-    };
-    let error = member.apply_command(&command).unwrap_err().to_string();
-    assert!(error.contains("keyspace 7"), "{error}");
-    assert_eq!(member.machine.keyspace().reader().revision(), 1);
-}
-
 /// A put at revision 2, the first change to an empty store.
 fn first_event() -> Event {
     let pair = KeyValue {
