@@ -21,7 +21,7 @@ use metastore_data_directory::guard::DirectoryGuard;
 use metastore_data_directory::health::{Health, Restart};
 use metastore_data_directory::identity::{self as identity_file, Identity};
 use metastore_data_directory::repair::Storage;
-use metastore_data_directory::{file_system, layout, marker};
+use metastore_data_directory::{file_system, marker};
 use metastore_etcd_convert::etcd_directory::{StartupImportOptions, import_at_start};
 use metastore_etcd_convert::placeholders;
 use metastore_gateway::Limits;
@@ -98,7 +98,6 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
 
     let directory = prepare_data_directory(&config)?;
     warn_if_root_is_not_the_owner(&config);
-    layout::check_format(&directory, config.wal_dir.as_deref())?;
     marker::check_single_store(&directory, config.wal_dir.as_deref())?;
 
     let sockets = BoundSockets::open(&mut config)?;

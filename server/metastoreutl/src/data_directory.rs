@@ -54,7 +54,6 @@ impl OpenDirectory {
     /// Opens a data directory. `wal_directory` overrides the location of the Raft log.
     pub fn open(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
         let member_directory = path.join("member");
-        layout::check_format(&member_directory, wal_directory)?;
         let Some(identity) = identity_file::read(&member_directory)? else {
             return Err(Failure::error(format!(
                 "{} is not a MetaStore data directory: it has no member/identity.json",

@@ -104,32 +104,6 @@ async fn clean_up_jobs_destroy_nothing() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_with_the_earlier_layout_is_rejected_and_left_untouched() {
-    with_test_timeout(async {
-        let mut member = Member::start(Binary::MetaStore).await;
-        member.terminate().await;
-        shell(
-            &member,
-            "cd member && mv raft log && mv log/*.seg log/0000000000000001.log",
-        );
-        let before = describe_files(member.data_dir());
-
-        for flags in [&[][..], &["--force-new-cluster"]] {
-            let builder = MemberBuilder::new(Binary::MetaStore).data_dir(member.data_dir());
-            let (status, log) = builder.flags(flags).run_until_exit().await;
-            assert!(
-                !status.success() && log.contains("development build"),
-                "{log}"
-            );
-        }
-        let output = metastoreutl("verify", member.data_dir());
-        assert!(String::from_utf8_lossy(&output.stderr).contains("development build"));
-        assert_eq!(describe_files(member.data_dir()), before);
-    })
-    .await;
-}
-
 /// Backups made with `cp --link` share inodes with the member's files. So do its own snapshots, and
 /// on some file systems the link count does not show that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

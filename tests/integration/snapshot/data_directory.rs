@@ -85,7 +85,7 @@ async fn a_data_directory_is_owner_only_and_has_placeholders_that_cannot_be_copi
             assert_placeholders(data_dir);
             assert_owner_only(data_dir);
         }
-        // Simulate a directory from an earlier build, which had no placeholders.
+        // The placeholders are empty directories, which clean-up jobs delete.
         for name in ["member/snap", "member/wal"] {
             fs::remove_dir_all(data_dir.join(name)).unwrap();
         }

@@ -667,8 +667,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
 
     /// Returns the latest snapshot. A follower also needs the log entries after the snapshot, so
     /// one older than the first log entry is useless and is rebuilt. That happens if the member
-    /// crashed between installing a snapshot and saving it as its own latest snapshot, or ran
-    /// an older version that did not save it.
+    /// crashed between installing a snapshot and saving it as its own latest snapshot.
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFiles>>, io::Error> {

@@ -41,10 +41,8 @@ pub struct Corruption {
     /// Why the previous process restarted. Without it, the member first tries to run.
     restart: Option<Restart>,
     /// Whether a process that started after the detection has failed too.
-    #[serde(default)]
     pub(crate) has_failed_after_restart: bool,
     /// Whether the tables that serve reads disagree with the records.
-    #[serde(default)]
     pub(crate) is_inconsistent: bool,
 }
 
@@ -110,7 +108,6 @@ pub(crate) struct HealthRecord {
     /// The other voters, copied here because a repair needs their URLs but replaces the store.
     pub peers: Vec<SeedMember>,
     /// Whether the member was last started with `--wal-dir`.
-    #[serde(alias = "is_log_elsewhere")]
     pub has_dedicated_wal_dir: bool,
     pub corruption: Option<Corruption>,
     pub repair: Option<Repair>,

@@ -26,7 +26,6 @@ pub struct SeedMember {
     /// Peer URLs.
     pub peer_urls: Vec<String>,
     /// Whether the member is a learner.
-    #[serde(default)]
     pub is_learner: bool,
 }
 
@@ -43,7 +42,6 @@ pub struct Identity {
     pub should_bootstrap: bool,
     /// Whether the log has been created. If so, missing log files mean that acknowledged entries
     /// were lost.
-    #[serde(default)]
     pub log_exists: bool,
     /// The members known at first startup. Used to reach peers until the member list has been
     /// replicated.

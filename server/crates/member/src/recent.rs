@@ -200,7 +200,7 @@ impl Member {
             let consensus = &self.replication.consensus;
             let call = PeerCall::RecentMetricsAndEvents as u32;
             let response = consensus.call_peer(record.id(), call, request, PEER_TIMEOUT);
-            // Older versions do not support this call.
+            // A member that does not respond is reported without figures.
             response
                 .await
                 .ok()

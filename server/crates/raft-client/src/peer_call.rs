@@ -13,8 +13,7 @@ use prost::Message;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum PeerCall {
-    /// Forwards a proposal (see [`decode_proposal`]) and returns a [`ProposeResponse`]. Call number
-    /// 1 was an earlier version without the term.
+    /// Forwards a proposal (see [`decode_proposal`]) and returns a [`ProposeResponse`].
     Propose = 17,
     /// Renews a lease. Takes a `LeaseRenewRequest`; returns a `LeaseKeepAliveResponse` in a
     /// [`PeerResponse`].

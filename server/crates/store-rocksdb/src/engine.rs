@@ -17,7 +17,7 @@ use metastore_store::engine::{
 };
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BottommostLevelCompaction, Cache, ColumnFamily, CompactOptions, DB, DBPinnableSlice, ErrorKind,
+    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBPinnableSlice, ErrorKind,
     FlushOptions, ReadOptions, WriteOptions, properties,
 };
 
@@ -68,7 +68,6 @@ pub struct RocksDbEngine {
     /// `None` if the database is read-only.
     reclaimer: Option<Reclaimer>,
     db: Arc<DB>,
-    cache: Cache,
     write_options: WriteOptions,
     inline_bytes: usize,
     /// Total bytes written. Memtables allocate whole arena blocks, so their size overstates a
@@ -77,17 +76,6 @@ pub struct RocksDbEngine {
     /// How many of `written_bytes` have been flushed explicitly.
     flushed_bytes: AtomicU64,
     on_corruption: Box<dyn Fn(&EngineError) + Send + Sync>,
-}
-
-/// The engine's memory usage in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryUsage {
-    /// The memtables of all column families, including those being flushed.
-    pub memtables: u64,
-    /// The block cache: blocks, filters and indexes, and the memtables, which are charged to it.
-    pub cache: u64,
-    /// Table readers' memory outside the cache.
-    pub table_readers: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -124,13 +112,7 @@ impl RocksDbEngine {
         let settings = options.to_settings();
         let db = Arc::new(open::open(directory, &settings)?);
         let reclaimer = Reclaimer::start(Arc::clone(&db), directory, settings.slack_bytes)?;
-        Ok(Self::new(
-            directory,
-            db,
-            Some(reclaimer),
-            settings.cache,
-            options,
-        ))
+        Ok(Self::new(directory, db, Some(reclaimer), options))
     }
 
     /// Opens a checkpoint with a small cache, without modifying its directory. Writes fail.
@@ -145,21 +127,19 @@ impl RocksDbEngine {
         };
         let settings = options.to_settings();
         let db = Arc::new(open::open_read_only(directory, &settings)?);
-        Ok(Self::new(directory, db, None, settings.cache, &options))
+        Ok(Self::new(directory, db, None, &options))
     }
 
     fn new(
         directory: &Path,
         db: Arc<DB>,
         reclaimer: Option<Reclaimer>,
-        cache: Cache,
         options: &RocksDbOptions,
     ) -> Self {
         Self {
             directory: directory.to_owned(),
             reclaimer,
             db,
-            cache,
             write_options: write_options(),
             inline_bytes: options.inline_bytes,
             written_bytes: AtomicU64::new(0),
@@ -183,18 +163,6 @@ impl RocksDbEngine {
             .ok()
             .flatten()
             .unwrap_or(0)
-    }
-
-    /// The engine's current memory usage.
-    ///
-    /// # Errors
-    /// [`EngineError`] if a RocksDB property cannot be read. Safe to retry.
-    pub fn memory_usage(&self) -> Result<MemoryUsage, EngineError> {
-        Ok(MemoryUsage {
-            memtables: self.sum_property(properties::CUR_SIZE_ALL_MEM_TABLES)?,
-            cache: self.cache.get_usage() as u64,
-            table_readers: self.sum_property(properties::ESTIMATE_TABLE_READERS_MEM)?,
-        })
     }
 
     /// The handle of a column family. [`RocksDbEngine::open`] opens all of them.

@@ -19,6 +19,6 @@ mod open;
 mod options;
 mod reclaim;
 
-pub use engine::{MemoryUsage, RocksDbEngine};
+pub use engine::RocksDbEngine;
 pub use open::verify_checkpoint;
 pub use options::RocksDbOptions;

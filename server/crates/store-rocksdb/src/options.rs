@@ -106,7 +106,7 @@ impl Default for RocksDbOptions {
 /// The native RocksDB options, and the block cache that all column families share.
 pub(crate) struct RocksDbSettings {
     pub(crate) database: Options,
-    pub(crate) cache: Cache,
+    cache: Cache,
     /// How far a table's SST files may exceed the size limit that [`crate::reclaim`] enforces:
     /// roughly the output of a few flushes.
     pub(crate) slack_bytes: u64,

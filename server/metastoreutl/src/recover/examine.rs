@@ -220,7 +220,6 @@ impl Directory {
             Some(number) => separate_logs.remove(number),
             None => Logs::read(&layout::log_directory(&member_directory, None))?,
         };
-        layout::check_format(&member_directory, Some(&logs.directory))?;
         let owner = recorded.or(logs.owners().next());
         let Some(owner) = owner.filter(|owner| logs.owners().all(|other| other == *owner)) else {
             return Err(Failure::error(format!(
