@@ -18,9 +18,8 @@ fi
 # These patches insert deliberate bugs that the tests must catch. Check that they still apply.
 git apply --check tests/simulation/planted-bugs/*.patch
 cargo clippy --workspace --all-targets -- -D warnings
-# Also lint the manually run tests, and the feature set of `make run`.
+# Also lint the manually run tests.
 cargo clippy --workspace --test object_stores -- -D warnings
-cargo clippy --package metastore-server --package metastorectl --no-default-features -- -D warnings
 
 # Excluded as mostly false positives: `A && B || C`, `$` in single quotes, and functions that are
 # passed by name.

@@ -18,12 +18,13 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 members=${1:-1}
 shift || true
 binaries=${CARGO_TARGET_DIR:-target}/debug
-# Build without profiling and uncommon TLS key types, which need forty more crates. `make build`
-# includes both.
-packages=(--package metastore-server --package metastorectl --no-default-features)
+# With a test among the targets, cargo selects the same features as for `cargo test`, which then
+# compiles nothing again.
+targets=(--workspace --bin metastore --bin metastorectl --test version)
 
 uncompiled_crates() {
-    comm -23 <(cargo tree --quiet "${packages[@]}" --edges normal,build --prefix none --format '{p}' | cut -d' ' -f1 | sort -u) \
+    comm -23 <(cargo tree --quiet --package metastore-server --package metastorectl \
+        --edges normal,build --prefix none --format '{p}' | cut -d' ' -f1 | sort -u) \
         <(find "$binaries/.fingerprint" -mindepth 1 -maxdepth 1 -printf '%f\n' 2>/dev/null | sed 's/-[0-9a-f]*$//' | sort -u)
 }
 
@@ -71,7 +72,7 @@ if [ "$seconds" -gt 60 ]; then
     say "the build takes $minutes to $((3 * minutes)) minutes on $(nproc) cores; later runs take seconds"
 fi
 source .ci/scripts/environment.sh dev
-cargo build "${packages[@]}" 2>&1 | show_progress "$((count > 0 ? count : 1))"
+cargo build "${targets[@]}" 2>&1 | show_progress "$((count > 0 ? count : 1))"
 
 data=${CARGO_TARGET_DIR:-target}/run
 client_url() { echo "http://127.0.0.1:$((2379 + 10 * ($1 - 1)))"; }

@@ -293,7 +293,7 @@ fn only_consensus_depends_on_openraft() {
         .collect();
     assert_no_violations(
         &problems,
-        "openraft is pinned to an alpha and may be replaced, so only consensus may depend on it; found in:",
+        "only consensus may depend on openraft, whose API changes between releases; found in:",
     );
 }
 

@@ -16,13 +16,9 @@ use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit, setrlimit, umask};
 
 /// Uses mimalloc, because requests take 10% longer with the system allocator.
-#[cfg(feature = "profiles")]
 #[global_allocator]
 static ALLOCATOR: metastore_telemetry::heap_profile::SamplingAllocator<mimalloc::MiMalloc> =
     metastore_telemetry::heap_profile::SamplingAllocator(mimalloc::MiMalloc);
-#[cfg(not(feature = "profiles"))]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     // Huge pages inflate the memory use of a small store, and zeroing one stalls a put for 4 to 6

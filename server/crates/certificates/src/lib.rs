@@ -23,7 +23,6 @@ mod hosts;
 mod keys;
 mod names;
 mod parse;
-#[cfg_attr(not(feature = "rare-keys"), path = "rustcrypto_fallback_stub.rs")]
 mod rustcrypto_fallback;
 mod signatures;
 mod verify;

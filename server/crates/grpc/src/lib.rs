@@ -23,7 +23,6 @@ mod http2;
 pub mod http_response;
 pub mod in_process;
 pub mod precheck;
-#[cfg_attr(not(feature = "profiles"), path = "no_profiles.rs")]
 pub mod profiles;
 mod protocol;
 

@@ -3,7 +3,6 @@
 //! This crate defines their names and formats. The values come from the other crates.
 
 pub mod audit;
-#[cfg(feature = "profiles")]
 pub mod heap_profile;
 #[cfg(target_os = "linux")]
 pub mod init_daemon;
@@ -12,7 +11,6 @@ pub mod line_queue;
 pub mod log;
 pub mod log_rotation;
 pub mod metrics;
-#[cfg(feature = "profiles")]
 pub mod profile;
 pub mod recent;
 pub mod timestamp;
