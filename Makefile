@@ -1,5 +1,5 @@
-# Each target is one line that calls a script or cargo; .ci/scripts/environment.sh finds Rust and
-# RocksDB. `make check` never modifies files; `make fix` does.
+# Each target is one line that calls a script or cargo; .ci/scripts/environment.sh installs the
+# compilers. `make check` never modifies files; `make fix` does.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -41,7 +41,7 @@ operator: ## run the operator on this machine, against the current kubeconfig
 
 .PHONY: build
 build: ## build metastore, metastorectl, metastoreutl and metastore-history into target/release, fully optimised
-	@$(ENVIRONMENT) release; cargo build --release --package metastore-server --package metastorectl --package metastoreutl --package metastore-history
+	@$(ENVIRONMENT); cargo build --release --package metastore-server --package metastorectl --package metastoreutl --package metastore-history
 
 .PHONY: images
 images: ## build an image archive for kind, minikube, k3s and containerd; needs neither Docker nor a registry
@@ -87,7 +87,7 @@ soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20
 
 .PHONY: simulate
 simulate: ## simulate clusters with fresh seeds: DURATION=10m or SEEDS=2000; SEED=N replays one; PROFILE=dev builds faster
-	@$(ENVIRONMENT) $(or $(PROFILE),release); cargo test --workspace --profile $(or $(PROFILE),release) --test simulation -- --ignored --nocapture explore
+	@$(ENVIRONMENT); cargo test --workspace --profile $(or $(PROFILE),release) --test simulation -- --ignored --nocapture explore
 
 .PHONY: planted-bugs
 planted-bugs: ## plant bugs one at a time, and count the seeds until the simulation finds each: BUGS="forget-the-vote"

@@ -5,7 +5,7 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 profile=${PROFILE:-dev}
-source .ci/scripts/environment.sh "$profile"
+source .ci/scripts/environment.sh
 
 targets=(--bin={metastore,metastorectl,metastoreutl,metastore-history}
     --bin={metastore-operator,kubectl-metastore,check-history})

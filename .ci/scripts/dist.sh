@@ -16,7 +16,7 @@ as_root() {
 }
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-source .ci/scripts/environment.sh "$([ -n "${BIN_DIR:-}" ] && echo dev || echo release)"
+source .ci/scripts/environment.sh
 if ! { command -v help2man && command -v jq && command -v dh && command -v pip3 && command -v qemu-x86_64; } >/dev/null; then
     say "installing help2man, jq, debhelper, pip and QEMU"
     as_root apt-get update -qq >&2

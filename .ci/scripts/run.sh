@@ -12,9 +12,10 @@ set -euo pipefail
 
 readonly start_timeout_seconds=60
 
-say() { echo "run: $*" >&2; }
-
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+SAY_AS=run
+source tests/tools/common.sh
+
 members=${1:-1}
 shift || true
 binaries=${CARGO_TARGET_DIR:-target}/debug
@@ -51,7 +52,7 @@ show_progress() {
     printf '%s' "$line_start" >&2
 }
 
-.ci/scripts/prerequisites.sh build
+source .ci/scripts/environment.sh
 # Flags may choose other ports.
 for ((number = 0; $# == 0 && number < members; number++)); do
     for port in $((2379 + 10 * number)) $((2380 + 10 * number)); do
@@ -61,17 +62,14 @@ for ((number = 0; $# == 0 && number < members; number++)); do
     done
 done
 
-cargo_directory=$(.ci/scripts/rust.sh)
-[ -z "$cargo_directory" ] || export PATH="$cargo_directory:$PATH"
 count=$(uncompiled_crates | wc -l)
 # Estimate the build time: one CPU second per crate on a fast machine, three on a slow one.
 seconds=$count
-compgen -G "${XDG_CACHE_HOME:-$HOME/.cache}/metastore/rocksdb-*/lib/*.a" >/dev/null || seconds=$((seconds + 120))
+compgen -G "${XDG_CACHE_HOME:-$HOME/.cache}/metastore/rocksdb-O0-*/lib/*.a" >/dev/null || seconds=$((seconds + 120))
 if [ "$seconds" -gt 60 ]; then
     minutes=$((seconds / $(nproc) / 60 + 1))
     say "the build takes $minutes to $((3 * minutes)) minutes on $(nproc) cores; later runs take seconds"
 fi
-source .ci/scripts/environment.sh dev
 cargo build "${targets[@]}" 2>&1 | show_progress "$((count > 0 ? count : 1))"
 
 data=${CARGO_TARGET_DIR:-target}/run

@@ -12,7 +12,8 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 minimum=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' "$root/Cargo.toml")
 home_bin=${CARGO_HOME:-$HOME/.cargo}/bin
 
-say() { echo "rust: $*" >&2; }
+SAY_AS=rust
+source "$root/tests/tools/common.sh"
 
 is_new_enough() {
     local cargo=$1 version
@@ -24,16 +25,10 @@ if command -v cargo >/dev/null && is_new_enough cargo; then
     exit 0
 fi
 if [ -x "$home_bin/cargo" ] && is_new_enough "$home_bin/cargo"; then
+    say "to run cargo yourself, put $home_bin first in PATH"
     echo "$home_bin"
     exit 0
 fi
-
-as_root() {
-    [ "$(id -u)" != 0 ] || { "$@"; return; }
-    say "running: sudo $*"
-    # sudo can prompt for a password only on a terminal.
-    if [ -t 2 ]; then sudo "$@"; else sudo -n "$@"; fi
-}
 
 apt_has_package() { apt-cache policy "$1" 2>/dev/null | grep -q 'Candidate: [0-9]'; }
 
@@ -56,10 +51,12 @@ if [ -z "$rustup" ]; then
     rustup=$(command -v rustup) || give_up
 fi
 
-# Prints the directory of a toolchain and exits, if it is installed and new enough.
+# If the toolchain is installed and new enough, selects it for this directory, so that plain cargo
+# and rust-analyzer use it too. Then prints its directory and exits.
 try_toolchain() {
     local cargo
     if cargo=$("$rustup" which --toolchain "$1" cargo 2>/dev/null) && is_new_enough "$cargo"; then
+        "$rustup" override set --path "$root" "$1" >&2
         dirname "$cargo"
         exit 0
     fi

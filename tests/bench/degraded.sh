@@ -6,7 +6,7 @@
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-source .ci/scripts/environment.sh dev
+source .ci/scripts/environment.sh
 cargo build --workspace --bins --tests
 
 results=$(mktemp -d)

@@ -5,7 +5,7 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=/dev/null
-source .ci/scripts/environment.sh dev
+source .ci/scripts/environment.sh
 cd tests/fuzz
 # Use the same dependency versions as the server.
 cp ../../Cargo.lock .

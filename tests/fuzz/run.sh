@@ -8,7 +8,7 @@
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")"
-source ../../.ci/scripts/environment.sh dev
+source ../../.ci/scripts/environment.sh
 binaries=target/$(rustc -vV | sed -n 's/^host: //p')/debug
 targets=("$@")
 [ $# -gt 0 ] || targets=(gateway_json request_message options bolt_file log x509 http2)

@@ -20,8 +20,6 @@ if ! hash aarch64-linux-gnu-g++ qemu-aarch64 2>/dev/null; then
     "${as_root[@]}" apt-get install -y -qq --no-install-recommends g++-aarch64-linux-gnu qemu-user
 fi
 [ -d "$(rustc --print target-libdir --target $triple)" ] || rustup target add $triple
-rocksdb=$(server/crates/store-rocksdb/build-rocksdb.sh dev aarch64)
-eval "$rocksdb"
 CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc BINDGEN_EXTRA_CLANG_ARGS=--sysroot=$sysroot \
     cargo build --locked --target $triple --package={metastore-server,metastorectl,metastoreutl,metastore-history}
 

@@ -31,7 +31,7 @@ if [ ! -f "$old" ]; then
         (
             cd "$cache/source"
             # shellcheck source=/dev/null
-            source .ci/scripts/environment.sh dev
+            source .ci/scripts/environment.sh
             cargo build --locked --package metastore-server --bin metastore --target-dir "$cache/target"
         )
         mv "$cache/target/debug/metastore" "$old"
@@ -39,5 +39,5 @@ if [ ! -f "$old" ]; then
 fi
 
 # shellcheck source=/dev/null
-source .ci/scripts/environment.sh dev
+source .ci/scripts/environment.sh
 METASTORE_OLD_BIN=$old cargo test --workspace --test integration -- --ignored --nocapture --test-threads=1 upgrade::

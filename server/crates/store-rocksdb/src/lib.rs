@@ -11,7 +11,7 @@
 //! to the same batch boundary. The member then replays the Raft log from the applied position
 //! stored in the `meta` table.
 //!
-//! RocksDB is slow to compile, so `build-rocksdb.sh` builds it once for all cargo profiles.
+//! RocksDB is slow to compile, so `build.rs` links a library that all checkouts share.
 
 mod engine;
 mod error;
