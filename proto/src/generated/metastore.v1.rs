@@ -57,6 +57,19 @@ pub struct MirrorStatusResponse {
     /// The source is the etcd of a rollback. An etcd that this cluster mirrored before has stale data.
     #[prost(bool, tag = "14")]
     pub has_rolled_back: bool,
+    /// The rollback that this member is running, if any. Only the leader runs one. `stage` stays
+    /// "authoritative" until its last step pauses writes.
+    #[prost(message, optional, tag = "15")]
+    pub rollback: ::core::option::Option<RollbackProgress>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollbackProgress {
+    /// What the rollback is doing, for people to read, such as "replaying changes".
+    #[prost(string, tag = "1")]
+    pub step: ::prost::alloc::string::String,
+    /// The revision that the new etcd has reached, or 0 until it is known.
+    #[prost(int64, tag = "2")]
+    pub target_revision: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutoverRequest {
@@ -245,7 +258,8 @@ pub mod mirror_client {
             self.inner.unary(req, path, codec).await
         }
         /// Rolls back to a new etcd restored from a snapshot of this cluster: copies later changes to that
-        /// etcd, makes it authoritative and starts mirroring it. Must be sent to the leader.
+        /// etcd, makes it authoritative and starts mirroring it. Must be sent to the leader. It continues
+        /// if the call is cancelled.
         pub async fn rollback(
             &mut self,
             request: impl tonic::IntoRequest<super::RollbackRequest>,

@@ -1,8 +1,10 @@
 //! Failures of a live migration's source, or of the link to it. A write that the mirror rejects
 //! must not have been applied.
 
+use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
 use std::pin::pin;
+use std::process::Stdio;
 use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
 
@@ -14,6 +16,7 @@ use hyper_util::service::TowerToHyperService;
 use metastore_tests::http;
 use metastore_tests::prerequisites::{Namespaces, enter_namespaces};
 use metastore_tests::relay::{Link, Relay};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{RwLock, watch};
 use tower::ServiceExt;
@@ -443,6 +446,59 @@ async fn a_rollback_waits_for_a_slow_etcd() {
         let endpoint = slow_proxy(&etcd, &Arc::default()).await;
         restart_with_flag(member, &format!("--mirror-endpoints={endpoint}")).await;
         assert_ctl_succeeds(&cluster, &["rollback", "--max-pause=10s"]);
+    })
+    .await;
+}
+
+/// Someone who took the silence after Ctrl-C for the end of the rollback would delete an etcd that
+/// is about to become authoritative.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn an_interrupted_rollback_goes_on_and_shows_its_progress() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 1).await;
+        let client = cluster.members[0].client();
+        client.put("key", "in the snapshot").await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let etcd = etcd_from_snapshot(&cluster, dir.path()).start().await;
+        for number in 0..300 {
+            client.put("key", format!("{number}")).await.unwrap();
+        }
+        // On this link, the replay would take a minute.
+        let slow_link = Link::with_round_trip(Duration::from_millis(200));
+        let relay = Relay::start(&etcd.address(), slow_link);
+        let flag = format!("--mirror-endpoints=http://{}", relay.address());
+        restart_with_flag(&mut cluster.members[0], &flag).await;
+        let status = || {
+            let output = metastorectl(&cluster, &["mirror", "status"]);
+            String::from_utf8(output.stdout).unwrap()
+        };
+        assert!(!status().contains("rolling back"));
+
+        let mut command = ctl_command();
+        command.args(["--endpoints", &cluster.members[0].endpoint()]);
+        command.args(["rollback", "--max-pause=10s"]);
+        let mut rollback = command.stderr(Stdio::piped()).spawn().unwrap();
+        let stderr = BufReader::new(rollback.stderr.take().unwrap());
+        let mut lines = stderr.lines().map(Result::unwrap);
+        assert!(lines.any(|line| line.contains("Ctrl-C does not cancel")));
+        let progress = "rolling back: replaying changes; the new etcd is at revision";
+        assert!(lines.any(|line| line.starts_with(progress) && line.contains(" of 302, ")));
+        kill_process(Pid::from_child(&rollback), Signal::INT).unwrap();
+        assert!(!rollback.wait().unwrap().success());
+
+        let text = status();
+        assert!(text.starts_with(progress), "{text}");
+        assert!(text.contains("do not delete it"), "{text}");
+        assert_ctl_fails(&cluster, &["rollback"], "already rolling back");
+
+        relay.set(Link::with_round_trip(Duration::ZERO));
+        eventually("the rollback ends", MIRROR_TIMEOUT, || async {
+            let text = status();
+            let has_ended = text.starts_with("mirroring:") && text.contains("has rolled back");
+            if has_ended { Ok(()) } else { Err(text) }
+        })
+        .await;
     })
     .await;
 }

@@ -27,6 +27,9 @@ pub async fn status(
     request: MirrorStatusRequest,
 ) -> Result<MirrorStatusResponse, Status> {
     let keyspace = call.keyspace();
+    // Read before the stage, so that a rollback that completes in between shows in one of them.
+    let mirror = call.services().mirror();
+    let rollback = mirror.and_then(|mirror| mirror.rollback_progress());
     let record = keyspace.mirror().record();
     let stage = record.as_ref().map(|record| record.stage());
     let is_rollback = record.as_ref().is_some_and(|record| record.is_rollback);
@@ -45,9 +48,10 @@ pub async fn status(
                 .as_ref()
                 .is_some_and(|record| record.source_cluster_id != 0),
         last_revision: record.map_or(0, |record| record.last_revision),
+        rollback,
         ..MirrorStatusResponse::default()
     };
-    if let Some(mirror) = call.services().mirror()
+    if let Some(mirror) = mirror
         && (keyspace.is_mirroring() || request.check)
     {
         let header = tokio::time::timeout(SOURCE_TIMEOUT, mirror.source().header());

@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 
 use metastore_keyspace::Keyspace;
 use metastore_proto::internal::MirrorBatch;
+use metastore_proto::v1::RollbackProgress;
 use parking_lot::Mutex;
 
 pub use self::cutover::{CutoverError, CutoverOptions, CutoverResult};
@@ -67,6 +68,8 @@ pub struct Mirror {
     last_comparison: Mutex<Option<(i64, Instant)>>,
     /// Held during a cutover or rollback.
     cutover_lock: tokio::sync::Mutex<()>,
+    /// The rollback that this member is running.
+    rollback_progress: Mutex<Option<RollbackProgress>>,
     /// Where snapshots of the source are stored temporarily.
     directory: PathBuf,
     /// Held while users and roles are copied from the source, because every copy downloads to the
@@ -95,6 +98,7 @@ impl Mirror {
             is_applying: AtomicBool::default(),
             last_comparison: Mutex::default(),
             cutover_lock: tokio::sync::Mutex::default(),
+            rollback_progress: Mutex::default(),
             directory,
             auth_copy_lock: tokio::sync::Mutex::default(),
         });

@@ -28,6 +28,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::CutoverStep;
 use metastore_proto::internal::cutover_step::Step;
+use metastore_proto::v1::RollbackProgress;
 use metastore_proto::{KeyValue, LeaseId, RequestError};
 use metastore_store::RevisionEvents;
 use parking_lot::Mutex;
@@ -83,6 +84,25 @@ impl Mirror {
             .try_lock()
             .map_err(|_| CutoverError::InProgress)?;
 
+        self.report_rollback("checking the new etcd", 0);
+        let outcome = self.run_rollback(max_pause).await;
+        *self.rollback_progress.lock() = None;
+        outcome
+    }
+
+    /// The progress of the rollback that this member is running, if any.
+    pub fn rollback_progress(&self) -> Option<RollbackProgress> {
+        self.rollback_progress.lock().clone()
+    }
+
+    fn report_rollback(&self, step: &str, target_revision: i64) {
+        *self.rollback_progress.lock() = Some(RollbackProgress {
+            step: step.to_owned(),
+            target_revision,
+        });
+    }
+
+    async fn run_rollback(&self, max_pause: Duration) -> Result<CutoverResult, CutoverError> {
         let not_started = |error: IngestError| CutoverError::Rejected(error.to_string());
         let _pinned = self
             .source
@@ -211,6 +231,8 @@ impl<'a> Replay<'a> {
     /// Replays until the target has nearly caught up, and compares both histories.
     async fn catch_up(&mut self) -> Result<(), IngestError> {
         self.replay_until_nearly_caught_up().await?;
+
+        self.report("comparing the histories");
         self.copy_compaction(true).await?;
         let endpoint = self.mirror.source.least_loaded_endpoint().await;
         let comparison = self
@@ -218,7 +240,12 @@ impl<'a> Replay<'a> {
             .compare_hashes_at(self.revision, &endpoint)
             .await;
         comparison.map_err(|error| rejected(error.to_string()))?;
+
         self.replay_until_nearly_caught_up().await
+    }
+
+    fn report(&self, step: &str) {
+        self.mirror.report_rollback(step, self.revision);
     }
 
     /// Replays until the lag is zero, or is small and no longer shrinking.
@@ -259,6 +286,7 @@ impl<'a> Replay<'a> {
         });
         for changes in scan?.batches {
             self.replay_revision(changes).await?;
+            self.report("replaying changes");
         }
         Ok(self.mirror.keyspace.reader().revision() - self.revision)
     }
@@ -409,6 +437,8 @@ impl<'a> Replay<'a> {
     /// The steps that run while writes are paused. Returns this cluster's last revision.
     async fn finish(&mut self, cutover_id: u64) -> Result<i64, IngestError> {
         while self.replay_batch().await? > 0 {}
+
+        self.report("handing over");
         self.copy_leases().await?;
         self.copy_compaction(false).await?;
         self.check_auth().await?;

@@ -1,6 +1,7 @@
 //! The live migration commands: mirror status, cutover and rollback.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use metastore_proto::error_text::NO_MIRROR_SOURCE;
@@ -19,6 +20,12 @@ use crate::output::json;
 /// well below etcd's minimum lease TTL of 2 s, so that leases do not expire in that cluster before
 /// the rollback.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often `rollback` prints its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+const KEEP_THE_TARGET: &str =
+    "the new etcd can become authoritative at any moment: do not delete it";
 
 const NO_LEADER: &str =
     "the leader did not respond, so this is one member's status, which may be out of date";
@@ -59,7 +66,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command(
         &["rollback"],
         "",
-        "Roll back to a new etcd restored from a snapshot of this cluster. Briefly pauses writes",
+        "Roll back to a new etcd restored from a snapshot of this cluster. Briefly pauses writes. Once started, it continues after Ctrl-C",
         &[MAX_PAUSE_FLAG],
         |context| Box::pin(rollback(context)),
     ),
@@ -133,6 +140,9 @@ async fn status(context: Context) -> Result<(), Failure> {
             response.source_revision
         ),
     };
+    if let Some(progress) = describe_rollback(&response) {
+        text = format!("{progress}\n{KEEP_THE_TARGET}");
+    }
     if response.source_cluster_id != 0 {
         text += &format!("\nthe source is {}", describe_source(&response));
     }
@@ -154,6 +164,13 @@ async fn status(context: Context) -> Result<(), Failure> {
     for blocker in &response.blockers {
         text += &format!("\nproblem: {blocker}");
     }
+
+    let rollback = response.rollback.as_ref().map(|progress| {
+        json::Object::new()
+            .text("step", &progress.step)
+            .number("targetRevision", progress.target_revision)
+            .end()
+    });
     let json = json::response(response.header.as_ref())
         .text("stage", &response.stage)
         .number("sourceRevision", response.source_revision)
@@ -161,6 +178,7 @@ async fn status(context: Context) -> Result<(), Failure> {
         .texts("sourceEndpoints", &response.source_endpoints)
         .text("sourceError", &response.source_error)
         .boolean("hasRolledBack", response.has_rolled_back)
+        .optional("rollback", rollback)
         .number("lastRevision", response.last_revision)
         .number("comparedRevision", response.compared_revision)
         .number("comparedSecondsAgo", response.compared_seconds_ago)
@@ -170,6 +188,24 @@ async fn status(context: Context) -> Result<(), Failure> {
         .texts("blockers", &response.blockers)
         .end();
     context.printer.summary_or_json(&text, &response, json)
+}
+
+/// Describes the progress of a rollback, or returns `None` if none is in progress.
+fn describe_rollback(status: &MirrorStatusResponse) -> Option<String> {
+    let progress = status.rollback.as_ref()?;
+    // The rollback has succeeded, and is about to return.
+    if status.stage == mirror_stage::MIRRORING {
+        return None;
+    }
+
+    let mut text = format!("{}: {}", mirror_stage::ROLLING_BACK, progress.step);
+    let reached = progress.target_revision;
+    if reached > 0 {
+        let revision = status.header.as_ref().map_or(0, |header| header.revision);
+        let lag = revision - reached;
+        text += &format!("; the new etcd is at revision {reached} of {revision}, {lag} behind");
+    }
+    Some(text)
 }
 
 fn describe_source(status: &MirrorStatusResponse) -> String {
@@ -222,11 +258,16 @@ async fn cutover(context: Context) -> Result<(), Failure> {
 
 async fn rollback(context: Context) -> Result<(), Failure> {
     let client = connect_to_leader(&context).await?;
-    let mut mirror = client.mirror();
-    let status = mirror.mirror_status(MirrorStatusRequest::default());
-    if client.with_timeout(status).await?.stage == mirror_stage::MIRRORING {
+    let status = read_status(client.clone()).await?;
+    if status.stage == mirror_stage::MIRRORING {
         return Err(Failure::error("another cluster is already authoritative"));
     }
+    if let Some(progress) = describe_rollback(&status) {
+        return Err(Failure::error(format!(
+            "already {progress}. See `mirror status` for the outcome; {KEEP_THE_TARGET}"
+        )));
+    }
+
     let mut cluster = client.cluster();
     let members = cluster.member_list(pb::MemberListRequest::default());
     let (mut target_ids, mut targets) = (BTreeSet::new(), Vec::new());
@@ -249,7 +290,16 @@ async fn rollback(context: Context) -> Result<(), Failure> {
     let request = RollbackRequest {
         max_pause_milliseconds: max_pause_milliseconds(&context),
     };
-    let response = client.mirror().rollback(request).await?.into_inner();
+    eprintln!(
+        "Starting the rollback. Ctrl-C does not cancel it: the leader goes on, and \
+         {KEEP_THE_TARGET}. `mirror status` shows the progress and the outcome."
+    );
+    let mut mirror = client.mirror();
+    let response = tokio::select! {
+        response = mirror.rollback(request) => response?.into_inner(),
+        never = print_rollback_progress(&client) => match never {},
+    };
+
     let pause = format_pause(response.pause_microseconds);
     let json = json::response(response.header.as_ref())
         .number("lastRevision", response.last_revision)
@@ -260,6 +310,19 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         response.last_revision + 1
     );
     context.printer.summary_or_json(&text, &response, json)
+}
+
+async fn print_rollback_progress(leader: &Client) -> Infallible {
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let line = match read_status(leader.clone()).await {
+            Ok(status) => describe_rollback(&status),
+            Err(_) => Some("the leader did not report its progress".to_owned()),
+        };
+        if let Some(line) = line {
+            eprintln!("{line}");
+        }
+    }
 }
 
 /// Waits until a member can reach the etcd cluster to roll back to. After the rollback, the member
@@ -292,7 +355,7 @@ async fn wait_for_rollback_target(
         if !std::mem::replace(&mut has_warned, true) {
             eprintln!(
                 "{name} cannot read from {}: {}. Start that cluster now. If it is running, check \
-                 --mirror-user and --mirror-cacert of {name}.",
+                 --mirror-user and --mirror-cacert of {name}. Ctrl-C is safe: the rollback has not started.",
                 response.source_endpoints.join(","),
                 response.source_error
             );
