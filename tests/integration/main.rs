@@ -17,6 +17,7 @@ mod gateway;
 mod history;
 mod list_append;
 mod maintenance;
+mod metastorectl;
 mod mirror;
 mod observability;
 mod process;
