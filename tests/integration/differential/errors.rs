@@ -1,13 +1,12 @@
 //! Triggers every error of etcd's API on both etcd and MetaStore, and compares its code and text.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use metastore_proto::authpb::{Permission, UserAddOptions};
 use metastore_proto::error_text::EtcdError as E;
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::Cluster;
 use metastore_tests::client::Client;
+use metastore_tests::{Cluster, eventually};
 use pb::auth_client::AuthClient;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
@@ -15,24 +14,6 @@ use tonic::{Request, Status};
 
 use super::*;
 use crate::support::put_txn;
-
-/// Errors that another test triggers: the error, the test's file, and a string that the file must
-/// contain.
-const RAISED_ELSEWHERE: &[(E, &str, &str)] = &[
-    (
-        E::RequestTooManyRequests,
-        "process/limits.rs",
-        "etcdserver: too many requests",
-    ),
-    (E::Timeout, "process.rs", "etcdserver: request timed out"),
-    (E::Unhealthy, "process.rs", "etcdserver: unhealthy cluster"),
-    (E::NoLeader, "process.rs", "etcdserver: no leader"),
-    (
-        E::NotSupportedForLearner,
-        "process/membership.rs",
-        "etcdserver: rpc not supported for learner",
-    ),
-];
 
 /// Errors that a client cannot trigger reliably.
 const NOT_RAISED: &[E] = &[
@@ -46,6 +27,8 @@ const NOT_RAISED: &[E] = &[
     E::ClusterIDMismatch,
     // Requires a permission change between authorizing and applying a request.
     E::AuthOldRevision,
+    // etcd returns it only with 5,000 committed entries waiting to be applied.
+    E::RequestTooManyRequests,
     // Requires a leader change during a read.
     E::LeaderChanged,
     // Only returned by clusters older than 3.0.
@@ -390,8 +373,8 @@ async fn raise_auth_errors(client: &Client, raised: &mut RaisedErrors) {
     );
 }
 
-async fn raise_follower_errors(binary: Binary, raised: &mut RaisedErrors) {
-    let cluster = Cluster::start(binary, 3).await;
+async fn raise_cluster_errors(binary: Binary, raised: &mut RaisedErrors) {
+    let mut cluster = Cluster::start(binary, 3).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % cluster.members.len();
     let client = cluster.members[follower].client();
@@ -402,6 +385,40 @@ async fn raise_follower_errors(binary: Binary, raised: &mut RaisedErrors) {
     };
     let response = client.maintenance.clone().move_leader(request).await;
     raised.expect(E::NotLeader, response);
+
+    let (learner, _) = cluster.add_member(true).await;
+    let mut kv = cluster.members[learner].client().kv;
+    raised.expect(E::NotSupportedForLearner, kv.put(put("k")).await);
+
+    for (index, member) in cluster.members.iter_mut().enumerate() {
+        if index != follower {
+            member.kill();
+        }
+    }
+    eventually("the leader is lost", Duration::from_secs(20), || async {
+        match client.status().await {
+            Ok(status) if status.leader == 0 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+
+    let mut kv = client.kv.clone();
+    raised.expect(E::Timeout, kv.range(range("k")).await);
+    let request = with_metadata(
+        put("k"),
+        "hasleader",
+        AsciiMetadataValue::from_static("true"),
+    );
+    raised.expect(E::NoLeader, kv.put(request).await);
+    let request = pb::MemberAddRequest {
+        peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
+        is_learner: false,
+    };
+    raised.expect(
+        E::Unhealthy,
+        client.cluster.clone().member_add(request).await,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -423,26 +440,15 @@ async fn every_error_code_and_text_matches_etcd() {
         let member = start().await;
         let url = member.builder().peer_url();
         raise_member_errors(&member.client(), &url, &mut raised).await;
-        raise_follower_errors(binary, &mut raised).await;
+        raise_cluster_errors(binary, &mut raised).await;
         raised_texts.push(raised.texts);
     }
     assert_eq!(raised_texts[0], raised_texts[1]);
 
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("integration");
     for error in E::ALL {
-        let elsewhere = RAISED_ELSEWHERE.iter().find(|(other, _, _)| other == error);
-        let is_covered = match (raised_texts[1].contains(error.text()), elsewhere) {
-            (true, None) => true,
-            (false, Some((_, file, text))) => {
-                let test = std::fs::read_to_string(dir.join(file)).unwrap();
-                assert!(test.contains(text), "{file} does not raise {error:?}");
-                true
-            }
-            (false, None) => NOT_RAISED.contains(error),
-            (true, Some(_)) => false,
-        };
-        assert!(
-            is_covered,
+        assert_ne!(
+            raised_texts[1].contains(error.text()),
+            NOT_RAISED.contains(error),
             "{error:?} must be either raised here or listed as an exception"
         );
     }
