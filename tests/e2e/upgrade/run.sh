@@ -2,7 +2,7 @@
 # `make e2e SUITE=upgrade`: a rolling upgrade from an old build to the working tree and back, under
 # load.
 #
-#   OLD=REVISION   builds this git revision once, in target/upgrade (default: HEAD)
+#   OLD=REVISION   builds this git revision once, in the cache (default: HEAD)
 #   OLD=FILE       uses this metastore binary
 #   BIN_DIR=DIR    upgrades to the metastore in DIR instead of the working tree
 set -euo pipefail
@@ -20,7 +20,8 @@ if [ ! -f "$old" ]; then
         echo "upgrade: the server is the same in $old: set OLD to an older revision" >&2
         exit 1
     fi
-    cache=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/upgrade")
+    # Outside the repository, or cargo would apply our configuration to the old revision.
+    cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/upgrade
     old=$cache/metastore-$commit
     if [ ! -f "$old" ]; then
         # All revisions share their compiled dependencies. Fresh timestamps make cargo rebuild our
