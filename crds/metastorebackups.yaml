@@ -332,12 +332,6 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
-              schedule:
-                description: >-
-                  The schedule that the backup's manifest names. Only its retention may delete
-                  the artifact.
-                nullable: true
-                type: string
               serverVersion:
                 description: MetaStore version of the member. Absent if its image is pinned by digest.
                 nullable: true

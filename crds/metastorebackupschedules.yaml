@@ -211,39 +211,6 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              earlierBackups:
-                description: |-
-                  Retention of the backups that were taken before the cluster was restored. Absent if it
-                  never was, and until this schedule has a successful backup of the restored cluster.
-                nullable: true
-                properties:
-                  checkedAfter:
-                    default: ""
-                    description: The backup after which the backup store was last checked.
-                    type: string
-                  clusterID:
-                    default: ""
-                    description: ID of the restored cluster.
-                    type: string
-                  coveredIDs:
-                    default: []
-                    description: IDs of the earlier clusters whose backups are covered by the retention policy.
-                    items:
-                      type: string
-                    type: array
-                  message:
-                    default: ""
-                    description: What was deleted, or why nothing was.
-                    type: string
-                  remaining:
-                    description: >-
-                      Number of earlier backups that remain in the backup store. Absent if the check
-                      failed.
-                    maximum: 4294967295.0
-                    minimum: 0.0
-                    nullable: true
-                    type: integer
-                type: object
               lastRunNow:
                 description: Last handled value of the annotation `metastore.io/run-now`.
                 nullable: true

@@ -11,10 +11,7 @@ use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 use metastore_object_stores::artifact;
 use metastore_operator_api::{BackupStore, names};
-use metastore_operator_core::retention::{PruneRequest, plan_prune};
-use metastore_operator_core::{
-    BackupOrigin, BackupReport, Manifest, PruneReport, RestoreReport, VerifyReport,
-};
+use metastore_operator_core::{BackupOrigin, BackupReport, Manifest, VerifyReport};
 use metastore_operator_resources::BACKUP_VOLUME_DIR;
 use object_store::ObjectStore;
 
@@ -64,7 +61,6 @@ struct AgentSettings {
     own_backups: Option<String>,
     /// Goes into the manifest of a new backup.
     origin: BackupOrigin,
-    prune: PruneRequest,
 }
 
 impl AgentSettings {
@@ -129,12 +125,7 @@ async fn run_command(command: AgentCommand) -> anyhow::Result<String> {
         AgentCommand::Delete => delete(&settings).await,
         AgentCommand::TestRestore => Ok(serde_json::to_string(&test_restore(&settings).await?)?),
         AgentCommand::Check => Ok(check(&settings).await?.to_string()),
-        AgentCommand::Pin => {
-            update_manifest(&settings, |manifest| manifest.origin.schedule = None).await?;
-            Ok(format!("no retention applies to {}", settings.artifact))
-        }
-        AgentCommand::Prune => Ok(serde_json::to_string(&prune(&settings).await?)?),
-        AgentCommand::Restore => Ok(serde_json::to_string(&restore(&settings).await?)?),
+        AgentCommand::Restore => restore(&settings).await,
         AgentCommand::VerifyHistory => {
             Ok(serde_json::to_string(&history::verify(&settings).await?)?)
         }
@@ -315,7 +306,7 @@ async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
 
     // The credentials may not allow overwriting. Then only the object shows the verification.
     if report.is_compared
-        && let Err(error) = update_manifest(settings, |manifest| manifest.is_verified = true).await
+        && let Err(error) = mark_verified(settings).await
     {
         tracing::warn!(
             error = format_error_chain(&error),
@@ -325,15 +316,12 @@ async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     Ok(report)
 }
 
-async fn update_manifest(
-    settings: &AgentSettings,
-    change: impl FnOnce(&mut Manifest),
-) -> anyhow::Result<()> {
+async fn mark_verified(settings: &AgentSettings) -> anyhow::Result<()> {
     let store = open_store(&settings.store)?;
     let manifest = backup_store::read_manifest(&*store, &settings.artifact).await?;
     let mut manifest = manifest.with_context(|| format!("{} does not exist", settings.artifact))?;
 
-    change(&mut manifest);
+    manifest.is_verified = true;
     backup_store::write_manifest(&*store, &settings.artifact, &manifest).await
 }
 
@@ -342,21 +330,6 @@ async fn check(settings: &AgentSettings) -> anyhow::Result<bool> {
     Ok(backup_store::read_manifest(&*store, &settings.artifact)
         .await?
         .is_some())
-}
-
-/// Deletes the expired backups of the cluster's predecessors. `artifact` names the cluster's
-/// directory.
-async fn prune(settings: &AgentSettings) -> anyhow::Result<PruneReport> {
-    let store = open_store(&settings.store)?;
-    let stored = backup_store::list_backups(&*store, &settings.artifact).await?;
-    let stored: Vec<_> = stored.into_iter().collect::<anyhow::Result<_>>()?;
-
-    let (expired, report) = plan_prune(&stored, &settings.prune, Timestamp::now());
-    for artifact in expired {
-        tracing::info!(artifact, "deleting an expired backup");
-        backup_store::delete(&*store, &artifact).await?;
-    }
-    Ok(report)
 }
 
 async fn restore_and_compare(
@@ -450,18 +423,11 @@ async fn delete(settings: &AgentSettings) -> anyhow::Result<String> {
 
 /// Restores a backup into the first member's data directory. Does nothing if the directory is not
 /// empty.
-async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
-    let nothing_restored = |message| {
-        Ok(RestoreReport {
-            message,
-            predecessors: Vec::new(),
-        })
-    };
-
+async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     let target = &settings.data_directory;
     let is_empty = std::fs::read_dir(target).map_or(true, |mut entries| entries.next().is_none());
     if !is_empty {
-        return nothing_restored("the volume already has data, so nothing is restored".into());
+        return Ok("the volume already has data, so nothing is restored".into());
     }
 
     let config = std::fs::read_to_string(&settings.config_file)?;
@@ -487,7 +453,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
         let own_directory = settings.own_backups.as_ref().unwrap_or(&settings.artifact);
         let latest = bootstrap_artifact(&*store, own_directory, &settings.artifact).await;
         let Some(artifact) = latest.context("failed to choose a backup")? else {
-            return nothing_restored(format!(
+            return Ok(format!(
                 "{} has no backup: the cluster starts empty",
                 settings.artifact
             ));
@@ -539,13 +505,10 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
 
     let _ = std::fs::remove_dir(target);
     std::fs::rename(&partial_dir, target)?;
-    Ok(RestoreReport {
-        message: format!(
-            "restored revision {} of {}",
-            report.revision, report.artifact
-        ),
-        predecessors: manifest.predecessors_after_restore(Timestamp::now()),
-    })
+    Ok(format!(
+        "restored revision {} of {}",
+        report.revision, report.artifact
+    ))
 }
 
 /// Chooses the backup for `latestOrEmpty`. Backups in `own_directory` take precedence, because they

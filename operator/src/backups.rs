@@ -19,8 +19,8 @@ use metastore_operator_api::{
 };
 use metastore_operator_core::{
     BackupAction, BackupObservation, BackupOrigin, BackupSource, BackupUnavailable, JobPurpose,
-    JobState, PersistedState, awaited_job, decide_backup, pending_task_status,
-    recreated_backup_status, restore_settings, serialize_backup_outcome, status_after_rejected_job,
+    JobState, awaited_job, decide_backup, pending_task_status, recreated_backup_status,
+    restore_settings, serialize_backup_outcome, status_after_rejected_job,
 };
 use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, string_map, to_json};
 
@@ -135,7 +135,6 @@ pub async fn reconcile_backup_once(
         store,
         cluster,
         spec,
-        persisted,
     } = observe_backup(backup, context).await?;
     let cluster = cluster.as_ref().zip(spec.as_ref());
     let api: Api<MetaStoreBackup> = context.api(&observed.namespace);
@@ -154,9 +153,10 @@ pub async fn reconcile_backup_once(
             artifact,
             member,
         } => {
-            let origin = spec
-                .as_ref()
-                .map(|spec| backup_origin(backup, spec, persisted));
+            let origin = spec.as_ref().map(|spec| BackupOrigin {
+                schedule: backup.labels().get(names::SCHEDULE_LABEL).cloned(),
+                settings: restore_settings(spec),
+            });
             let start = async {
                 let store = store.map_err(|error| error.to_string())?;
                 let source = RestoreSource::from_artifact(store, artifact);
@@ -214,8 +214,6 @@ struct BackupView {
     cluster: Option<MetaStoreCluster>,
     /// The cluster's spec: the effective one if the Job has yet to be started.
     spec: Option<ClusterSpec>,
-    /// The cluster's persisted state. Only read if the Job has yet to be started.
-    persisted: Option<PersistedState>,
 }
 
 async fn observe_backup(backup: &MetaStoreBackup, context: &Context) -> anyhow::Result<BackupView> {
@@ -236,9 +234,8 @@ async fn observe_backup(backup: &MetaStoreBackup, context: &Context) -> anyhow::
         .unwrap_or_default();
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
-    let schedule = backup.labels().get(names::SCHEDULE_LABEL).cloned();
 
-    let awaited_purpose = awaited_job(&status, is_expired, schedule.is_some());
+    let awaited_purpose = awaited_job(&status, is_expired);
     let store_name = &backup.spec.store_ref.name;
     let (cluster, store) = match awaited_purpose {
         Some(_) => (
@@ -258,14 +255,14 @@ async fn observe_backup(backup: &MetaStoreBackup, context: &Context) -> anyhow::
         }
         None => JobState::Missing,
     };
-    let (spec, persisted) = match (&cluster, &job) {
+    let spec = match (&cluster, &job) {
         // Use the spec that the operator actually applies, since the latest spec may have been
         // rejected or rolled back.
         (Some(object), JobState::Missing) => {
-            let (effective, observed) = observe_cluster(context, object, Timestamp::now()).await?;
-            (Some(effective.spec), observed.observation.persisted)
+            let (effective, _) = observe_cluster(context, object, Timestamp::now()).await?;
+            Some(effective.spec)
         }
-        (cluster, _) => (cluster.as_ref().map(|object| object.spec.clone()), None),
+        (cluster, _) => cluster.as_ref().map(|object| object.spec.clone()),
     };
 
     let cluster_and_spec = cluster.as_ref().zip(spec.as_ref());
@@ -275,7 +272,6 @@ async fn observe_backup(backup: &MetaStoreBackup, context: &Context) -> anyhow::
     let observation = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
-        schedule,
         artifact_suffix: store.as_ref().map_or("", BackupStore::artifact_suffix),
         source: source
             .and_then(|_| select_source_member(&backup.spec.cluster_ref.name, cluster_and_spec)),
@@ -291,24 +287,7 @@ async fn observe_backup(backup: &MetaStoreBackup, context: &Context) -> anyhow::
         store,
         cluster,
         spec,
-        persisted,
     })
-}
-
-fn backup_origin(
-    backup: &MetaStoreBackup,
-    spec: &ClusterSpec,
-    persisted: Option<PersistedState>,
-) -> BackupOrigin {
-    let abandoned_at = backup.annotations().get(names::ABANDONED_AT_ANNOTATION);
-    BackupOrigin {
-        schedule: backup.labels().get(names::SCHEDULE_LABEL).cloned(),
-        // An unreadable time must not allow pruning.
-        abandoned_at: abandoned_at.map(|time| time.parse().unwrap_or(Timestamp::MAX)),
-        needs_verification: backup.spec.verify,
-        predecessors: persisted.unwrap_or_default().predecessors,
-        settings: restore_settings(spec),
-    }
 }
 
 /// `cluster` is `None` if the cluster has been deleted, which only the backup Job itself needs.

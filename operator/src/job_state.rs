@@ -28,7 +28,7 @@ pub async fn job_state(
         JobPurpose::Backup => serde_json::from_str(text).map(JobReport::Backup),
         JobPurpose::Verify => serde_json::from_str(text).map(JobReport::Verify),
         JobPurpose::Check => serde_json::from_str(text).map(JobReport::Check),
-        JobPurpose::Delete | JobPurpose::Pin => Ok(JobReport::Done),
+        JobPurpose::Delete => Ok(JobReport::Done),
     })
     .await
 }

@@ -45,7 +45,6 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
             .as_ref()
             .and_then(|data| data.get("restoredFrom"))
             .cloned(),
-        predecessors: json(map, "predecessors")?,
         good_spec_uid: text("goodSpecUID").unwrap_or_default(),
         good_spec: text("goodSpec"),
         good_template: text("goodTemplate"),
@@ -112,7 +111,6 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         succeeded_tasks,
         rebalance_attempts,
         restored_from,
-        predecessors,
         good_spec_uid,
         good_spec,
         good_template,
@@ -145,7 +143,6 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         ("succeededTasks", json_unless_default(succeeded_tasks)),
         ("rebalanceAttempts", json_unless_default(rebalance_attempts)),
         ("restoredFrom", restored_from.clone()),
-        ("predecessors", json_unless_default(predecessors)),
         (
             "goodSpecUID",
             Some(good_spec_uid.clone()).filter(|uid| !uid.is_empty()),

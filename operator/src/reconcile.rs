@@ -431,15 +431,12 @@ fn bootstrap_restore_result<'a>(action: &Action, observed: &'a Observation) -> O
     else {
         return None;
     };
-    Some(
-        &observed
-            .member(name)?
-            .pod
-            .as_ref()?
-            .restore_result
-            .as_ref()?
-            .message,
-    )
+    observed
+        .member(name)?
+        .pod
+        .as_ref()?
+        .restore_result
+        .as_deref()
 }
 
 async fn publish(

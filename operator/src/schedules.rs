@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams};
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action as Requeue;
@@ -13,24 +12,21 @@ use kube::runtime::{Controller, watcher};
 use kube::{Client, ResourceExt};
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
-    BackupSpec, BackupStore, JobPhase, MetaStoreBackup, MetaStoreBackupSchedule, MetaStoreCluster,
-    MetaStoreTask, RestoreSource, names,
+    BackupSpec, BackupStore, MetaStoreBackup, MetaStoreBackupSchedule, MetaStoreCluster,
+    MetaStoreTask, names,
 };
-use metastore_operator_core::retention::{PruneRequest, RetentionCandidate};
+use metastore_operator_core::retention::RetentionCandidate;
 use metastore_operator_core::schedule::Schedule;
 use metastore_operator_core::{
-    BackupUnavailable, JobReport, JobState, ScheduleObservation, ScheduledBackup, decide_schedule,
+    BackupUnavailable, ScheduleObservation, ScheduledBackup, decide_schedule, is_uploaded_by,
 };
-use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, annotate, string_map, to_json};
+use metastore_operator_resources::{annotate, string_map};
 
 use crate::context::Context;
-use crate::job_state::{delete_lingering_job, read_job_state};
+use crate::controller;
 use crate::kubernetes::{
-    apply, format_error_chain, ignore_not_found, list_decodable, merge_annotations, scoped_api,
-    uid_of, write_status,
+    apply, ignore_not_found, list_decodable, merge_annotations, scoped_api, uid_of, write_status,
 };
-use crate::reconcile::observe_cluster;
-use crate::{controller, persisted_state};
 
 pub(crate) fn schedules_controller(
     context: &Arc<Context>,
@@ -106,6 +102,19 @@ impl Related {
         let mut names = artifact(backup).into_iter().chain(&backup.metadata.name);
         names.any(|name| self.restoring.contains(name))
     }
+
+    /// Whether the running cluster has taken the backup itself. Names prove nothing, because a copy
+    /// has the same ones. A copy from volume snapshots even has the same cluster ID, but its backup
+    /// objects have new UIDs.
+    fn is_own(&self, backup: &MetaStoreBackup) -> bool {
+        let cluster = self.cluster.as_ref();
+        let running = cluster.and_then(|it| it.status.as_ref()?.cluster_id.as_ref());
+        let source = backup.status.as_ref().and_then(|it| it.cluster_id.as_ref());
+
+        running.is_some()
+            && source == running
+            && artifact(backup).is_none_or(|path| is_uploaded_by(path, &uid_of(backup)))
+    }
 }
 
 /// Observes a schedule, creates a backup if one is due, and expires old ones.
@@ -122,18 +131,9 @@ pub async fn reconcile_schedule_once(
 
     let namespace = schedule.namespace().unwrap_or_default();
     let related = Related::read(context, schedule).await?;
-    let mut observed = observe(context, schedule, &related).await?;
+    let observed = observe(schedule, &related);
     let now = Timestamp::now();
-    let mut decision = decide_schedule(&schedule.spec, &observed, now);
-
-    let prune_job = observed.backup_to_prune_after().map(prune_job_name);
-    if let Some(job) = prune_job.as_ref().filter(|_| decision.starts_prune)
-        && let Err(error) = start_prune(context, schedule, &related, job).await
-    {
-        // Report it like a failed Job, which is repeated after the next backup.
-        observed.prune_job = JobState::Failed(format_error_chain(&error));
-        decision = decide_schedule(&schedule.spec, &observed, now);
-    }
+    let decision = decide_schedule(&schedule.spec, &observed, now);
 
     if let Some((name, run_now)) = &decision.new_backup {
         apply(
@@ -157,25 +157,13 @@ pub async fn reconcile_schedule_once(
         ignore_not_found(merge_annotations(&backups, name, annotations).await)?;
     }
 
-    if let (Some(job), JobState::Succeeded(_) | JobState::Failed(_)) =
-        (prune_job, observed.prune_job)
-    {
-        delete_lingering_job(&context.client, &namespace, &job).await?;
-    }
     Ok(decision
         .requeue_after
         .map_or_else(Requeue::await_change, Requeue::requeue))
 }
 
-async fn observe(
-    context: &Context,
-    schedule: &MetaStoreBackupSchedule,
-    related: &Related,
-) -> anyhow::Result<ScheduleObservation> {
-    let (name, namespace) = (
-        schedule.name_any(),
-        schedule.namespace().unwrap_or_default(),
-    );
+fn observe(schedule: &MetaStoreBackupSchedule, related: &Related) -> ScheduleObservation {
+    let name = schedule.name_any();
     let cluster = &schedule.spec.cluster_ref.name;
     let missing = match (&related.cluster, &related.store) {
         (None, _) => Some((
@@ -186,28 +174,16 @@ async fn observe(
         _ => None,
     };
 
-    let maps: Api<ConfigMap> = context.api(&namespace);
-    let identity = maps.get_opt(&names::identity(cluster)).await?;
-    let persisted = identity.as_ref().map(persisted_state::read).transpose()?;
-    let restored = persisted.filter(|persisted| !persisted.predecessors.is_empty());
-
     // An earlier schedule with this name may have been for another cluster.
-    let own = related.backups.iter().filter(|backup| {
+    let backups = related.backups.iter().filter(|backup| {
         backup.labels().get(names::SCHEDULE_LABEL) == Some(&name)
             && backup.spec.cluster_ref == schedule.spec.cluster_ref
     });
-    // A backup that may be gone must not displace another.
-    let is_unconfirmed = |backup: &MetaStoreBackup| {
-        backup
-            .status
-            .as_ref()
-            .is_some_and(|it| it.unconfirmed && it.phase == JobPhase::Succeeded)
-    };
-    let keeps_all = own.clone().any(is_unconfirmed);
-    let mut observed = ScheduleObservation {
-        in_use: own
+
+    ScheduleObservation {
+        in_use: backups
             .clone()
-            .filter(|it| keeps_all || related.is_restoring(it))
+            .filter(|it| related.is_restoring(it))
             .map(ResourceExt::name_any)
             .collect(),
         generation: schedule.metadata.generation.unwrap_or(0),
@@ -217,103 +193,12 @@ async fn observe(
             .get(names::RUN_NOW_ANNOTATION)
             .cloned(),
         status: schedule.status.clone().unwrap_or_default(),
-        backups: own.map(scheduled_backup).collect(),
+        backups: backups
+            .map(|it| scheduled_backup(it, related.is_own(it)))
+            .collect(),
         missing,
-        restored_cluster_id: restored
-            .and_then(|it| it.cluster_id)
-            .map(|id| format!("{id:x}")),
-        prune_job: JobState::Missing,
         name,
-    };
-
-    if let Some(job) = observed.backup_to_prune_after().map(prune_job_name) {
-        let read_report = |text: &str| serde_json::from_str(text).map(JobReport::Prune);
-        observed.prune_job = read_job_state(
-            &context.client,
-            &namespace,
-            &job,
-            &uid_of(schedule),
-            read_report,
-        )
-        .await?;
     }
-    Ok(observed)
-}
-
-fn prune_job_name(backup: &str) -> String {
-    format!("{backup}-prune")
-}
-
-/// Starts the Job that applies the retention to earlier backups that have no object.
-async fn start_prune(
-    context: &Context,
-    schedule: &MetaStoreBackupSchedule,
-    related: &Related,
-    job: &str,
-) -> anyhow::Result<()> {
-    let (Some(object), Ok(store)) = (&related.cluster, &related.store) else {
-        return Ok(());
-    };
-    let (effective, observed) = observe_cluster(context, object, Timestamp::now()).await?;
-    let persisted = observed.observation.persisted.unwrap_or_default();
-    let Some(cluster_id) = persisted.cluster_id else {
-        return Ok(());
-    };
-
-    let (name, namespace) = (
-        &object.name_any(),
-        &schedule.namespace().unwrap_or_default(),
-    );
-    let directory = format!("{namespace}/{name}");
-    let is_earlier = |path: &&String| {
-        persisted
-            .predecessors
-            .iter()
-            .any(|it| path.starts_with(&format!("{directory}/{}/", it.id)))
-    };
-    let referenced = related
-        .backups
-        .iter()
-        .filter_map(artifact)
-        .chain(&related.restoring);
-    let request = PruneRequest {
-        schedule: schedule.name_any(),
-        retention: schedule.spec.retention.clone(),
-        time_zone: schedule.spec.time_zone.clone(),
-        cluster_id: format!("{cluster_id:x}"),
-        referenced: referenced.filter(is_earlier).cloned().collect(),
-        predecessors: persisted.predecessors.clone(),
-    };
-
-    let platform = &context.platform;
-    let cluster = Cluster {
-        name,
-        namespace,
-        uid: &uid_of(object),
-        spec: &effective.spec,
-        smallest_volume_bytes: None,
-        good_template: None,
-        history_store: None,
-        platform,
-    };
-    let owner = JobOwner {
-        kind: "MetaStoreBackupSchedule",
-        name: &request.schedule,
-        uid: &uid_of(schedule),
-        namespace,
-    };
-    let builder = JobBuilder {
-        owner,
-        pods: &cluster.job_pod_settings(),
-        platform,
-    };
-    let directory = RestoreSource::from_artifact(store.clone(), &directory);
-    apply(
-        &context.client,
-        &builder.prune(job, &directory, to_json(&request)),
-    )
-    .await?;
-    Ok(())
 }
 
 fn artifact(backup: &MetaStoreBackup) -> Option<&String> {
@@ -365,7 +250,7 @@ fn new_backup(
     object
 }
 
-fn scheduled_backup(backup: &MetaStoreBackup) -> ScheduledBackup {
+fn scheduled_backup(backup: &MetaStoreBackup, is_own: bool) -> ScheduledBackup {
     let status = backup.status.clone().unwrap_or_default();
     let is_stored = status.has_condition(conditions::COMPLETE, "True");
     let is_verified = status.has_condition(conditions::VERIFIED, "True");
@@ -381,8 +266,8 @@ fn scheduled_backup(backup: &MetaStoreBackup) -> ScheduledBackup {
             is_complete,
             has_failed_verification: is_stored && !is_complete,
             is_verified,
-            cluster_id: status.cluster_id.clone().unwrap_or_default(),
         },
+        is_own,
         phase: status.phase,
         run_now: backup.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
     }

@@ -109,10 +109,6 @@ pub enum AgentCommand {
     Verify,
     /// Report whether a backup exists.
     Check,
-    /// Exempt a backup from its schedule's retention.
-    Pin,
-    /// Apply a schedule's retention to the backups that were taken before the cluster was restored.
-    Prune,
     /// Delete a backup from the backup store.
     Delete,
     /// Restore a backup into an empty data directory.

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::{Client, ResourceExt};
 use metastore_operator_api::names;
 use metastore_operator_core::{
-    MemberObservation, MemberPhase, PodObservation, Probe, RestoreReport, StorageState,
+    MemberObservation, MemberPhase, PodObservation, Probe, StorageState,
 };
 use metastore_operator_resources::{
     CONFIG_FILE, Cluster, MemberStart, SeedRestore, config_file, initial_cluster_for_new_member,
@@ -187,7 +187,7 @@ pub(crate) fn observe_pod(pod: &Pod) -> PodObservation {
     }
 }
 
-fn restore_result(pod: &Pod) -> Option<RestoreReport> {
+fn restore_result(pod: &Pod) -> Option<String> {
     let mut containers = pod
         .status
         .as_ref()?
@@ -195,16 +195,9 @@ fn restore_result(pod: &Pod) -> Option<RestoreReport> {
         .iter()
         .flatten();
     let restore = containers.find(|container| container.name == names::RESTORE_CONTAINER)?;
-    serde_json::from_str(
-        restore
-            .state
-            .as_ref()?
-            .terminated
-            .as_ref()?
-            .message
-            .as_ref()?,
-    )
-    .ok()
+    let termination = restore.state.as_ref()?.terminated.as_ref()?;
+    let message = termination.message.clone();
+    message.filter(|_| termination.exit_code == 0)
 }
 
 /// When the server container started. `None` if it is not running or has restarted.

@@ -10,7 +10,7 @@ use metastore_operator::testing::{
     HashKv, MemberClient, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes,
     download_snapshot, wait_until_reachable,
 };
-use metastore_operator_core::{BackupReport, Manifest, RestoreReport};
+use metastore_operator_core::{BackupReport, Manifest};
 use metastore_proto::etcdserverpb::SnapshotResponse;
 use metastore_tests::Member;
 use metastore_tests::binaries::server_under_test;
@@ -208,9 +208,8 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
     assert!(!dir.join("data").exists());
 
     std::fs::write(&manifest, valid_manifest).unwrap();
-    let report = agent("restore", "n/c").await.unwrap();
-    let report: RestoreReport = serde_json::from_str(&report).unwrap();
-    assert_eq!(report.message, "restored revision 2 of n/c/1/a.db");
+    let message = agent("restore", "n/c").await.unwrap();
+    assert_eq!(message, "restored revision 2 of n/c/1/a.db");
 
     std::fs::remove_file(&manifest).unwrap();
     let error = agent("verify", "n/c/1/a.db").await.unwrap_err();
@@ -221,15 +220,14 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
     assert!(error.contains("cannot read the manifest"), "{error}");
 }
 
-/// Only the backup store is left of the cluster `a1`. Its successor is `c1`.
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_store_alone_supports_restore_and_retention() {
+async fn backup_store_alone_shows_the_state_of_a_backup() {
     let member = Member::start(server_under_test()).await;
     member.client().put("key", "value").await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
     let agent = async |command: &str, artifact: &str| {
-        let origin = json!({"schedule": "nightly", "needsVerification": true});
+        let origin = json!({"schedule": "nightly"});
         let settings =
             json!({"artifact": artifact, "endpoint": member.endpoint(), "origin": origin});
         run_agent(dir, command, settings).await.unwrap()
@@ -239,56 +237,27 @@ async fn backup_store_alone_supports_restore_and_retention() {
         serde_json::from_slice(&std::fs::read(manifest_path(artifact)).unwrap()).unwrap()
     };
 
-    let [pinned, old, foreign, own] = [
-        "n/c/a1/pinned.db",
-        "n/c/a1/old.db",
-        "n/c/f1/a.db",
-        "n/c/c1/a.db",
-    ];
-    for artifact in [pinned, old, foreign] {
+    let [first, second] = ["n/c/1/a.db", "n/c/1/b.db"];
+    for artifact in [first, second] {
         agent("backup", artifact).await;
     }
-    agent("test-restore", old).await;
-    assert!(!manifest(old).is_verified, "a test restore writes nothing");
-    agent("verify", old).await;
-    assert!(manifest(old).is_verified);
-    agent("pin", pinned).await;
-    assert_eq!(manifest(pinned).origin.schedule, None);
+    assert_eq!(manifest(first).origin.schedule.as_deref(), Some("nightly"));
 
-    let report: RestoreReport = serde_json::from_str(&agent("restore", old).await).unwrap();
-    assert_eq!(
-        report
-            .predecessors
-            .iter()
-            .map(|it| &it.id)
-            .collect::<Vec<_>>(),
-        ["a1"]
+    agent("test-restore", first).await;
+    assert!(
+        !manifest(first).is_verified,
+        "a test restore writes nothing"
     );
-    agent("backup", own).await;
-    agent("verify", own).await;
+    agent("verify", first).await;
+    assert!(manifest(first).is_verified);
 
-    let request = json!({
-        "schedule": "nightly", "retention": {"keepLast": 1}, "timeZone": "UTC", "clusterId": "c1",
-        "predecessors": report.predecessors, "referenced": [],
-    });
-    let prune =
-        async || run_agent(dir, "prune", json!({"artifact": "n/c", "prune": request})).await;
-    // An unreadable manifest may be the one that shows that another cluster is running.
-    let damaged = manifest_path("n/c/f1/damaged.db");
-    std::fs::write(&damaged, "{").unwrap();
-    prune().await.unwrap_err();
-    assert_eq!(agent("check", old).await, "true");
+    agent("delete", first).await;
+    assert_eq!(agent("check", first).await, "false");
+    assert_eq!(agent("check", second).await, "true");
 
-    std::fs::remove_file(damaged).unwrap();
-    assert!(prune().await.unwrap().contains("deleted 1 of 1"));
+    std::fs::remove_file(dir.join(second)).unwrap();
     assert_eq!(
-        [pinned, old, foreign, own].map(|it| dir.join(it).exists()),
-        [true, false, true, true]
-    );
-    assert_eq!(agent("check", old).await, "false");
-    std::fs::remove_file(dir.join(pinned)).unwrap();
-    assert_eq!(
-        agent("check", pinned).await,
+        agent("check", second).await,
         "false",
         "only the manifest is left"
     );

@@ -12,7 +12,7 @@ use metastore_operator_api::{
     BackupStore, ClusterStatus, MetaStoreBackup, MetaStoreBackupSchedule, MirrorPhase,
     RestoreSource, names,
 };
-use metastore_operator_core::{BadTemplate, PersistedState, Predecessor, RestoreRecord};
+use metastore_operator_core::{BadTemplate, PersistedState, RestoreRecord};
 use metastore_operator_resources::Capabilities;
 use metastore_proto::mirror_stage;
 use serde_json::json;
@@ -31,10 +31,6 @@ fn persisted_state_round_trips_through_its_config_map() {
     let now = Timestamp::from_second(1_700_000_000).unwrap();
     let persisted = PersistedState {
         seed: "a-xyz".into(),
-        predecessors: vec![Predecessor {
-            id: "a1".into(),
-            restored_at: now,
-        }],
         good_spec_uid: "u".into(),
         compacted_revision: 7,
         live_data_percent: 85,

@@ -93,9 +93,6 @@ pub struct BackupStatus {
     /// MetaStore version of the member. Absent if its image is pinned by digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_version: Option<String>,
-    /// The schedule that the backup's manifest names. Only its retention may delete the artifact.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub schedule: Option<String>,
     /// The object was recreated, as by Velero, and its artifact has not been found in the store
     /// since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -31,12 +31,12 @@ pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
 /// Annotation on a PVC: the labels and annotations that it got from `spec.storage`, as JSON.
 pub const CUSTOM_METADATA_ANNOTATION: &str = "metastore.io/custom-metadata";
 /// Annotation on a scheduled backup: when its schedule will have missed two backups, if none
-/// follows.
+/// follows. Backups are overdue from then on, even if the schedule has been deleted.
 pub const ABANDONED_AT_ANNOTATION: &str = "metastore.io/abandoned-at";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 /// Annotation on a backup: `"true"` deletes the stored snapshot, and then the backup object. This
-/// is the only way in which the operator deletes a snapshot that has a backup object.
+/// is the only way in which the operator deletes a snapshot.
 pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
 /// Annotation on a task: the UID that the task had when it started. Restoring a namespace preserves
 /// annotations, but neither the status nor the UID, so a different UID reveals a restored copy of a

@@ -89,7 +89,8 @@ pub enum ConcurrencyPolicy {
 /// Retention policy. Each count keeps the latest backup from that many distinct hours, days, weeks
 /// or months. Backups not covered by any rule are deleted with their artifacts. The latest
 /// completed backup is always kept. To keep another one indefinitely, remove its
-/// `metastore.io/schedule` label.
+/// `metastore.io/schedule` label. The rules apply only to backups that the running cluster has
+/// taken itself: not to those from before a restore, or whose MetaStoreBackup was recreated.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RetentionSpec {
@@ -142,31 +143,8 @@ pub struct ScheduleStatus {
     /// Name of the last backup that succeeded, including its verification.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_successful: Option<String>,
-    /// Retention of the backups that were taken before the cluster was restored. Absent if it
-    /// never was, and until this schedule has a successful backup of the restored cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub earlier_backups: Option<EarlierBackupsStatus>,
     /// The conditions Ready, Reconciling and Stalled.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
-}
-
-/// Retention of the backups that were taken before the cluster was restored.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct EarlierBackupsStatus {
-    /// ID of the restored cluster.
-    #[serde(rename = "clusterID")]
-    pub cluster_id: String,
-    /// The backup after which the backup store was last checked.
-    pub checked_after: String,
-    /// IDs of the earlier clusters whose backups are covered by the retention policy.
-    #[serde(rename = "coveredIDs")]
-    pub covered_ids: Vec<String>,
-    /// Number of earlier backups that remain in the backup store. Absent if the check failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub remaining: Option<u32>,
-    /// What was deleted, or why nothing was.
-    pub message: String,
 }

@@ -39,8 +39,6 @@ pub struct BackupObservation {
     pub status: BackupStatus,
     /// Whether the backup is marked as expired, and must be deleted.
     pub is_expired: bool,
-    /// The schedule in the object's labels, if any.
-    pub schedule: Option<String>,
     /// The file name suffix of artifacts in the backup store.
     pub artifact_suffix: &'static str,
     /// The source of the data, or a condition reason and message if no member can be backed up.
@@ -90,11 +88,7 @@ pub struct BackupDecision {
 }
 
 /// Returns the Job that the next step depends on, if any.
-pub fn awaited_job(
-    status: &BackupStatus,
-    is_expired: bool,
-    is_scheduled: bool,
-) -> Option<JobPurpose> {
+pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose> {
     if is_expired {
         // The cluster id is set once a backup has started. Even a failed backup may have uploaded
         // something.
@@ -104,11 +98,7 @@ pub fn awaited_job(
         JobPhase::Pending | JobPhase::Running => Some(JobPurpose::Backup),
         JobPhase::Verifying => Some(JobPurpose::Verify),
         JobPhase::Succeeded if status.unconfirmed => Some(JobPurpose::Check),
-        JobPhase::Succeeded | JobPhase::Failed => {
-            let was_pinned = status.schedule.is_some() && !is_scheduled;
-            (was_pinned && status.artifact.is_some()).then_some(JobPurpose::Pin)
-        }
-        JobPhase::Rejected => None,
+        JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => None,
     }
 }
 
@@ -168,6 +158,18 @@ pub fn recreated_backup_status(
         })
 }
 
+/// Whether the backup object with this UID uploaded the artifact. A recreated object did not, and
+/// the original may still exist in another Kubernetes cluster.
+pub fn is_uploaded_by(artifact: &str, uid: &str) -> bool {
+    artifact
+        .rsplit_once('-')
+        .is_some_and(|(_, end)| end.split('.').next() == Some(uid_prefix(uid)))
+}
+
+fn uid_prefix(uid: &str) -> &str {
+    uid.get(..UID_PREFIX_LEN).unwrap_or(uid)
+}
+
 /// Decides the next step for a backup. A pure function.
 pub fn decide_backup(
     spec: &BackupSpec,
@@ -182,7 +184,8 @@ pub fn decide_backup(
             JobPhase::Pending => transition.begin(),
             JobPhase::Running => transition.poll_backup(),
             JobPhase::Verifying => transition.poll_verification(),
-            JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => transition.follow_up(),
+            JobPhase::Succeeded if observed.status.unconfirmed => transition.poll_check(),
+            JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => BackupAction::Wait(None),
         }
     };
     BackupDecision {
@@ -204,8 +207,8 @@ pub fn status_after_rejected_job(
         JobPurpose::Backup => (conditions::COMPLETE, None),
         JobPurpose::Verify => (conditions::VERIFIED, None),
         JobPurpose::Delete => (conditions::DELETED, Some(false)),
-        JobPurpose::Check | JobPurpose::Pin => {
-            transition.report_follow_up(purpose, Some(rejection));
+        JobPurpose::Check => {
+            transition.report_check(Some(rejection));
             return (transition.into_status(), MAX_REJECTION_BACKOFF);
         }
     };
@@ -242,65 +245,53 @@ impl<'a> BackupTransition<'a> {
         }
     }
 
-    /// Runs the Job that a finished backup still needs, if any. A failed Job is repeated after its
-    /// TTL.
-    fn follow_up(&mut self) -> BackupAction {
-        let Some(purpose) = awaited_job(&self.status, false, self.observed.schedule.is_some())
-        else {
-            return BackupAction::Wait(None);
-        };
-
+    /// Runs the Job that looks for the artifact of a recreated backup. A failed Job is repeated
+    /// after its TTL.
+    fn poll_check(&mut self) -> BackupAction {
         let problem = match &self.observed.job {
             JobState::Missing => {
-                self.report_follow_up(purpose, None);
-                return self.start_job(purpose);
+                self.report_check(None);
+                return self.start_job(JobPurpose::Check);
             }
-            JobState::Running => None,
+            JobState::Succeeded(JobReport::Check(exists)) => {
+                self.finish_check(*exists);
+                return BackupAction::Wait(Some(WAIT_INTERVAL));
+            }
             JobState::Waiting(why)
             | JobState::Failed(why)
             | JobState::Succeeded(JobReport::Lost(why)) => Some(why.as_str()),
-            JobState::Succeeded(report) => {
-                self.finish_follow_up(report);
-                return BackupAction::Wait(Some(WAIT_INTERVAL));
-            }
+            JobState::Running | JobState::Succeeded(_) => None,
         };
-        self.report_follow_up(purpose, problem);
+        self.report_check(problem);
         BackupAction::Wait(Some(JOB_POLL_INTERVAL))
     }
 
-    fn report_follow_up(&mut self, purpose: JobPurpose, problem: Option<&str>) {
-        let (reason, step) = match purpose {
-            JobPurpose::Check => (
-                reasons::RECREATED,
-                "looking for the artifact in the backup store",
-            ),
-            _ => (reasons::UPDATING, "removing the schedule from the manifest"),
-        };
+    fn report_check(&mut self, problem: Option<&str>) {
+        let step = "looking for the artifact in the backup store";
         let message = problem.map_or(step.to_owned(), |problem| format!("{step}: {problem}"));
-        self.readiness = Some(Readiness::unknown(reason, message));
+        self.readiness = Some(Readiness::unknown(reasons::RECREATED, message));
     }
 
-    fn finish_follow_up(&mut self, report: &JobReport) {
-        match report {
-            JobReport::Check(true) => self.status.unconfirmed = false,
-            // Not Failed, or retention would delete the artifact once a misconfigured store is
-            // fixed.
-            JobReport::Check(false) => {
-                self.status.phase = JobPhase::Rejected;
-                self.status
-                    .conditions
-                    .retain(|old| old.type_ != conditions::VERIFIED);
-                let message = format!("{} is not in the backup store", self.artifact());
-                self.set_condition(
-                    conditions::COMPLETE,
-                    false,
-                    reasons::ARTIFACT_UNAVAILABLE,
-                    message,
-                );
-            }
-            _ => self.status.schedule = None,
+    fn finish_check(&mut self, exists: bool) {
+        if exists {
+            self.status.unconfirmed = false;
+            return;
         }
+
+        // Not Failed: the backup itself succeeded, and the store may only be misconfigured.
+        self.status.phase = JobPhase::Rejected;
+        self.status
+            .conditions
+            .retain(|old| old.type_ != conditions::VERIFIED);
+        let message = format!("{} is not in the backup store", self.artifact());
+        self.set_condition(
+            conditions::COMPLETE,
+            false,
+            reasons::ARTIFACT_UNAVAILABLE,
+            message,
+        );
     }
+
     fn into_status(mut self) -> BackupStatus {
         let conditions = &mut self.status.conditions;
         let find = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);
@@ -357,7 +348,6 @@ impl<'a> BackupTransition<'a> {
         self.status.server_version = source.version;
         self.status.pods = Some(source.pods);
         self.status.started_at = Some(Time(self.now));
-        self.status.schedule.clone_from(&self.observed.schedule);
         let message = format!("reading from {}", source.member);
         self.set_condition(conditions::COMPLETE, false, reasons::UNKNOWN, message);
         // An operator that just crashed may already have created the Job, for another member. Jobs
@@ -446,7 +436,7 @@ impl<'a> BackupTransition<'a> {
     fn artifact(&self) -> String {
         let recorded = self.status.artifact.clone();
         recorded.unwrap_or_else(|| {
-            let uid: String = self.observed.uid.chars().take(UID_PREFIX_LEN).collect();
+            let uid = uid_prefix(&self.observed.uid);
             format!(
                 "{}/{}/{}/{}-{uid}{}",
                 self.observed.namespace,

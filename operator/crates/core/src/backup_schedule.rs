@@ -6,11 +6,8 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{
-    ConcurrencyPolicy, EarlierBackupsStatus, JobPhase, ScheduleSpec, ScheduleStatus,
-};
+use metastore_operator_api::{ConcurrencyPolicy, JobPhase, ScheduleSpec, ScheduleStatus};
 
-use crate::job::{JobReport, JobState};
 use crate::readiness::Readiness;
 use crate::retention::{RetentionCandidate, expired_backups};
 use crate::schedule::Schedule;
@@ -20,7 +17,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 /// Added to the requeue delay, so that the backup is definitely due by the next pass.
 const DUE_MARGIN: Duration = Duration::from_millis(500);
 
-/// Requeue interval while a Job is running, or the cluster or the backup store is missing.
+/// Requeue interval while the cluster or the backup store is missing.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// Delay before the first retry of a failed backup. It doubles with each further failure.
 const MIN_RETRY_DELAY: SignedDuration = SignedDuration::from_mins(1);
@@ -41,14 +38,10 @@ pub struct ScheduleObservation {
     pub status: ScheduleStatus,
     /// The backups that the schedule has created.
     pub backups: Vec<ScheduledBackup>,
-    /// Names of backups that must not expire now, for example because they are being restored.
+    /// Names of backups that must not expire now, because they are being restored.
     pub in_use: Vec<String>,
     /// A condition reason and message if the cluster or the backup store does not exist.
     pub missing: Option<(&'static str, String)>,
-    /// ID of the cluster, if it was restored from a backup.
-    pub restored_cluster_id: Option<String>,
-    /// State of the Job that follows [`ScheduleObservation::backup_to_prune_after`].
-    pub prune_job: JobState,
 }
 
 impl ScheduleObservation {
@@ -61,21 +54,6 @@ impl ScheduleObservation {
             .map(|backup| &backup.record)
             .max_by_key(|record| record.taken_at)
     }
-
-    fn earlier_backups(&self) -> Option<&EarlierBackupsStatus> {
-        let earlier = self.status.earlier_backups.as_ref();
-        earlier.filter(|earlier| Some(&earlier.cluster_id) == self.restored_cluster_id.as_ref())
-    }
-
-    /// Returns the new backup of a restored cluster, after which earlier backups may have expired.
-    pub fn backup_to_prune_after(&self) -> Option<&str> {
-        let last = self.last_successful().filter(|_| self.missing.is_none())?;
-        let is_done = self.earlier_backups().is_some_and(|earlier| {
-            earlier.checked_after == last.name || earlier.remaining == Some(0)
-        });
-        (Some(&last.cluster_id) == self.restored_cluster_id.as_ref() && !is_done)
-            .then_some(&last.name)
-    }
 }
 
 /// A backup created by a schedule.
@@ -83,6 +61,9 @@ impl ScheduleObservation {
 pub struct ScheduledBackup {
     /// The fields that retention needs.
     pub record: RetentionCandidate,
+    /// Whether the running cluster has taken the backup itself. Retention ignores all others,
+    /// because they may belong to a cluster that is running elsewhere.
+    pub is_own: bool,
     /// Phase of the backup.
     pub phase: JobPhase,
     /// The run-now request that triggered it, if any.
@@ -96,8 +77,6 @@ pub struct ScheduleDecision {
     pub new_backup: Option<(String, Option<String>)>,
     /// Names of backups that no retention rule keeps.
     pub expired: Vec<String>,
-    /// Whether to start the Job that applies the retention to earlier backups.
-    pub starts_prune: bool,
     /// The resulting status.
     pub status: ScheduleStatus,
     /// Maximum delay until the next reconcile. `None` waits for the object to change.
@@ -127,7 +106,6 @@ pub fn decide_schedule(
             return ScheduleDecision {
                 new_backup: None,
                 expired: Vec::new(),
-                starts_prune: false,
                 status,
                 requeue_after: None,
             };
@@ -148,7 +126,6 @@ pub fn decide_schedule(
         .min();
     status.next_schedule_time = next.filter(|_| !spec.suspend).map(Time);
     status.last_successful = observed.last_successful().map(|record| record.name.clone());
-    status.earlier_backups = earlier_backups(observed);
 
     let readiness = match (&observed.missing, retry) {
         (Some((reason, message)), _) => Readiness::reconciling(reason, message),
@@ -161,8 +138,7 @@ pub fn decide_schedule(
     };
     report(readiness, &mut status);
 
-    let is_pruning = observed.backup_to_prune_after().is_some();
-    let interval = if is_pruning || observed.missing.is_some() {
+    let interval = if observed.missing.is_some() {
         POLL_INTERVAL
     } else {
         RESYNC_INTERVAL
@@ -172,7 +148,6 @@ pub fn decide_schedule(
     ScheduleDecision {
         new_backup,
         expired: expired(spec, observed),
-        starts_prune: is_pruning && observed.prune_job == JobState::Missing,
         requeue_after: Some(until_next.unwrap_or(interval).min(interval)),
         status,
     }
@@ -184,45 +159,13 @@ fn is_finished(backup: &&ScheduledBackup) -> bool {
 
 fn expired(spec: &ScheduleSpec, observed: &ScheduleObservation) -> Vec<String> {
     let finished = observed.backups.iter().filter(is_finished);
-    let mut finished: Vec<_> = finished.map(|backup| backup.record.clone()).collect();
-
-    // The backups of the clusters that this one has replaced count as its own.
-    if let Some(earlier) = observed.earlier_backups() {
-        for record in finished
-            .iter_mut()
-            .filter(|it| earlier.covered_ids.contains(&it.cluster_id))
-        {
-            record.cluster_id.clone_from(&earlier.cluster_id);
-        }
-    }
+    let own = finished.filter(|backup| backup.is_own);
+    let candidates: Vec<_> = own.map(|backup| backup.record.clone()).collect();
 
     let time_zone = TimeZone::get(&spec.time_zone).unwrap_or(TimeZone::UTC);
-    let mut expired = expired_backups(&finished, &spec.retention, &time_zone);
+    let mut expired = expired_backups(&candidates, &spec.retention, &time_zone);
     expired.retain(|name| !observed.in_use.contains(name));
     expired
-}
-
-/// Returns the status of earlier backups, with the result of a Job that has just finished.
-fn earlier_backups(observed: &ScheduleObservation) -> Option<EarlierBackupsStatus> {
-    let previous = observed.earlier_backups().cloned();
-    let (covered_ids, remaining, message) = match &observed.prune_job {
-        JobState::Missing | JobState::Running | JobState::Waiting(_) => return previous,
-        JobState::Succeeded(JobReport::Prune(report)) => (
-            report.covered_ids.clone(),
-            Some(report.remaining),
-            report.message.clone(),
-        ),
-        JobState::Succeeded(_) => (Vec::new(), None, "the Job's report was lost".to_owned()),
-        JobState::Failed(message) => (Vec::new(), None, message.clone()),
-    };
-
-    Some(EarlierBackupsStatus {
-        cluster_id: observed.restored_cluster_id.clone()?,
-        checked_after: observed.backup_to_prune_after()?.to_owned(),
-        covered_ids,
-        remaining,
-        message,
-    })
 }
 
 /// If the last finished backup is of no use, returns its name and when to try again.

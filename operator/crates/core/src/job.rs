@@ -15,8 +15,6 @@ pub enum JobPurpose {
     Delete,
     /// Looks for the artifact of a recreated backup object.
     Check,
-    /// Removes the schedule from a manifest, so that no retention applies to its artifact.
-    Pin,
 }
 
 impl JobPurpose {
@@ -27,7 +25,6 @@ impl JobPurpose {
             Self::Verify => "verify",
             Self::Delete => "delete",
             Self::Check => "check",
-            Self::Pin => "pin",
         }
     }
 }
@@ -55,12 +52,10 @@ pub enum JobReport {
     Backup(BackupReport),
     /// From [`JobPurpose::Verify`].
     Verify(VerifyReport),
-    /// From [`JobPurpose::Delete`] and [`JobPurpose::Pin`].
+    /// From [`JobPurpose::Delete`].
     Done,
     /// From [`JobPurpose::Check`]: whether the artifact exists.
     Check(bool),
-    /// From a schedule's Job that applies its retention to earlier backups.
-    Prune(PruneReport),
     /// From an undo Job.
     Undo(UndoStatus),
     /// The report was lost with the Pod. Holds a diagnostic message.
@@ -103,17 +98,5 @@ pub struct VerifyReport {
     #[serde(default)]
     pub is_compared: bool,
     /// Human-readable result of the verification.
-    pub message: String,
-}
-
-/// Report of a Job that applies a schedule's retention to the backups of a cluster's predecessors.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PruneReport {
-    /// IDs of the predecessors whose backups the retention covers.
-    pub covered_ids: Vec<String>,
-    /// How many of their backups remain.
-    pub remaining: u32,
-    /// Human-readable result.
     pub message: String,
 }

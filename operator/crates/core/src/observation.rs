@@ -15,7 +15,6 @@ use sha2::{Digest, Sha256};
 
 use crate::action::Action;
 use crate::job::JobState;
-use crate::manifest::{Predecessor, RestoreReport};
 pub use crate::records::{Alarm, AlarmKind, BadTemplate, RestoreRecord};
 
 /// Namespace and name of a cluster.
@@ -234,8 +233,6 @@ pub struct PersistedState {
     /// The backup that the cluster was bootstrapped from: an empty string if there was none,
     /// `None` if unknown.
     pub restored_from: Option<String>,
-    /// The clusters whose backups this one was restored from, oldest first.
-    pub predecessors: Vec<Predecessor>,
     /// UID of the MetaStoreCluster that `good_spec` is from. The data matches its `bootstrap`.
     pub good_spec_uid: String,
     /// The last known good spec, serialized: all members were serving with it.
@@ -418,8 +415,8 @@ pub struct PodObservation {
     pub template_hash: String,
     /// Why the Pod is not running, if Kubernetes reports a reason.
     pub waiting_reason: Option<String>,
-    /// The report of the init container that restores a backup.
-    pub restore_result: Option<RestoreReport>,
+    /// The message of the init container that restores a backup, once it has succeeded.
+    pub restore_result: Option<String>,
     /// The deadline for the kubelet to start or terminate the Pod, which may be in the future.
     /// Once the deadline has passed, the node counts as unresponsive.
     pub node_unresponsive_since: Option<Timestamp>,

@@ -103,11 +103,6 @@ pub fn change_state(
 
 fn record_cluster_id(persisted: &mut PersistedState, id: u64, observed: &Observation) {
     persisted.cluster_id = Some(id);
-    let seed = observed
-        .member(&persisted.seed)
-        .and_then(|seed| seed.pod.as_ref());
-    let restore = seed.and_then(|pod| pod.restore_result.clone());
-    persisted.predecessors = restore.unwrap_or_default().predecessors;
     // The first member is serving and is the only member, so the spec is known to be good.
     persisted.good_spec = Some(observed.serialized_spec.clone());
     persisted.good_spec_uid.clone_from(&observed.uid);

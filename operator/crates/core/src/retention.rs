@@ -5,10 +5,6 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use metastore_operator_api::RetentionSpec;
-use serde::{Deserialize, Serialize};
-
-use crate::job::PruneReport;
-use crate::manifest::{Predecessor, StoredBackup};
 
 /// The fields of a backup that retention needs.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -23,139 +19,21 @@ pub struct RetentionCandidate {
     pub has_failed_verification: bool,
     /// The backup passed a test restore.
     pub is_verified: bool,
-    /// Id of the cluster it was taken from, or of the one that was restored from it. Empty if
-    /// unknown.
-    pub cluster_id: String,
 }
 
 /// Returns the names of the backups that no rule keeps.
 ///
-/// The rules apply per cluster id: after a total loss, backups of a new, empty cluster with the
-/// same name must not displace the old cluster's backups.
+/// The newest complete backup and the newest verified one are always kept. Backups that failed
+/// verification are counted separately: they may be the only copy from their period, but must not
+/// displace a good backup. A backup whose upload failed expires once a newer complete backup
+/// exists.
 pub fn expired_backups(
     backups: &[RetentionCandidate],
     rules: &RetentionSpec,
     time_zone: &TimeZone,
 ) -> Vec<String> {
-    let cluster_ids: BTreeSet<_> = backups.iter().map(|backup| &backup.cluster_id).collect();
-    let expired = |id: &String| {
-        let cluster_backups = backups.iter().filter(|backup| backup.cluster_id == *id);
-        expired_in_cluster(&cluster_backups.collect::<Vec<_>>(), rules, time_zone)
-    };
-    cluster_ids.into_iter().flat_map(expired).collect()
-}
-
-/// What a schedule tells the Job that applies its retention to the backups of earlier clusters.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PruneRequest {
-    /// Name of the schedule.
-    pub schedule: String,
-    /// Its rules.
-    pub retention: RetentionSpec,
-    /// Its time zone.
-    pub time_zone: String,
-    /// ID of the running cluster.
-    pub cluster_id: String,
-    /// The clusters that it was restored from.
-    pub predecessors: Vec<Predecessor>,
-    /// Artifacts that have a backup object, or are being restored.
-    pub referenced: Vec<String>,
-}
-
-/// Returns the artifacts of predecessors that no rule keeps. `stored` lists the cluster's
-/// directory.
-///
-/// Another Kubernetes cluster may use the same directory, and a restore may be a drill beside the
-/// running original. So nothing expires while another cluster's schedule is running, and never the
-/// backups of a predecessor that took one after the restore.
-pub fn plan_prune(
-    stored: &[StoredBackup],
-    request: &PruneRequest,
-    now: Timestamp,
-) -> (Vec<String>, PruneReport) {
-    let was_replaced = |predecessor: &&Predecessor| {
-        let backups = stored
-            .iter()
-            .filter(|backup| backup.cluster_id() == predecessor.id);
-        let last = backups.map(|backup| backup.taken_at).max();
-        predecessor.id != request.cluster_id
-            && last.is_some_and(|last| last <= predecessor.restored_at)
-    };
-    let replaced = request.predecessors.iter().filter(was_replaced);
-    let covered_ids: Vec<_> = replaced.map(|predecessor| predecessor.id.clone()).collect();
-
-    let is_own = |backup: &StoredBackup| backup.cluster_id() == request.cluster_id;
-    let is_earlier = |backup: &StoredBackup| covered_ids.iter().any(|id| id == backup.cluster_id());
-    let scheduled = stored
-        .iter()
-        .filter(|it| it.manifest.origin.schedule.as_ref() == Some(&request.schedule));
-    let earlier: Vec<_> = scheduled
-        .clone()
-        .filter(|backup| is_earlier(backup))
-        .collect();
-    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-
-    let others = stored.iter().filter(|backup| !is_own(backup));
-    let running = others.filter_map(|it| Some((it.manifest.origin.abandoned_at?, it.cluster_id())));
-    if let Some((until, id)) = running.max().filter(|(until, _)| *until > now) {
-        let message = format!("deleted nothing: the cluster {id} counts as running until {until}");
-        let report = PruneReport {
-            covered_ids: Vec::new(),
-            remaining: count(earlier.len()),
-            message,
-        };
-        return (Vec::new(), report);
-    }
-
-    let candidates = scheduled.filter(|backup| is_own(backup) || is_earlier(backup));
-    let candidates: Vec<_> = candidates.map(stored_candidate).collect();
-    let time_zone = TimeZone::get(&request.time_zone).unwrap_or(TimeZone::UTC);
-    let mut expired = expired_backups(&candidates, &request.retention, &time_zone);
-    expired.retain(|artifact| {
-        earlier.iter().any(|it| it.artifact == *artifact) && !request.referenced.contains(artifact)
-    });
-
-    let message = format!(
-        "deleted {} of {} earlier backups",
-        expired.len(),
-        earlier.len()
-    );
-    let remaining = count(earlier.len() - expired.len());
-    (
-        expired,
-        PruneReport {
-            covered_ids,
-            remaining,
-            message,
-        },
-    )
-}
-
-fn stored_candidate(backup: &StoredBackup) -> RetentionCandidate {
-    let manifest = &backup.manifest;
-    let is_complete = manifest.is_verified || !manifest.origin.needs_verification;
-    RetentionCandidate {
-        name: backup.artifact.clone(),
-        taken_at: backup.taken_at,
-        is_complete,
-        has_failed_verification: !is_complete,
-        is_verified: manifest.is_verified,
-        cluster_id: String::new(),
-    }
-}
-
-/// The newest complete backup and the newest verified one are always kept. Backups that failed
-/// verification are counted separately: they may be the only copy from their period, but must not
-/// displace a good backup. A backup whose upload failed expires once a newer complete backup
-/// exists.
-fn expired_in_cluster(
-    backups: &[&RetentionCandidate],
-    rules: &RetentionSpec,
-    time_zone: &TimeZone,
-) -> Vec<String> {
     let newest_first = |predicate: fn(&RetentionCandidate) -> bool| {
-        let matching = backups.iter().copied().filter(|backup| predicate(backup));
+        let matching = backups.iter().filter(|backup| predicate(backup));
         let mut matching: Vec<_> = matching.collect();
         matching.sort_by_key(|backup| std::cmp::Reverse(backup.taken_at));
         matching
@@ -175,7 +53,7 @@ fn expired_in_cluster(
     kept.insert(&newest.name);
     kept.extend(newest_verified.map(|backup| backup.name.as_str()));
 
-    let is_expired = |backup: &&&RetentionCandidate| {
+    let is_expired = |backup: &&RetentionCandidate| {
         let may_expire = backup.is_complete || backup.taken_at < newest.taken_at;
         may_expire && !kept.contains(backup.name.as_str())
     };
@@ -220,7 +98,6 @@ mod tests {
             is_complete: true,
             has_failed_verification: false,
             is_verified: false,
-            cluster_id: "a".to_owned(),
         }
     }
 
@@ -291,17 +168,6 @@ mod tests {
             ["2026-01-02T00:00:00Z"]
         );
         assert_eq!(expired(&all, &rules(0, 0, 3, 0, 0)).len(), 0);
-    }
-
-    #[test]
-    fn retention_applies_per_cluster_id() {
-        let mut all = daily_backups(4);
-        all[2].cluster_id = "b".to_owned();
-        all[3].cluster_id = "b".to_owned();
-        assert_eq!(
-            expired(&all, &rules(1, 0, 0, 0, 0)),
-            ["2026-01-01T00:00:00Z", "2026-01-03T00:00:00Z"]
-        );
     }
 
     #[test]

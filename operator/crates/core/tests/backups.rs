@@ -14,8 +14,8 @@ use metastore_operator_api::{
 use metastore_operator_core::retention::RetentionCandidate;
 use metastore_operator_core::{
     BackupAction, BackupObservation, BackupReport, BackupSource, JobPurpose, JobReport, JobState,
-    PruneReport, ScheduleObservation, ScheduledBackup, VerifyReport, awaited_job, decide_backup,
-    decide_schedule,
+    ScheduleObservation, ScheduledBackup, VerifyReport, awaited_job, decide_backup,
+    decide_schedule, is_uploaded_by,
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -39,7 +39,6 @@ fn observed() -> BackupObservation {
         generation: 1,
         status: BackupStatus::default(),
         is_expired: false,
-        schedule: None,
         artifact_suffix: ".db.zst",
         source: Ok(BackupSource {
             member: "c-a".into(),
@@ -68,7 +67,7 @@ struct World {
 impl World {
     fn step(&mut self, random: &mut StdRng) {
         self.now += SignedDuration::from_secs(15);
-        let awaited = awaited_job(&self.observed.status, self.observed.is_expired, false);
+        let awaited = awaited_job(&self.observed.status, self.observed.is_expired);
         for (purpose, job) in &mut self.jobs {
             if *job == JobState::Running && random.random_bool(0.5) {
                 *job = random_job_outcome(purpose, random);
@@ -250,6 +249,11 @@ fn artifact_suffix_reflects_compression_and_encryption() {
         };
         let artifact = new_artifact(&spec(), &observed);
         assert_eq!(artifact, format!("n/c/77/first-0123abcd{suffix}"));
+        assert!(is_uploaded_by(&artifact, &observed.uid));
+        assert!(!is_uploaded_by(
+            &artifact,
+            "4567cdef-0000-4000-8000-000000000000"
+        ));
     }
 }
 
@@ -320,8 +324,8 @@ fn scheduled_backup(name: &str, phase: JobPhase, run_now: Option<&str>) -> Sched
             is_complete: phase == JobPhase::Succeeded,
             has_failed_verification: false,
             is_verified: phase == JobPhase::Succeeded,
-            cluster_id: "77".into(),
         },
+        is_own: true,
         phase,
         run_now: run_now.map(Into::into),
     }
@@ -488,46 +492,5 @@ fn failed_or_unverified_backup_is_retried_with_backoff() {
                 None
             );
         }
-    }
-}
-
-/// After an in-place restore, the earlier backups still have objects.
-#[test]
-fn objects_of_a_predecessor_expire_only_once_a_job_has_found_it_replaced() {
-    let mut spec = schedule();
-    spec.retention.keep_last = 1;
-    let mut old = scheduled_backup("old", JobPhase::Succeeded, None);
-    (old.record.cluster_id, old.record.taken_at) = ("a1".into(), now() - HOUR);
-
-    let report = |ids: &[&str]| {
-        let covered_ids = ids.iter().map(ToString::to_string).collect();
-        JobState::Succeeded(JobReport::Prune(PruneReport {
-            covered_ids,
-            remaining: 1,
-            ..PruneReport::default()
-        }))
-    };
-    for (job, expected) in [
-        (report(&["a1"]), &["old"][..]),
-        (report(&[]), &[]),
-        (JobState::Failed("403".into()), &[]),
-    ] {
-        let mut observed = ScheduleObservation {
-            backups: vec![
-                old.clone(),
-                scheduled_backup("new", JobPhase::Succeeded, None),
-            ],
-            restored_cluster_id: Some("77".into()),
-            ..ScheduleObservation::default()
-        };
-        let first = decide_schedule(&spec, &observed, now());
-        assert!(first.starts_prune && first.expired.is_empty());
-
-        observed.prune_job = job;
-        observed.status = decide_schedule(&spec, &observed, now()).status;
-        observed.prune_job = JobState::Missing;
-        let last = decide_schedule(&spec, &observed, now());
-        assert!(!last.starts_prune);
-        assert_eq!(last.expired, expected);
     }
 }

@@ -76,14 +76,6 @@ impl JobBuilder<'_> {
         )
     }
 
-    /// Builds the Job that applies a schedule's retention to the earlier backups in a cluster's
-    /// directory.
-    pub fn prune(&self, name: &str, directory: &RestoreSource, request: Value) -> Job {
-        let mut access = PodAccess::for_source(self.pods, self.platform, directory);
-        access.settings["prune"] = request;
-        self.build(name, "prune", None, access)
-    }
-
     /// Builds a Job that runs `agent <purpose>`. `cluster` is the cluster that the Job connects to,
     /// if any.
     pub(crate) fn build(

@@ -14,9 +14,10 @@ fn hours_ago(hours: i64) -> Value {
 fn add_backup(harness: &Harness, name: &str, hours: i64) {
     let condition = |kind| json!({"type": kind, "status": "True", "reason": "", "message": "", "lastTransitionTime": hours_ago(hours)});
     let mut backup = backup_object(name, "c");
+    backup["metadata"]["uid"] = json!("1");
     backup["metadata"]["labels"] = json!({(names::SCHEDULE_LABEL): "nightly"});
     backup["status"] = json!({
-        "phase": "Succeeded", "observedGeneration": 0, "clusterID": "7777", "schedule": "nightly",
+        "phase": "Succeeded", "observedGeneration": 0, "clusterID": "7777",
         "artifact": format!("n/c/7777/{name}-1.db"), "finishedAt": hours_ago(hours),
         "conditions": [condition("Complete"), condition("Verified")],
     });
@@ -172,51 +173,57 @@ async fn schedule_creates_no_backup_without_its_cluster_and_store() {
     }
 }
 
+/// Applies `keepLast: 1`, and returns the backups that have expired.
+async fn expired_backups(harness: &Harness) -> Vec<String> {
+    let settings = json!({"suspend": true, "retention": {"keepLast": 1}});
+    merge(&mut harness.world().object_mut(SCHEDULE)["spec"], settings);
+    reconcile_schedule(harness).await;
+
+    let mut paths = harness.paths("metastorebackups");
+    paths.retain(|path| {
+        harness.get(path)["metadata"]["annotations"][names::EXPIRED_ANNOTATION] == "true"
+    });
+    paths
+}
+
+/// In each case, the two oldest backups have the namespace, cluster name and schedule of the
+/// running cluster. Their cluster may be the original of a drill, whose backups are failing.
 #[tokio::test]
-async fn restored_cluster_prunes_earlier_backups_once_after_each_backup() {
+async fn a_cluster_prunes_only_the_backups_that_it_has_taken_itself() {
+    let harness = three_member_cluster().await;
+    for (case, change) in [
+        (
+            "a copy from volume snapshots, with recreated objects",
+            json!({"metadata": {"uid": "2"}}),
+        ),
+        ("a restore", json!({"status": {"clusterID": "a1"}})),
+        ("excluded by hand", json!({"metadata": {"labels": null}})),
+    ] {
+        add_schedule(&harness);
+        add_backup(&harness, "own", 24);
+        for (name, hours) in [("foreign", 72), ("oldest", 96)] {
+            add_backup(&harness, name, hours);
+            let path = format!("metastorebackups/{name}");
+            merge(harness.world().object_mut(&path), change.clone());
+        }
+
+        assert_eq!(
+            expired_backups(&harness).await,
+            ["metastorebackups/own"],
+            "{case}"
+        );
+        // Only a Job could delete files that have no backup object.
+        assert_eq!(harness.paths("jobs"), [""; 0], "{case}");
+    }
+}
+
+#[tokio::test]
+async fn no_backup_expires_while_the_cluster_is_gone() {
     let harness = three_member_cluster().await;
     add_schedule(&harness);
-    harness.world().object_mut(SCHEDULE)["spec"]["suspend"] = json!(true);
-    reconcile_schedule(&harness).await;
-    assert_eq!(
-        harness.paths("jobs"),
-        [""; 0],
-        "the cluster was not restored"
-    );
-
-    let predecessors = json!([{"id": "a1", "restoredAt": "2026-01-01T00:00:00Z"}]);
-    harness.world().object_mut("configmaps/c-identity")["data"]["predecessors"] =
-        json!(predecessors.to_string());
-    let source = json!({"storeRef": {"name": "backups"}, "artifact": "n/c/a1/old.db"});
-    add_task(
-        &mut harness.world(),
-        "t",
-        json!({"restoreInPlace": {"acceptDataLoss": "1", "source": source}}),
-    );
-    reconcile_schedule(&harness).await;
-    let settings = agent_settings(&harness.get("jobs/b-prune"));
-    let request = json!({"schedule": "nightly", "clusterId": "7777", "predecessors": predecessors, "referenced": ["n/c/a1/old.db"]});
-    assert!(
-        is_superset(&settings, &json!({"artifact": "n/c", "prune": request})),
-        "{settings}"
-    );
-
-    set_job_report(
-        &harness,
-        &json!({"coveredIds": ["a1"], "remaining": 3, "message": "done"}),
-    );
-    let earlier = reconcile_schedule(&harness).await["status"]["earlierBackups"].take();
-    assert!(
-        is_superset(&earlier, &json!({"checkedAfter": "b", "remaining": 3})),
-        "{earlier}"
-    );
-    harness.world().objects.remove("jobs/b-prune");
-    reconcile_schedule(&harness).await;
-    assert_eq!(harness.paths("jobs"), [""; 0]);
-
-    add_backup(&harness, "next", -1);
-    reconcile_schedule(&harness).await;
-    assert_eq!(harness.paths("jobs"), ["jobs/next-prune"]);
+    add_backup(&harness, "old", 24);
+    harness.world().objects.remove("metastoreclusters/c");
+    assert_eq!(expired_backups(&harness).await, [""; 0]);
 }
 
 #[tokio::test]
@@ -231,37 +238,15 @@ async fn scheduled_backup_records_its_origin() {
     );
     harness.insert("metastorebackups/b", backup);
 
-    assert_eq!(
-        reconcile_backup(&harness).await["status"]["schedule"],
-        "nightly"
-    );
+    let backup = reconcile_backup(&harness).await;
     let origin = &agent_settings(&harness.get("jobs/b-backup"))["origin"];
-    let expected =
-        json!({"schedule": "nightly", "needsVerification": true, "settings": {"replicas": 3}});
+    let expected = json!({"schedule": "nightly", "settings": {"replicas": 3}});
     assert!(is_superset(origin, &expected), "{origin}");
-    let abandoned_at: Timestamp = serde_json::from_value(origin["abandonedAt"].clone()).unwrap();
+
+    let annotation = &backup["metadata"]["annotations"][names::ABANDONED_AT_ANNOTATION];
+    let abandoned_at: Timestamp = serde_json::from_value(annotation.clone()).unwrap();
     assert!(
         (23..=48).contains(&abandoned_at.duration_since(Timestamp::now()).as_hours()),
-        "{origin}"
-    );
-}
-
-#[tokio::test]
-async fn removing_the_schedule_label_pins_the_artifact() {
-    let harness = three_member_cluster().await;
-    add_backup(&harness, "b", 0);
-    reconcile_backup(&harness).await;
-    assert_eq!(harness.paths("jobs"), [""; 0]);
-
-    harness.world().object_mut("metastorebackups/b")["metadata"]["labels"] = json!({});
-    assert_eq!(
-        condition(&reconcile_backup(&harness).await, "Ready"),
-        "Unknown Updating"
-    );
-    assert_eq!(harness.paths("jobs"), ["jobs/b-pin"]);
-    let backup = reconcile_backup(&harness).await;
-    assert!(
-        backup["status"]["schedule"].is_null() && condition(&backup, "Ready").starts_with("True"),
         "{backup}"
     );
 }
@@ -303,29 +288,30 @@ async fn backups_are_overdue_after_their_schedule_was_deleted() {
 
 #[tokio::test]
 async fn only_a_good_backup_of_the_same_cluster_displaces_an_older_one() {
-    let harness = Harness::new(Server::default()).await;
+    let harness = three_member_cluster().await;
     let uncompared = json!({"type": "Complete", "status": "True", "reason": "", "message": "", "lastTransitionTime": hours_ago(0)});
     for (change, expires) in [
         (json!({}), true),
         (json!({"spec": {"clusterRef": {"name": "other"}}}), false),
-        (json!({"status": {"unconfirmed": true}}), false),
+        (json!({"status": {"clusterID": "a1"}}), false),
+        (
+            json!({"metadata": {"uid": "2"}, "status": {"unconfirmed": true}}),
+            false,
+        ),
         (json!({"status": {"conditions": [uncompared]}}), false),
     ] {
         add_schedule(&harness);
         add_backup(&harness, "old", 24);
-        let settings = json!({"suspend": true, "retention": {"keepLast": 1}});
-        merge(&mut harness.world().object_mut(SCHEDULE)["spec"], settings);
         merge(
             harness.world().object_mut("metastorebackups/b"),
             change.clone(),
         );
 
-        reconcile_schedule(&harness).await;
-        let annotations = &harness.get("metastorebackups/old")["metadata"]["annotations"];
-        assert_eq!(
-            annotations[names::EXPIRED_ANNOTATION] == "true",
-            expires,
-            "{change}"
-        );
+        let expected: &[&str] = if expires {
+            &["metastorebackups/old"]
+        } else {
+            &[]
+        };
+        assert_eq!(expired_backups(&harness).await, expected, "{change}");
     }
 }
