@@ -185,9 +185,9 @@ enum Verb {
         #[arg(long)]
         since: Option<String>,
     },
-    /// Restore deleted keys to the running cluster after you confirm the plan. Exits with 3 if the
-    /// plan omits keys.
-    Undo(Box<Undo>),
+    /// Restore deleted keys to the running cluster after you confirm the plan. Refuses Kubernetes
+    /// objects: see `show`. Exits with 3 if the plan omits keys.
+    Undo(Undo),
     /// Print past values of keys. Without spec.history, metastore-history must be in your PATH.
     Show {
         #[command(flatten)]
@@ -364,8 +364,11 @@ impl Keys {
 
 #[derive(Args)]
 struct Undo {
-    #[command(flatten)]
-    keys: Keys,
+    /// The cluster.
+    cluster: String,
+    /// The keys: incident/ID, key=KEY, prefix=PREFIX, or revert=REVISIONS of an earlier undo.
+    #[arg(value_parser = parse_undo_target)]
+    target: String,
     /// Point in time to restore: a revision, an RFC 3339 timestamp, or an age such as 2h. Default:
     /// just before the incident.
     #[arg(long)]
@@ -373,27 +376,12 @@ struct Undo {
     /// Also revert existing keys to the restore point. Nothing is deleted.
     #[arg(long)]
     overwrite: bool,
-    /// Protected objects that may be deleted: claims, volumes, namespaces, crds, nodes,
-    /// finalizers.
-    #[arg(long, value_delimiter = ',')]
-    allow_delete: Vec<String>,
-    /// First show a diff, with Secrets masked. Without spec.history, metastore-history must be in
-    /// your PATH.
+    /// First show a diff. Without spec.history, metastore-history must be in your PATH.
     #[arg(long)]
     diff: bool,
-    /// Restore only these Kubernetes resources, such as configmaps.
-    #[arg(long, value_delimiter = ',')]
-    only: Vec<String>,
-    /// Restore only the Kubernetes objects with these labels, such as app=front.
-    #[arg(long, short = 'l')]
-    selector: Option<String>,
     /// Also write and delete keys with leases, such as locks.
     #[arg(long)]
     with_leases: bool,
-    /// Also write Kubernetes objects that the safety checks cannot read, usually because they are
-    /// encrypted.
-    #[arg(long)]
-    with_unchecked: bool,
     /// Also change and delete keys, so that all selected keys match the restore point.
     #[arg(long)]
     exact: bool,
@@ -403,18 +391,6 @@ struct Undo {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
-    /// Kubernetes resources to restore even though controllers recreate them, such as pods.
-    #[arg(long, value_delimiter = ',')]
-    with: Vec<String>,
-    /// Kubernetes resources to skip, such as jobs.
-    #[arg(long, value_delimiter = ',')]
-    without: Vec<String>,
-    /// Write encrypted Kubernetes values even if no current value uses their encryption key.
-    #[arg(long)]
-    trust_encryption_keys: bool,
-    /// You have stopped every kube-controller-manager, so the undo need not stop them.
-    #[arg(long)]
-    controllers_stopped: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -497,7 +473,7 @@ async fn dispatch(plugin: &Plugin, verb: Verb) -> anyhow::Result<ExitCode> {
                 .restore_in_place(&backup, accept_data_loss, !no_safety_backup)
                 .await?;
         }
-        Verb::Undo(undo) => return plugin.undo(*undo).await,
+        Verb::Undo(undo) => return plugin.undo(undo).await,
         Verb::Incidents { cluster, since } => {
             let since = since.map(|since| format!("--since={since}"));
             return plugin.read_history(&cluster, "incidents", since).await;
@@ -801,31 +777,22 @@ impl Plugin {
 
     /// Does a dry run, asks for confirmation, and then executes that plan.
     async fn undo(&self, options: Undo) -> anyhow::Result<ExitCode> {
-        let cluster = &options.keys.cluster;
+        let cluster = &options.cluster;
         self.cluster(cluster).await?;
         let mut undo = UndoTask {
-            target: options.keys.target,
-            namespace: options.keys.object_namespace,
+            target: options.target,
             at: options.at.map(resolve_age),
-            selector: options.selector,
-            only: options.only,
             overwrite: options.overwrite,
-            allow_delete: options.allow_delete,
             with_leases: options.with_leases,
-            with_unchecked: options.with_unchecked,
             exact: options.exact,
             // Even with --yes, show the plan before writing anything.
             dry_run: true,
             planned_at: None,
             expires_at: None,
-            with: options.with,
-            without: options.without,
-            trust_encryption_keys: options.trust_encryption_keys,
-            controllers_stopped: options.controllers_stopped,
         };
 
         // Don't compute the diff in a task: a task's status is size-limited and must not contain
-        // object data.
+        // values.
         if options.diff {
             let arguments = undo.arguments().into_iter().chain(["--diff".to_owned()]);
             let code = self.read_history(cluster, "undo", arguments).await?;
@@ -1649,6 +1616,19 @@ impl ClientSecrets {
         }
         Ok(dial)
     }
+}
+
+/// The API server would reject other targets too, but would only print the CRD's pattern.
+fn parse_undo_target(target: &str) -> Result<String, &'static str> {
+    let kinds = ["incident/", "key=", "prefix=", "revert="];
+    if kinds.iter().any(|kind| target.starts_with(kind)) {
+        return Ok(target.to_owned());
+    }
+    Err(
+        "expected incident/ID, key=KEY, prefix=PREFIX or revert=REVISIONS. To restore Kubernetes \
+         objects, pass the output of `kubectl metastore show` to `kubectl apply`, or use \
+         point-in-time recovery",
+    )
 }
 
 /// Converts a relative age to a timestamp, so that the plan and the undo use the same point in

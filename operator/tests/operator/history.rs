@@ -280,7 +280,7 @@ async fn archived_history_supports_verify_restore_and_undo() {
         .trim_end()
         .split_once("kubectl metastore undo -n n c ")
         .unwrap();
-    let undo = json!({"target": revert, "allowDelete": ["claims"], "overwrite": true, "withLeases": true, "withUnchecked": true, "controllersStopped": true});
+    let undo = json!({"target": revert, "overwrite": true, "withLeases": true});
     let reverted = node.undo(undo).await.unwrap();
     assert_eq!((reverted.delete, reverted.written), (3, 3), "{reverted:?}");
 }

@@ -266,17 +266,6 @@ spec:
                   tasks.
                 nullable: true
                 properties:
-                  allowDelete:
-                    default: []
-                    description: |-
-                      The protected Kubernetes objects that may be deleted: `claims`, `volumes`, `namespaces`,
-                      `crds`, `nodes`, `finalizers`.
-                    items:
-                      maxLength: 16
-                      minLength: 1
-                      type: string
-                    maxItems: 8
-                    type: array
                   at:
                     description: |-
                       The point to restore values from: a quoted revision or, with `spec.history`, a time such as
@@ -285,12 +274,6 @@ spec:
                     nullable: true
                     pattern: ^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$
                     type: string
-                  controllersStopped:
-                    default: false
-                    description: |-
-                      States that every kube-controller-manager is stopped, for a control plane whose leader
-                      Lease cannot stop them.
-                    type: boolean
                   dryRun:
                     default: false
                     description: Only reports the plan in `status.undo`, without writing any keys.
@@ -308,21 +291,6 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  namespace:
-                    description: Limits the undo to Kubernetes objects in this namespace.
-                    maxLength: 63
-                    minLength: 1
-                    nullable: true
-                    type: string
-                  only:
-                    default: []
-                    description: Limits the undo to these Kubernetes resources, such as `configmaps`.
-                    items:
-                      maxLength: 253
-                      minLength: 1
-                      type: string
-                    maxItems: 32
-                    type: array
                   overwrite:
                     default: false
                     description: >-
@@ -338,58 +306,17 @@ spec:
                     minimum: 1.0
                     nullable: true
                     type: integer
-                  selector:
-                    description: >-
-                      Limits the undo to Kubernetes objects matching this label selector, such as
-                      `app=front`.
-                    maxLength: 4096
-                    minLength: 1
-                    nullable: true
-                    type: string
                   target:
                     description: |-
                       What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an
-                      earlier undo. For Kubernetes data, also `namespace/NAME`, `crd/NAME`, or objects such
-                      as `deployment/front`.
+                      earlier undo. The undo refuses Kubernetes objects.
                     maxLength: 4096
-                    pattern: ^([A-Za-z][A-Za-z0-9.-]*(/.|$)|key=.|prefix=|revert=[0-9])
+                    pattern: ^(incident/.|key=.|prefix=|revert=[0-9])
                     type: string
-                  trustEncryptionKeys:
-                    default: false
-                    description: |-
-                      Writes encrypted Kubernetes objects even if no current value uses their encryption key. An
-                      API server without that key will fail to list their resource.
-                    type: boolean
-                  with:
-                    default: []
-                    description: >-
-                      Kubernetes resources to restore even though controllers recreate them, such as
-                      `pods`.
-                    items:
-                      maxLength: 253
-                      minLength: 1
-                      type: string
-                    maxItems: 32
-                    type: array
                   withLeases:
                     default: false
                     description: Also writes and deletes keys attached to leases, such as locks.
                     type: boolean
-                  withUnchecked:
-                    default: false
-                    description: |-
-                      Also writes Kubernetes objects that the safety checks cannot read, usually because they are
-                      encrypted.
-                    type: boolean
-                  without:
-                    default: []
-                    description: Kubernetes resources to exclude, such as `jobs`.
-                    items:
-                      maxLength: 253
-                      minLength: 1
-                      type: string
-                    maxItems: 32
-                    type: array
                 required:
                 - target
                 type: object
@@ -531,7 +458,6 @@ spec:
                     format: int64
                     type: integer
                   plannedAt:
-                    default: 0
                     description: The revision of the cluster when the plan was made.
                     format: int64
                     type: integer
@@ -551,6 +477,7 @@ spec:
                 - create
                 - delete
                 - notWritten
+                - plannedAt
                 - revision
                 - text
                 - written

@@ -96,10 +96,9 @@ pub struct HistoryStatus {
 #[serde(rename_all = "camelCase")]
 pub struct UndoTask {
     /// What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an
-    /// earlier undo. For Kubernetes data, also `namespace/NAME`, `crd/NAME`, or objects such
-    /// as `deployment/front`.
+    /// earlier undo. The undo refuses Kubernetes objects.
     #[schemars(
-        regex(pattern = r"^([A-Za-z][A-Za-z0-9.-]*(/.|$)|key=.|prefix=|revert=[0-9])"),
+        regex(pattern = r"^(incident/.|key=.|prefix=|revert=[0-9])"),
         length(max = 4096)
     )]
     pub target: String,
@@ -112,33 +111,12 @@ pub struct UndoTask {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = RESTORE_POINT_PATTERN), length(max = 64))]
     pub at: Option<String>,
-    /// Limits the undo to Kubernetes objects in this namespace.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 63))]
-    pub namespace: Option<String>,
-    /// Limits the undo to Kubernetes objects matching this label selector, such as `app=front`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 4096))]
-    pub selector: Option<String>,
-    /// Limits the undo to these Kubernetes resources, such as `configmaps`.
-    #[serde(default)]
-    #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
-    pub only: Vec<String>,
     /// Also reverts existing keys to their values at the restore point. Nothing is deleted.
     #[serde(default)]
     pub overwrite: bool,
-    /// The protected Kubernetes objects that may be deleted: `claims`, `volumes`, `namespaces`,
-    /// `crds`, `nodes`, `finalizers`.
-    #[serde(default)]
-    #[schemars(length(max = 8), inner(length(min = 1, max = 16)))]
-    pub allow_delete: Vec<String>,
     /// Also writes and deletes keys attached to leases, such as locks.
     #[serde(default)]
     pub with_leases: bool,
-    /// Also writes Kubernetes objects that the safety checks cannot read, usually because they are
-    /// encrypted.
-    #[serde(default)]
-    pub with_unchecked: bool,
     /// Also changes and deletes keys to match the restore point exactly. By default, only missing
     /// keys are written.
     #[serde(default)]
@@ -152,56 +130,30 @@ pub struct UndoTask {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub planned_at: Option<i64>,
-    /// Kubernetes resources to restore even though controllers recreate them, such as `pods`.
-    #[serde(default)]
-    #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
-    pub with: Vec<String>,
-    /// Kubernetes resources to exclude, such as `jobs`.
-    #[serde(default)]
-    #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
-    pub without: Vec<String>,
-    /// Writes encrypted Kubernetes objects even if no current value uses their encryption key. An
-    /// API server without that key will fail to list their resource.
-    #[serde(default)]
-    pub trust_encryption_keys: bool,
-    /// States that every kube-controller-manager is stopped, for a control plane whose leader
-    /// Lease cannot stop them.
-    #[serde(default)]
-    pub controllers_stopped: bool,
 }
 
 impl UndoTask {
     /// Returns the arguments of `metastore-history undo`.
     pub fn arguments(&self) -> Vec<String> {
-        let list = |flag: &str, values: &[String]| {
-            (!values.is_empty()).then(|| format!("--{flag}={}", values.join(",")))
-        };
-        let flags = [
-            Some(self.target.clone()),
-            Some(if self.dry_run { "--dry-run" } else { "--yes" }.to_owned()),
-            self.at.as_ref().map(|at| format!("--at={at}")),
-            self.planned_at
-                .map(|revision| format!("--planned-at={revision}")),
-            self.namespace
-                .as_ref()
-                .map(|namespace| format!("--namespace={namespace}")),
-            self.selector
-                .as_ref()
-                .map(|selector| format!("--selector={selector}")),
-            list("only", &self.only),
-            list("allow-delete", &self.allow_delete),
-            self.overwrite.then(|| "--overwrite".to_owned()),
-            self.with_leases.then(|| "--with-leases".to_owned()),
-            self.with_unchecked.then(|| "--with-unchecked".to_owned()),
-            self.exact.then(|| "--exact".to_owned()),
-            list("with", &self.with),
-            list("without", &self.without),
-            self.trust_encryption_keys
-                .then(|| "--trust-encryption-keys".to_owned()),
-            self.controllers_stopped
-                .then(|| "--controllers-stopped".to_owned()),
-        ];
-        flags.into_iter().flatten().collect()
+        let mode = if self.dry_run { "--dry-run" } else { "--yes" };
+        let mut arguments = vec![self.target.clone(), mode.to_owned()];
+        if let Some(at) = &self.at {
+            arguments.push(format!("--at={at}"));
+        }
+        if let Some(revision) = self.planned_at {
+            arguments.push(format!("--planned-at={revision}"));
+        }
+
+        for (flag, is_set) in [
+            ("--overwrite", self.overwrite),
+            ("--with-leases", self.with_leases),
+            ("--exact", self.exact),
+        ] {
+            if is_set {
+                arguments.push(flag.to_owned());
+            }
+        }
+        arguments
     }
 }
 

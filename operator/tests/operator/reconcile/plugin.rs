@@ -225,3 +225,17 @@ async fn restore_of_a_deleted_cluster_does_not_guess_its_settings() {
     .await;
     assert_eq!(harness.get("metastoreclusters/new")["spec"]["replicas"], 1);
 }
+
+#[tokio::test]
+async fn undo_of_a_kubernetes_object_names_the_alternatives() {
+    let harness = Harness::new(Server::default()).await;
+    let output = run_plugin(&harness, &["undo", "c", "namespace/shop", "--yes"], "").await;
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success());
+    assert!(
+        stderr.contains("kubectl metastore show") && stderr.contains("point-in-time recovery"),
+        "{stderr}"
+    );
+    assert_eq!(harness.paths("metastoretasks"), [""; 0]);
+}
