@@ -824,7 +824,7 @@ impl Plugin {
             }
         }
 
-        undo.planned_at = Some(plan.planned_at).filter(|revision| *revision > 0);
+        undo.planned_at = Some(plan.planned_at);
         undo.dry_run = false;
         let expiry = jiff::Timestamp::now() + Duration::from_secs(3600);
         undo.expires_at = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(expiry));

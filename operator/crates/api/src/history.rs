@@ -164,7 +164,6 @@ pub struct UndoStatus {
     /// The revision that values are restored from.
     pub revision: i64,
     /// The revision of the cluster when the plan was made.
-    #[serde(default)]
     pub planned_at: i64,
     /// Number of keys that the plan creates.
     pub create: i64,

@@ -80,11 +80,9 @@ pub struct BackupReport {
     /// compaction.
     pub hash_kv: Option<u32>,
     /// The compact revision when the data was hashed. The hash depends on it.
-    #[serde(default)]
     pub compact_revision: Option<i64>,
     /// When the snapshot was taken. The file's timestamp is unreliable, because copying the file
-    /// changes it.
-    #[serde(default)]
+    /// changes it. Absent in a manifest that was written by hand, for a snapshot of etcd.
     pub created_at: Option<Timestamp>,
 }
 
@@ -95,7 +93,6 @@ pub struct VerifyReport {
     /// How long the restore took.
     pub restore_seconds: i64,
     /// Whether the restored data was compared with the live data. A mismatch fails the Job.
-    #[serde(default)]
     pub is_compared: bool,
     /// Human-readable result of the verification.
     pub message: String,
