@@ -43,6 +43,14 @@ fn secret_patch(key: &str, text: &str) -> Secret {
     }
 }
 
+/// How far an action has got.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Progress {
+    Done,
+    /// A long-running call is in flight. Apply the action again in a later reconciliation.
+    InProgress,
+}
+
 /// Applies actions to one cluster during one reconciliation.
 pub(crate) struct Applier<'a> {
     pub(crate) context: &'a Context,
@@ -53,9 +61,8 @@ pub(crate) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Executes the action. Returns `false` if it is still in progress; call again in a later
-    /// reconciliation.
-    pub(crate) async fn apply(&self, action: &Action) -> anyhow::Result<bool> {
+    /// Executes the action.
+    pub(crate) async fn apply(&self, action: &Action) -> anyhow::Result<Progress> {
         let result = match action {
             Action::Wait(_) => Ok(()),
             Action::CreateState { seed } => self.create_state(seed, None).await,
@@ -103,7 +110,7 @@ impl Applier<'_> {
             Action::SetFinalizer { present } => self.set_finalizer(*present).await,
             Action::DeleteData => self.delete_data().await,
         };
-        result.map(|()| true)
+        result.map(|()| Progress::Done)
     }
 
     /// Starts or polls the cluster's [long-running call](crate::long_calls) `name`. Returns `None`
@@ -305,7 +312,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    async fn compact_for_space(&self, revision: i64) -> anyhow::Result<bool> {
+    async fn compact_for_space(&self, revision: i64) -> anyhow::Result<Progress> {
         // Put the revision in the call's name, so that an earlier compaction's result is not
         // mistaken for this one's.
         let outcome = self
@@ -318,13 +325,13 @@ impl Applier<'_> {
                 self.update_state(&StateUpdate::PlanCompaction(Some(revision)))
                     .await?;
             }
-            return Ok(false);
+            return Ok(Progress::InProgress);
         };
         if phase != JobPhase::Succeeded {
             bail!(result);
         }
         self.update_state(&StateUpdate::Compacted(revision)).await?;
-        Ok(true)
+        Ok(Progress::Done)
     }
 
     /// Compacts up to a revision. Returns `None` while in flight, and [`JobPhase::Failed`] if the
@@ -341,7 +348,7 @@ impl Applier<'_> {
         Ok(self.long_call(name, call).await)
     }
 
-    async fn defragment(&self, name: &str) -> anyhow::Result<bool> {
+    async fn defragment(&self, name: &str) -> anyhow::Result<Progress> {
         let client = self
             .observed
             .clients
@@ -353,13 +360,13 @@ impl Applier<'_> {
             Ok((JobPhase::Succeeded, String::new()))
         };
         let Some(outcome) = self.long_call(&format!("defragment {name}"), call).await else {
-            return Ok(false);
+            return Ok(Progress::InProgress);
         };
         outcome?;
         let now = Timestamp::now().to_string();
         self.annotate(name, string_map([(DEFRAGMENTED_ANNOTATION, &now)]))
             .await?;
-        Ok(true)
+        Ok(Progress::Done)
     }
 
     async fn enable_auth(&self) -> anyhow::Result<()> {

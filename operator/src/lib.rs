@@ -61,5 +61,5 @@ pub mod testing {
     pub use crate::reconcile::{reconcile_once, should_write_counters};
     pub use crate::schedules::reconcile_schedule_once;
     pub use crate::telemetry::Telemetry;
-    pub use crate::users::sync_users;
+    pub use crate::users::{ClusterIdentity, sync_users};
 }

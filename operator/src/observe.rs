@@ -286,8 +286,11 @@ async fn add_stale_objects(
     cluster: &Cluster<'_>,
     view: &mut ClusterView,
 ) -> kube::Result<()> {
-    let (mut stale, missing, foreign) =
-        objects::stale_objects(context, cluster, &view.observation, &view.passwords).await?;
+    let objects::ObjectDrift {
+        mut stale,
+        missing,
+        foreign,
+    } = objects::drift(context, cluster, &view.observation, &view.passwords).await?;
     let orphans = view.orphaned_stateful_sets.iter();
     stale.extend(orphans.map(|name| format!("StatefulSet/{name} (orphaned)")));
     stale.extend(

@@ -17,7 +17,7 @@ use metastore_operator_core::{
 };
 use metastore_operator_resources::{Cluster, has_pod_monitor};
 
-use crate::apply::Applier;
+use crate::apply::{Applier, Progress};
 use crate::assignment;
 use crate::context::Context;
 use crate::controller::{Aborted, STANDBY_INTERVAL, contain};
@@ -198,7 +198,7 @@ async fn act_and_report(
     let outcome = applier.apply(action).await;
     record_backoff(context, key, action, &outcome);
 
-    let in_progress = matches!(outcome, Ok(false));
+    let in_progress = matches!(outcome, Ok(Progress::InProgress));
     if !in_progress {
         report_action(context, object, decision, outcome.as_ref().err()).await;
     }
@@ -275,17 +275,17 @@ fn record_backoff(
     context: &Context,
     key: &ClusterName,
     action: &Action,
-    outcome: &anyhow::Result<bool>,
+    outcome: &anyhow::Result<Progress>,
 ) {
     match outcome {
-        Ok(true) => context.backoff.lock().record_success(key, action),
+        Ok(Progress::Done) => context.backoff.lock().record_success(key, action),
         Err(error) if is_permanent_failure(action, error) => {
             context.backoff.lock().record_failure(key, action, true);
         }
         Err(_) if action.backs_off_on_failure() => {
             context.backoff.lock().record_failure(key, action, false);
         }
-        Ok(false) | Err(_) => {}
+        Ok(Progress::InProgress) | Err(_) => {}
     }
 }
 

@@ -42,6 +42,17 @@ struct Rejection {
     message: String,
 }
 
+/// The cluster whose users are synced.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterIdentity<'a> {
+    /// Namespace of the MetaStoreCluster.
+    pub namespace: &'a str,
+    /// Name of the MetaStoreCluster.
+    pub name: &'a str,
+    /// Cluster ID in hexadecimal. A restore changes it, so the passwords are then set again.
+    pub id: &'a str,
+}
+
 /// A controller that only reports why a MetaStoreUser is pending. The cluster controller creates
 /// and updates users.
 pub(crate) fn users_controller(
@@ -85,7 +96,11 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
     let id = format!("{:x}", id.unwrap_or(0));
     let outcome = match applier.leader() {
         Ok(client) => {
-            let cluster = (cluster.namespace, cluster.name, id.as_str());
+            let cluster = ClusterIdentity {
+                namespace: cluster.namespace,
+                name: cluster.name,
+                id: &id,
+            };
             sync_users(applier.context, cluster, client, applier.now).await
         }
         Err(error) => Err(error),
@@ -101,18 +116,22 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
 }
 
 /// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user whose
-/// MetaStoreUser was deleted. `cluster` is the cluster's namespace, name and ID.
+/// MetaStoreUser was deleted.
 ///
 /// # Errors
 /// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into
 /// the status.
 pub async fn sync_users(
     context: &Context,
-    cluster: (&str, &str, &str),
+    cluster: ClusterIdentity<'_>,
     client: &MemberClient,
     now: Timestamp,
 ) -> anyhow::Result<()> {
-    let (namespace, cluster_name, cluster_id) = cluster;
+    let ClusterIdentity {
+        namespace,
+        name: cluster_name,
+        id: cluster_id,
+    } = cluster;
     let api: Api<DeserializeGuard<MetaStoreUser>> = context.api(namespace);
     let users = api.list(&ListParams::default()).await?.items;
     let are_all_known = users.iter().all(|user| user.0.is_ok());

@@ -14,7 +14,7 @@ use metastore_operator_core::{
 };
 use metastore_operator_resources::{JobBuilder, JobOwner, string_map};
 
-use super::Applier;
+use super::{Applier, Progress};
 use crate::job_state::delete_lingering_job;
 use crate::kubernetes::{apply, merge_annotations, uid_of, write_status};
 use crate::long_calls::Outcome;
@@ -51,7 +51,11 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
 }
 
 impl Applier<'_> {
-    pub(crate) async fn run_task_step(&self, name: &str, step: &TaskStep) -> anyhow::Result<bool> {
+    pub(crate) async fn run_task_step(
+        &self,
+        name: &str,
+        step: &TaskStep,
+    ) -> anyhow::Result<Progress> {
         let api = self.api::<MetaStoreTask>();
         let task = api.get(name).await?;
 
@@ -76,15 +80,15 @@ impl Applier<'_> {
                 // The operator may have been killed after defragmenting the member but before
                 // updating the task.
                 let is_done = self.was_defragmented_since_start(member, &task);
-                if !is_done && !self.defragment(member).await? {
-                    return Ok(false);
+                if !is_done && self.defragment(member).await? == Progress::InProgress {
+                    return Ok(Progress::InProgress);
                 }
             }
             TaskStep::Compact(revision) => {
                 let newest = self.newest_revision();
                 let revision = if *revision == 0 { newest } else { *revision };
                 let Some(outcome) = self.compact(&call_name, revision).await? else {
-                    return Ok(false);
+                    return Ok(Progress::InProgress);
                 };
                 result = Some(outcome?);
             }
@@ -99,7 +103,7 @@ impl Applier<'_> {
                 let revision = revision.ok_or_else(|| anyhow!("no member is responding"))?;
                 let call = compare_hashes(self.observed.clients.clone(), revision);
                 let Some(outcome) = self.long_call(&call_name, call).await else {
-                    return Ok(false);
+                    return Ok(Progress::InProgress);
                 };
                 result = Some(outcome?);
             }
@@ -109,7 +113,7 @@ impl Applier<'_> {
             TaskStep::RevertService(service) => result = Some(revert(&self.api(), service).await?),
             TaskStep::CutOver => {
                 let Some(outcome) = self.cut_over(&call_name, &task).await? else {
-                    return Ok(false);
+                    return Ok(Progress::InProgress);
                 };
                 result = Some(outcome?);
             }
@@ -137,7 +141,7 @@ impl Applier<'_> {
             let job = undo_job_name(self.cluster.name, &uid_of(&task));
             delete_lingering_job(&self.context.client, self.cluster.namespace, &job).await?;
         }
-        Ok(true)
+        Ok(Progress::Done)
     }
 
     /// Whether the member has been defragmented since the task started.

@@ -43,14 +43,23 @@ pub(crate) fn obsolete_display_name(object: &serde_json::Value) -> String {
     format!("{} (no longer needed)", kubernetes::display_name(object))
 }
 
-/// Returns three lists of object names: stale, missing (a subset of stale), and foreign (not
-/// managed by us).
-pub(crate) async fn stale_objects(
+/// The names of the shared objects that are not as desired.
+pub(crate) struct ObjectDrift {
+    /// Objects to create, update or delete.
+    pub(crate) stale: Vec<String>,
+    /// The stale objects that do not exist.
+    pub(crate) missing: Vec<String>,
+    /// Objects that have one of our names, but are managed by someone else.
+    pub(crate) foreign: Vec<String>,
+}
+
+/// Compares the shared objects with the desired ones.
+pub(crate) async fn drift(
     context: &Context,
     cluster: &Cluster<'_>,
     observed: &Observation,
     passwords: &Passwords,
-) -> kube::Result<(Vec<String>, Vec<String>, Vec<String>)> {
+) -> kube::Result<ObjectDrift> {
     let mut stale: Vec<_> = observed
         .certificates
         .due
@@ -71,12 +80,14 @@ pub(crate) async fn stale_objects(
     )?;
 
     for (object, state) in desired.iter().zip(desired_states) {
-        missing.extend((state == ObjectState::Missing).then(|| kubernetes::display_name(object)));
+        let name = kubernetes::display_name(object);
         match state {
             ObjectState::UpToDate | ObjectState::Terminating => {}
-            ObjectState::Foreign => foreign.push(kubernetes::display_name(object)),
-            ObjectState::Missing | ObjectState::Drifted => {
-                stale.push(kubernetes::display_name(object))
+            ObjectState::Foreign => foreign.push(name),
+            ObjectState::Drifted => stale.push(name),
+            ObjectState::Missing => {
+                missing.push(name.clone());
+                stale.push(name);
             }
         }
     }
@@ -89,5 +100,9 @@ pub(crate) async fn stale_objects(
             }
         }
     }
-    Ok((stale, missing, foreign))
+    Ok(ObjectDrift {
+        stale,
+        missing,
+        foreign,
+    })
 }

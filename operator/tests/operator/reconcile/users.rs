@@ -1,6 +1,6 @@
 //! Tests MetaStoreUser objects against a real member.
 
-use metastore_operator::testing::{MemberClient, sync_users};
+use metastore_operator::testing::{ClusterIdentity, MemberClient, sync_users};
 use metastore_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use metastore_tests::{Binary, Member};
 
@@ -45,7 +45,11 @@ impl Fixture {
     /// Syncs users, as the operator does after each reconcile pass.
     async fn sync(&self) {
         let now = Timestamp::now();
-        let cluster = ("n", "secure", "7");
+        let cluster = ClusterIdentity {
+            namespace: "n",
+            name: "secure",
+            id: "7",
+        };
         sync_users(&self.harness.context, cluster, &self.administrator, now)
             .await
             .unwrap();
