@@ -354,7 +354,7 @@ fn every_chart_value_changes_the_rendered_output() {
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");
 
         insta::assert_snapshot!(format!("{chart}"), before);
-        insta::assert_snapshot!(format!("{chart}, changed"), report);
+        insta::assert_snapshot!(format!("{chart}-values"), report);
     }
 }
 
