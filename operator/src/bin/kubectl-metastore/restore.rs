@@ -1,0 +1,304 @@
+//! `restore`: restores a backup into a new cluster, or in place.
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use metastore_operator::backup_store;
+use metastore_operator_api::{
+    ClusterSpec, LocalReference, MetaStoreBackup, MetaStoreCluster, MetaStoreTask,
+    RestoreInPlaceTask, RestoreSourceSpec, TaskSpec, names,
+};
+use metastore_operator_core::restore_settings;
+
+use crate::bucket::open_store;
+use crate::plugin::{FIELD_MANAGER, POLL_INTERVAL, Plugin};
+use crate::rollout::wait_for_rollout;
+use crate::task::{base_task_spec, create_task, print_result};
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// The MetaStoreBackup or, with --store, an artifact as `backups` prints it.
+    backup: String,
+    /// The MetaStoreBackupStore that has the artifact. Use this if the MetaStoreBackup is lost.
+    #[arg(long, conflicts_with = "in_place")]
+    store: Option<String>,
+    /// With --store: the URL at which this machine reaches the bucket. Default: the store's
+    /// endpoint.
+    #[arg(long, requires = "store")]
+    endpoint: Option<String>,
+    /// Name of the new cluster. It gets the settings of the original, or with --store its size,
+    /// TLS, authentication and network policy.
+    #[arg(
+        long,
+        required_unless_present = "in_place",
+        conflicts_with = "in_place"
+    )]
+    to: Option<String>,
+    /// With --to: changes to the spec, as in kubectl patch --type=merge: `{"replicas": 5}`.
+    #[arg(long, requires = "to")]
+    spec: Option<String>,
+    /// Restore into the original cluster, keeping its name, Service and password. Later writes are
+    /// lost.
+    #[arg(long)]
+    in_place: bool,
+    /// With --in-place: the cluster ID, as shown by `status`. Default: prompt for it.
+    #[arg(long, requires = "in_place")]
+    accept_data_loss: Option<String>,
+    /// With --in-place: do not back up the current data first.
+    #[arg(long, requires = "in_place")]
+    no_safety_backup: bool,
+    /// Wait until the cluster is ready.
+    #[arg(long)]
+    wait: bool,
+}
+
+pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<()> {
+    if let Some(to) = &options.to {
+        return restore_to(plugin, &options, to).await;
+    }
+
+    let safety_backup = !options.no_safety_backup;
+    restore_in_place(
+        plugin,
+        &options.backup,
+        options.accept_data_loss,
+        safety_backup,
+    )
+    .await
+}
+
+async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Result<()> {
+    check_name_is_unused(plugin, to).await?;
+    let (original, spec) = restored_spec(plugin, options).await?;
+
+    // Only warn, because the user may have issued the certificates for both clusters.
+    if to != original.as_str()
+        && spec
+            .tls
+            .issuer
+            .as_ref()
+            .is_some_and(|issuer| issuer.secrets.is_some())
+    {
+        eprintln!(
+            "Warning: {to} inherits spec.tls.issuer.secrets from {original}. TLS connections will fail unless \
+             those certificates also cover the Service {to} and *.{to}-peer.{}.svc. If they do not, \
+             point spec.tls.issuer.secrets of {to} at certificates for these names.",
+            plugin.namespace
+        );
+    }
+    let mut object = serde_json::to_value(MetaStoreCluster::new(to, spec))?;
+    if let Some(change) = &options.spec {
+        let change = serde_json::from_str(change).context("--spec is not valid JSON")?;
+        json_patch::merge(&mut object["spec"], &change);
+    }
+
+    // Decoding would drop a misspelt field of the change, so let the API server check it first.
+    let check = PatchParams::apply(FIELD_MANAGER).force().dry_run();
+    plugin
+        .clusters()
+        .patch(to, &check, &Patch::Apply(&object))
+        .await?;
+    let object = serde_json::from_value(object)?;
+    let cluster = plugin
+        .clusters()
+        .create(&PostParams::default(), &object)
+        .await?;
+    println!("metastorecluster/{to} created");
+    eprintln!("Note: {to} is backed up only if a MetaStoreBackupSchedule names it.");
+    if options.wait {
+        wait_for_rollout(plugin, &cluster).await
+    } else {
+        Ok(())
+    }
+}
+
+/// Fails unless a cluster with this name would start from the backup. It would prefer any
+/// volumes that it finds.
+async fn check_name_is_unused(plugin: &Plugin, name: &str) -> anyhow::Result<()> {
+    if plugin.clusters().get_opt(name).await?.is_some() {
+        bail!("metastorecluster/{name} exists: choose another name, or restore with --in-place");
+    }
+
+    let selector = format!("{}={name}", names::CLUSTER_LABEL);
+    let parameters = ListParams::default().labels(&selector);
+    if !plugin
+        .api::<PersistentVolumeClaim>()
+        .list(&parameters)
+        .await?
+        .items
+        .is_empty()
+    {
+        bail!(
+            "data from an earlier cluster with this name still exists. Choose another name, or \
+             delete that data with `kubectl delete pvc,configmap -n {} -l {selector}`",
+            plugin.namespace
+        );
+    }
+    Ok(())
+}
+
+/// Returns the name of the cluster that a backup is from, and the spec of its copy.
+async fn restored_spec(
+    plugin: &Plugin,
+    options: &Options,
+) -> anyhow::Result<(String, ClusterSpec)> {
+    if let Some(store) = &options.store {
+        let (original, spec) =
+            recorded_spec(plugin, store, &options.backup, options.endpoint.as_deref()).await?;
+        let store_ref = LocalReference {
+            name: store.clone(),
+        };
+        let source = RestoreSourceSpec {
+            store_ref,
+            artifact: Some(options.backup.clone()),
+            history: None,
+            at: None,
+        };
+        return Ok((original, spec.restored_from(None, Some(source))));
+    }
+
+    let backup: MetaStoreBackup = plugin.get(&options.backup).await?;
+    let spec = match original_spec(plugin, &backup).await? {
+        Some(spec) => spec,
+        None => {
+            let artifact = backup
+                .status
+                .and_then(|status| status.artifact)
+                .unwrap_or_default();
+            match recorded_spec(plugin, &backup.spec.store_ref.name, &artifact, None).await {
+                Ok((_, spec)) => spec,
+                // Deserializing applies the CRD's defaults, unlike `Default`.
+                Err(_) if options.spec.is_some() => serde_json::from_str("{}")?,
+                Err(error) => {
+                    return Err(error.context(
+                        "the original cluster is gone, and its settings cannot be read. Pass them \
+                         with --spec: the defaults have no client TLS and no authentication",
+                    ));
+                }
+            }
+        }
+    };
+    let backup_ref = Some(LocalReference {
+        name: options.backup.clone(),
+    });
+    Ok((
+        backup.spec.cluster_ref.name,
+        spec.restored_from(backup_ref, None),
+    ))
+}
+
+/// Returns the spec of the cluster that a MetaStoreBackup is from, if that still exists.
+async fn original_spec(
+    plugin: &Plugin,
+    backup: &MetaStoreBackup,
+) -> anyhow::Result<Option<ClusterSpec>> {
+    let original = &backup.spec.cluster_ref.name;
+    let source = plugin.clusters().get_opt(original).await?;
+
+    // Prefer the last good spec, since members may be unable to start with the latest one.
+    let identity = plugin
+        .api::<ConfigMap>()
+        .get_opt(&names::identity(original))
+        .await?;
+    let good_spec = identity.and_then(|identity| identity.data?.remove("goodSpec"));
+    let good_spec = good_spec.and_then(|text| serde_json::from_str(&text).ok());
+    Ok(good_spec.or(source.map(|source| source.spec)))
+}
+
+/// Returns the name of the cluster that a backup is from, and the settings in its manifest.
+async fn recorded_spec(
+    plugin: &Plugin,
+    store: &str,
+    artifact: &str,
+    endpoint: Option<&str>,
+) -> anyhow::Result<(String, ClusterSpec)> {
+    let bucket = open_store(plugin, store, endpoint).await?;
+    let manifest = backup_store::read_manifest(&*bucket, artifact).await?;
+    let manifest = manifest.with_context(|| {
+        format!("there is no backup {artifact}: see `kubectl metastore backups {store}`")
+    })?;
+    let spec: ClusterSpec = serde_json::from_value(manifest.origin.settings).context(
+        "the manifest has no usable settings: create the cluster with bootstrap.restore.source",
+    )?;
+
+    // Whoever can write to the bucket must not get to choose the image or the Pod's Secrets.
+    Ok((
+        manifest.report.cluster,
+        serde_json::from_value(restore_settings(&spec))?,
+    ))
+}
+
+/// Replaces a cluster's data with a backup, printing each step.
+async fn restore_in_place(
+    plugin: &Plugin,
+    backup: &str,
+    accept_data_loss: Option<String>,
+    safety_backup: bool,
+) -> anyhow::Result<()> {
+    let backup_object: MetaStoreBackup = plugin.get(backup).await?;
+    let name = backup_object.spec.cluster_ref.name;
+    let cluster = plugin.cluster(&name).await?;
+    let status = cluster.status.unwrap_or_default();
+    let id = status.cluster_id.unwrap_or_default();
+
+    let accept_data_loss = match accept_data_loss {
+        Some(confirmed_id) => confirmed_id,
+        None => {
+            let backup_status = backup_object.status.unwrap_or_default();
+            eprintln!(
+                "{name} will be restored to revision {}, from a backup that finished at {}. All writes after that \
+                 revision will be lost.\nType the cluster ID, {id}, to continue:",
+                backup_status.revision.unwrap_or(0),
+                backup_status
+                    .finished_at
+                    .map_or_else(String::new, |time| time.0.to_string()),
+            );
+            let mut line = String::new();
+            std::io::stdin().read_line(&mut line)?;
+            line.trim().to_owned()
+        }
+    };
+    if accept_data_loss != id {
+        bail!("{accept_data_loss:?} does not match the ID of {name} ({id}); nothing was changed");
+    }
+
+    let spec = TaskSpec {
+        restore_in_place: Some(RestoreInPlaceTask {
+            accept_data_loss,
+            backup_ref: Some(LocalReference {
+                name: backup.to_owned(),
+            }),
+            source: None,
+            safety_backup,
+        }),
+        ..base_task_spec(&name)
+    };
+    let task = create_task(plugin, "restore", spec).await?;
+
+    let mut last_step = String::new();
+    loop {
+        let status = plugin
+            .api::<MetaStoreTask>()
+            .get(&task)
+            .await?
+            .status
+            .unwrap_or_default();
+        if status.finished_at.is_some() {
+            print_result(&status)?;
+            // The first member restarts once more to unmount the backup.
+            if let Err(error) = wait_for_rollout(plugin, &plugin.cluster(&name).await?).await {
+                eprintln!("warning: {error:#}");
+            }
+            return Ok(());
+        }
+
+        let cluster = plugin.cluster(&name).await?.status.unwrap_or_default();
+        let step = cluster.operation.map(|operation| operation.step);
+        if let Some(step) = step.filter(|step| *step != last_step) {
+            println!("{step}");
+            last_step = step;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

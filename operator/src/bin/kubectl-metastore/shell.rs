@@ -1,0 +1,125 @@
+//! `shell`: runs a shell or a command whose clients connect to the cluster.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, ExitCode, Stdio};
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use metastore_operator_api::names;
+
+use crate::credentials::client_secrets;
+use crate::plugin::{Plugin, exit_code};
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// The cluster.
+    cluster: String,
+    /// Log in as this MetaStoreUser. Default: root.
+    #[arg(long)]
+    user: Option<String>,
+    /// The command. Default: your shell.
+    #[arg(last = true)]
+    command: Vec<String>,
+}
+
+pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<ExitCode> {
+    run_connected(
+        plugin,
+        &options.cluster,
+        options.user.as_deref(),
+        &options.command,
+    )
+    .await
+}
+
+/// Forwards a local port to the cluster's Service, and runs a command that uses it.
+pub(crate) async fn run_connected(
+    plugin: &Plugin,
+    name: &str,
+    user: Option<&str>,
+    command: &[String],
+) -> anyhow::Result<ExitCode> {
+    let secrets = client_secrets(plugin, name, user).await?;
+
+    let mut options: Vec<(&str, String)> = Vec::new();
+    if let Some(files) = secrets.tls_files() {
+        let files = files.map(|file| file.display().to_string());
+        options.extend(["CACERT", "CERT", "KEY"].into_iter().zip(files));
+    }
+    if let Some((user, password)) = secrets.login.clone() {
+        options.extend([("USER", user), ("PASSWORD", password)]);
+    }
+
+    let forward = PortForward::start(plugin.connection.kubectl(), &plugin.namespace, name)?;
+    options.push((
+        "ENDPOINTS",
+        format!("{}://localhost:{}", secrets.scheme(), forward.port),
+    ));
+
+    let shell = std::env::var("SHELL").unwrap_or_else(|_| "/bin/sh".into());
+    let (binary, arguments) = match command.split_first() {
+        Some((binary, arguments)) => (binary.as_str(), arguments),
+        None => {
+            let endpoint = &options[options.len() - 1].1;
+            eprintln!(
+                "{name} is at {endpoint}. This shell's etcdctl and metastorectl connect to it. Type exit to leave."
+            );
+            (shell.as_str(), &[][..])
+        }
+    };
+
+    let mut child = Command::new(binary);
+    child.args(arguments);
+    for (option, value) in &options {
+        child.env(format!("ETCDCTL_{option}"), value);
+    }
+    let status = child
+        .status()
+        .with_context(|| format!("failed to run {binary}"))?;
+    Ok(exit_code(status))
+}
+
+/// A `kubectl port-forward` process, which is killed on drop.
+struct PortForward {
+    child: std::process::Child,
+    port: u16,
+}
+
+impl PortForward {
+    fn start(mut kubectl: Command, namespace: &str, cluster: &str) -> anyhow::Result<Self> {
+        let mut child = kubectl
+            .args(["port-forward", "--namespace", namespace])
+            .arg(format!("service/{cluster}"))
+            .arg(format!(":{}", names::CLIENT_PORT))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("failed to run kubectl")?;
+        let output = child
+            .stdout
+            .take()
+            .context("kubectl's stdout was not captured")?;
+        let mut lines = BufReader::new(output).lines();
+        // kubectl prints a line such as "Forwarding from 127.0.0.1:41231 -> 2379".
+        let port = lines.find_map(|line| {
+            let line = line.ok()?;
+            let (_, rest) = line.split_once("127.0.0.1:")?;
+            rest.split_whitespace().next()?.parse().ok()
+        });
+        // Keep draining stdout, or kubectl will block on a full pipe.
+        std::thread::spawn(move || lines.for_each(drop));
+        let Some(port) = port else {
+            let _ = child.kill();
+            let _ = child.wait();
+            bail!("kubectl port-forward did not report a port");
+        };
+        Ok(Self { child, port })
+    }
+}
+
+impl Drop for PortForward {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
