@@ -599,6 +599,12 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
                 let items = list["items"].as_array_mut().unwrap();
                 items.retain(|item| item["metadata"]["labels"][names::CLUSTER_LABEL] == cluster);
             }
+            if parts.uri.to_string().contains("component%3Dhistory") {
+                let items = list["items"].as_array_mut().unwrap();
+                items.retain(|item| {
+                    item["metadata"]["labels"]["app.kubernetes.io/component"] == "history"
+                });
+            }
             return axum::Json(list).into_response();
         };
         let path = format!("{}/{name}", segments[0]);

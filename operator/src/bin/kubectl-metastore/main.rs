@@ -55,7 +55,8 @@ enum Verb {
     /// Restore deleted keys to the running cluster after you confirm the plan. Refuses Kubernetes
     /// objects: see `show`. Exits with 3 if the plan omits keys.
     Undo(undo::Options),
-    /// Print past values of keys. Without spec.history, metastore-history must be in your PATH.
+    /// Print past values of keys, and Kubernetes objects as manifests for `kubectl apply`. Without
+    /// spec.history, metastore-history must be in your PATH.
     Show(show::Options),
     /// Show changes to keys, oldest first. Without spec.history, metastore-history must be in your
     /// PATH.

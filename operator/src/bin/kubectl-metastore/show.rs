@@ -18,6 +18,9 @@ pub(crate) struct Options {
     /// Do not mask the contents of Secrets.
     #[arg(long)]
     show_secrets: bool,
+    /// Further flags for `metastore-history show`. `-- --help` lists them.
+    #[arg(last = true)]
+    flags: Vec<String>,
 }
 
 pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<ExitCode> {
@@ -28,6 +31,7 @@ pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<Exi
     if options.show_secrets {
         arguments.push("--show-secrets".to_owned());
     }
+    arguments.extend(options.flags);
 
     read_history(plugin, &options.keys.cluster, "show", arguments).await
 }

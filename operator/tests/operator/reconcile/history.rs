@@ -74,6 +74,28 @@ async fn archiver_progress_causes_no_status_write() {
     assert_eq!(harness.paths("jobs"), ["jobs/c-history-test"]);
 }
 
+/// The output is piped to `kubectl apply`. So the plugin must print nothing itself, and must not
+/// request a terminal, which would merge stderr into stdout.
+#[tokio::test]
+async fn plugin_passes_flags_to_show_and_adds_nothing_to_its_output() {
+    let harness = cluster_with_history().await;
+    let mut pod = harness.get("deployments/c-history")["spec"]["template"].clone();
+    pod["spec"]["containers"][0]["args"] = json!(["archive", "--to=s3://b"]);
+    let metadata = json!({"name": "archiver", "namespace": "n"});
+    merge(
+        &mut pod,
+        json!({"metadata": metadata, "status": {"phase": "Running"}}),
+    );
+    harness.world().other_pods.push(pod);
+
+    let arguments = ["show", "c", "incident/7", "--at=5", "--", "--new", "flag"];
+    assert_eq!(
+        plugin_with_input(&harness, &arguments, "").await.unwrap(),
+        "exec --container history --namespace n archiver -- \
+         metastore-history show incident/7 --at=5 --new flag --from=s3://b\n"
+    );
+}
+
 /// A cluster in which every undo Job reports the same plan.
 async fn cluster_with_undo_plan() -> Harness {
     let harness = three_member_cluster().await;

@@ -32,7 +32,11 @@ async fn run_plugin(harness: &Harness, arguments: &[&str], input: &str) -> std::
     let config = harness.write_kubeconfig(dir.path());
     let file = dir.path().join("input");
     std::fs::write(&file, input).unwrap();
+    // This kubectl only prints its arguments.
+    std::os::unix::fs::symlink("/bin/echo", dir.path().join("kubectl")).unwrap();
+
     let child = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
+        .env("PATH", dir.path())
         .env("KUBECONFIG", &config)
         .args(arguments)
         .stdin(std::fs::File::open(file).unwrap())
