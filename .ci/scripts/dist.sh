@@ -9,11 +9,8 @@
 #   MAINTAINER='Name <address>'             the maintainer of the Debian packages [default: the author of the last commit]
 set -euo pipefail
 
-say() { echo "dist: $*" >&2; }
-
-as_root() {
-    if [ "$(id -u)" = 0 ]; then "$@"; else sudo -n "$@"; fi
-}
+SAY_AS=dist
+source "$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/common.sh"
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source .ci/scripts/environment.sh

@@ -12,9 +12,10 @@ set -euo pipefail
 # The UID that the operator and its Pods run as.
 readonly nonroot=65532
 
-say() { echo "images: $*" >&2; }
-
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+SAY_AS=images
+source tests/tools/common.sh
+
 target=${CARGO_TARGET_DIR:-target}
 archive=${1:-$target/images.tar}
 .ci/scripts/prerequisites.sh images

@@ -7,7 +7,7 @@ set -euo pipefail
 
 readonly glibc_max=2.34
 
-die() { echo "portability: $*" >&2; exit 1; }
+source "$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/common.sh"
 
 # The linker uses the first directory that has a library, so it finds this archive before
 # libstdc++.so.

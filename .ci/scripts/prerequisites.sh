@@ -6,7 +6,7 @@
 #   prerequisites.sh images   also write the images, from this machine's libraries
 set -euo pipefail
 
-die() { echo "$*" >&2 && exit 1; }
+source "$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/common.sh"
 
 dockerfile="Build the images with Docker instead (docker build --output target .), and follow"
 case $1 in

@@ -12,6 +12,10 @@
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source tests/tools/common.sh
+# Some of the waits are measured.
+poll_seconds=0.1
+
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 [ -n "${BIN_DIR:-}" ] || make build >&2
 PATH=${BIN_DIR:-$target/release}:$PATH
@@ -23,16 +27,7 @@ export ETCDCTL_ENDPOINTS=127.0.0.1:23891
 stop() { [ $# = 0 ] || { kill "$@" && wait "$@"; } || true; }
 # shellcheck disable=SC2046
 clean() { stop $(jobs -p) && rm -rf "$work"; }
-trap clean EXIT
-
-# eventually COMMAND…: retries for up to five minutes.
-eventually() {
-    local end=$((SECONDS + 300))
-    until "$@" >"$work/last" 2>&1; do
-        [ $SECONDS -lt $end ] || { echo "timed out waiting for: $*" && tail "$work"/last "$work"/*.log && return 1; } >&2
-        sleep 0.1
-    done
-}
+trap '[ $? = 0 ] || tail "$work"/*.log >&2 || true; clean' EXIT
 
 # start_members COUNT: sets `member_pids` to the process ids of the members.
 start_members() {
@@ -46,7 +41,7 @@ start_members() {
             --{listen,initial-advertise}-peer-urls="http://127.0.0.1:2390$number" >>"$work/member-$number.log" 2>&1 &
         member_pids+=($!)
     done
-    eventually metastorectl endpoint health
+    eventually "the members serve" metastorectl endpoint health
 }
 
 load() { "$target/clientv3-bench" load --endpoint "$ETCDCTL_ENDPOINTS" "$@"; }
@@ -58,7 +53,7 @@ is_archived() {
 start_archiver() {
     metastore-history archive --to="$bucket" --spool-dir="$work/spool" "$@" 2>"$work/archiver.log" &
     archiver=$!
-    eventually is_archived
+    eventually "the archive has caught up" is_archived
 }
 
 # Starts three members with 100,000 keys. The first member is the leader.
@@ -87,12 +82,12 @@ measure_overhead() {
     for round in $(seq "${ROUNDS:-6}"); do
         watched=$((1 + round % 2))
         ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_archiver --interval=1s --cache-bytes="$cache_bytes"
-        eventually is_cache_loaded
+        eventually "the cache is loaded" is_cache_loaded
         before=$(cpu_ticks)
         load --duration 10s "$@" >/dev/null
         echo "[$before, $(cpu_ticks)]" | jq --argjson watched "$watched" 'transpose | map(.[1] - .[0]) |
             (.[$watched] - .[3 - $watched]) as $extra | $extra / (add - $extra) * 1000 | round / 10'
-        eventually is_archived
+        eventually "the archive has caught up" is_archived
         stop "$archiver"
     done >"$work/costs"
     jq --slurp --raw-output --arg row "$other_watches | $cache_bytes | $*" '"| \($row) | \(add / length * 10 | round / 10) | \(min) to \(max) |"' "$work/costs"
@@ -134,7 +129,7 @@ outage() {
     stop "$s3_pid"
     run_puts 10 "without S3"
     start_s3
-    eventually is_archived
+    eventually "the archive has caught up" is_archived
     metastore-history status --from="$bucket" --verify
 
     load --rate 500 --duration 1m >/dev/null 2>&1 &
@@ -156,7 +151,7 @@ restore() {
     write_pods
     restore_point=$(revision)
     metastorectl del --prefix bench/000000000000000000 >/dev/null
-    eventually is_archived
+    eventually "the archive has caught up" is_archived
     stop "$archiver" "${member_pids[@]}"
     rm -r "$work/data-1"
     echo "the archive takes $(du -sh "$work/archive" | cut -f1)"

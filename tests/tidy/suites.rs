@@ -77,6 +77,29 @@ fn a_workflow_runs_every_part_of_the_operator_suite() {
 }
 
 #[test]
+fn no_script_defines_a_shared_helper_again() {
+    let common = Path::new("tests/tools/common.sh");
+    let functions = |path: &Path| -> Vec<String> {
+        read(path)
+            .lines()
+            .filter_map(|line| Some(line.split_once("() ")?.0.trim().to_owned()))
+            .collect()
+    };
+    let shared = functions(common);
+    assert!(shared.iter().any(|name| name == "eventually"));
+
+    let mut copies = Vec::new();
+    for path in [".ci", "server", "tests"].into_iter().flat_map(files_under) {
+        if path != common && path.extension().is_some_and(|suffix| suffix == "sh") {
+            for name in functions(&path).iter().filter(|name| shared.contains(name)) {
+                copies.push(format!("{}: {name}", path.display()));
+            }
+        }
+    }
+    assert_no_violations(&copies, "source tests/tools/common.sh instead of defining:");
+}
+
+#[test]
 fn the_readme_lists_every_directory_and_suite() {
     let readme = read(Path::new("tests/README.md"));
     let directories = files_under("tests").into_iter().filter_map(|path| {

@@ -1,16 +1,56 @@
 # shellcheck shell=bash
-# Helpers for scripts that install tools. Progress goes to stderr, because callers read a path from
+# The helpers that all scripts share. Progress goes to stderr, because callers read a path from
 # stdout.
 
 say() { echo "${SAY_AS:-${0##*/}}: $*" >&2; }
 die() { say "$*" && exit 1; }
+
+# eventually WHAT COMMAND…: repeats COMMAND, in this shell, until it succeeds. Otherwise, prints its
+# last output and the condition WHAT, and fails. A caller may set these variables:
+#
+#   timeout_seconds   default: 300 times TIMEOUT_FACTOR
+#   poll_seconds      the pause between attempts (default: 0.5)
+#   keep_waiting      a command that fails if waiting has become pointless
+eventually() {
+  local wait_start=$SECONDS wait_output
+  wait_output=$(mktemp)
+
+  until "${@:2}" >"$wait_output" 2>&1; do
+    if ((SECONDS - wait_start >= ${timeout_seconds:-300 * ${TIMEOUT_FACTOR:-1}})) ||
+      ! ${keep_waiting:-true}; then
+      cat "$wait_output" >&2
+      rm -f "$wait_output"
+      say "gave up after $((SECONDS - wait_start)) s of waiting until $1"
+      return 1
+    fi
+    sleep "${poll_seconds:-0.5}"
+  done
+  rm -f "$wait_output"
+}
+
+# output_is VALUE COMMAND…: whether COMMAND succeeds and prints VALUE.
+output_is() {
+  local actual
+  actual=$("${@:2}") || { say "${*:2} failed" && return 1; }
+  [ "$actual" = "$1" ] || { say "${*:2} printed '$actual' instead of '$1'" && return 1; }
+}
+
+# output_is_not VALUE COMMAND…: whether COMMAND succeeds and prints something else.
+output_is_not() {
+  local actual
+  actual=$("${@:2}") || { say "${*:2} failed" && return 1; }
+  [ "$actual" != "$1" ] || { say "${*:2} printed '$1'" && return 1; }
+}
 
 # as_root COMMAND…: sudo can prompt for a password only on a terminal.
 as_root() {
   if [[ $(id -u) == 0 ]]; then "$@"; elif [[ -t 2 ]]; then sudo "$@"; else sudo -n "$@"; fi
 }
 
-apt_get() { as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq "$@" >/dev/null; }
+# apt-get fails if another one is running, so scripts that run side by side take turns.
+apt_get() {
+  as_root env DEBIAN_FRONTEND=noninteractive flock --close /etc/apt apt-get -qq "$@" >/dev/null
+}
 
 # apt_install PACKAGE…
 apt_install() {

@@ -11,7 +11,7 @@ CRDS=(cert-manager.io_certificates cert-manager.io_issuers monitoring.coreos.com
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/definitions-$CERT_MANAGER_VERSION-$PROMETHEUS_OPERATOR_VERSION
 
-say() { echo "tests/tools/install-crds.sh: $*" >&2; }
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 
 mkdir -p "$cache"
 exec 9>"$cache/lock"

@@ -11,7 +11,7 @@ AZURITE_VERSION=3.37.0
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/object-stores
 bin=$cache/bin
 
-say() { echo "tests/tools/install-stores.sh: $*" >&2; }
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 
 # install_module BINARY PACKAGE VERSION
 install_module() {

@@ -25,7 +25,7 @@ if [[ -f $install_dir/.installed ]]; then
   exit 0
 fi
 
-say() { echo "tests/tools/install.sh: $*" >&2; }
+source "$here/common.sh"
 
 mkdir -p "$bin" "$install_dir"
 exec 9>"$cache/lock"

@@ -21,9 +21,10 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/older-etcd
 etcdctl=$("$here/install.sh" | tail -1)/etcdctl
 work=$(mktemp -d)
 declare -A member_pids=()
-trap 'kill_all; rm -rf "$work"' EXIT
+trap '[ $? = 0 ] || tail -n 5 "$work"/m*.log >&2 || true; kill_all; rm -rf "$work"' EXIT
 
-say() { echo "make-etcd-directories.sh: $*" >&2; }
+source "$here/common.sh"
+timeout_seconds=120 poll_seconds=0.1
 
 # Binaries
 
@@ -84,21 +85,9 @@ stop() {
 
 kill_all() { [[ ${#member_pids[@]} == 0 ]] || stop KILL "${!member_pids[@]}"; }
 
-# retry COMMAND...: retries the command for up to 30 seconds.
-retry() {
-  local attempt
-  for ((attempt = 0; attempt < 300; attempt++)); do
-    "$@" >/dev/null 2>&1 && return
-    sleep 0.1
-  done
-  say "timed out: $*"
-  tail -5 "$work"/m*.log >&2
-  exit 1
-}
-
 wait_for_health() {
   local number
-  for number in "$@"; do target=$number retry ctl get health; done
+  for number in "$@"; do target=$number eventually "member $number serves" ctl get health; done
 }
 
 initial_cluster() {
@@ -136,9 +125,9 @@ generate_load() {
 
 # join MINOR NUMBER CLUSTER FLAG...: a member joins as a learner, as with kubeadm, and is promoted.
 join() {
-  retry ctl member add "m$2" --learner --peer-urls="$(default_peer_url "$2")"
+  eventually "member $2 is added" ctl member add "m$2" --learner --peer-urls="$(default_peer_url "$2")"
   start "$1" "$2" "$3" existing "${@:4}"
-  retry ctl member promote "$(member_id "$2")"
+  eventually "member $2 is promoted" ctl member promote "$(member_id "$2")"
   wait_for_health "$2"
 }
 
@@ -172,13 +161,13 @@ lifecycle() {
   join "$1" 1 "$(initial_cluster 0 1)" "${flags[@]}"
   join "$1" 2 "$(initial_cluster 0 1 2)" "${flags[@]}"
   join "$1" 3 "$(initial_cluster 0 1 2 3)" "${flags[@]}"
-  target=1 retry ctl member remove "$(member_id 0)"
+  target=1 eventually "member 0 is removed" ctl member remove "$(member_id 0)"
   stop KILL 0
   rm -r "$data/m0"
   target=1
   wait_for_health 1 2 3
   # Member 3 moves to the peer port of the removed member.
-  retry ctl member update "$(member_id 3)" --peer-urls="$(default_peer_url 0)"
+  eventually "member 3 is updated" ctl member update "$(member_id 3)" --peer-urls="$(default_peer_url 0)"
   stop TERM 3
   peer_url=$(default_peer_url 0) start "$1" 3 "$(initial_cluster 1 2 3)" existing "${flags[@]}" --backend-batch-interval=1h
   wait_for_health 1 2 3
@@ -224,7 +213,7 @@ upgraded() {
       start "$minor" "$number" "$(initial_cluster 0)" existing --snapshot-count=15
     done
     for ((number = 0; number <= newest; number++)); do wait_for_health "$number"; done
-    retry has_version "$minor"
+    eventually "the cluster has version $minor" has_version "$minor"
     ctl put upgraded "$minor" >/dev/null
     newest=$((newest + 1))
     join "$minor" "$newest" "$(initial_cluster $(seq 0 "$newest"))" --snapshot-count=15

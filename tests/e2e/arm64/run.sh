@@ -13,12 +13,7 @@ target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 amd64_binaries=$BIN_DIR
 readonly triple=aarch64-unknown-linux-gnu sysroot=/usr/aarch64-linux-gnu
 
-if ! hash aarch64-linux-gnu-g++ qemu-aarch64 2>/dev/null; then
-    as_root=()
-    [ "$(id -u)" = 0 ] || as_root=(sudo)
-    "${as_root[@]}" apt-get update -qq
-    "${as_root[@]}" apt-get install -y -qq --no-install-recommends g++-aarch64-linux-gnu qemu-user
-fi
+ensure_packages aarch64-linux-gnu-g++=g++-aarch64-linux-gnu qemu-aarch64=qemu-user
 [ -d "$(rustc --print target-libdir --target $triple)" ] || rustup target add $triple
 CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc BINDGEN_EXTRA_CLANG_ARGS=--sysroot=$sysroot \
     cargo build --locked --target $triple --package={metastore-server,metastorectl,metastoreutl,metastore-history}
@@ -28,15 +23,7 @@ rm -rf "$work"
 mkdir -p "$work"
 cd "$work"
 
-fail() { say "$*; the logs are in $work"; exit 1; }
-expect() { [ "$1" = "$2" ] || fail "line ${BASH_LINENO[0]}: expected '$1', got '$2'"; }
-eventually() {
-    local deadline=$((SECONDS + 120))
-    until "$@" &>>retries.log; do
-        [ $SECONDS -lt $deadline ] || fail "timed out: $*"
-        sleep 1
-    done
-}
+timeout_seconds=120
 
 # exec_on ARCHITECTURE BINARY ARGUMENTS... replaces the shell, so that a background job has the
 # binary's PID.
@@ -46,7 +33,7 @@ exec_on() {
 }
 run_on() { (exec_on "$@"); }
 kill_all() { { jobs -pr | xargs -r kill -KILL || true; wait; } 2>/dev/null; }
-trap kill_all EXIT
+trap '[ $? = 0 ] || say "failed; the logs are in $work"; kill_all' EXIT
 
 declare -A client_url=([amd64]=http://127.0.0.1:26479 [arm64]=http://127.0.0.1:26489)
 declare -A peer_url=([amd64]=http://127.0.0.1:26480 [arm64]=http://127.0.0.1:26490)
@@ -60,7 +47,7 @@ start() {
     exec_on "$1" metastore --name="$1" --engine="$engine" --data-dir="$2" --snapshot-count=5 --snapshot-catchup-entries=1 \
         --{listen,advertise}-client-urls="${client_url[$1]}" --{listen,initial-advertise}-peer-urls="${peer_url[$1]}" \
         --election-timeout=3000 "${@:3}" &>>"$2.log" &
-    eventually ctl "$1" get key
+    eventually "the member on $1 serves" ctl "$1" get key
 }
 
 check_portability() {
@@ -71,16 +58,16 @@ check_portability() {
     # `char` is signed on x86-64 and unsigned on arm64, so the keys include bytes above 127.
     for number in 1 2 3; do seq "${number}000" | ctl "$from" put "é$number"; done
     ctl "$from" put key value
-    expect value "$(ctl "$from" get key --print-value-only)"
-    eventually grep -x value "$name.watch"
+    output_is value ctl "$from" get key --print-value-only
+    eventually "the watch has the event" grep -x value "$name.watch"
     lease=$(ctl "$from" lease grant 10 | cut -d' ' -f2)
     ctl "$from" put leased value --lease="$lease"
-    eventually is_deleted "$from" leased
+    eventually "the lease has expired" is_deleted "$from" leased
     hash=$(hashkv "$from")
     ctl "$from" snapshot save "$name.db" 2>>"$name.log"
     exec_on "$from" metastore-history archive --endpoints="${client_url[$from]}" --to="$name.archive" &>>"$name.log" &
-    eventually run_on "$to" metastore-history export --from="$name.archive" "$name.exported.db"
-    expect value "$(run_on "$to" metastore-history show key=key --from="$name.exported.db" 2>>"$name.log")"
+    eventually "the archive is exported" run_on "$to" metastore-history export --from="$name.archive" "$name.exported.db"
+    output_is value run_on "$to" metastore-history show key=key --from="$name.exported.db"
     kill_all
 
     say "$engine: $to restores the snapshot, and opens the data directory of the killed member"
@@ -89,18 +76,18 @@ check_portability() {
     for directory in "$name"-{restored,copied}; do
         run_on "$to" metastoreutl verify "$directory"
         start "$to" "$directory"
-        expect "$hash" "$(hashkv "$to")"
+        output_is "$hash" hashkv "$to"
         kill_all
     done
 
     say "$engine: $from restarts, and $to joins its cluster"
     start "$from" "$name"
-    expect "$hash" "$(hashkv "$from")"
+    output_is "$hash" hashkv "$from"
     ctl "$from" member add "$to" --peer-urls="${peer_url[$to]}"
     start "$to" "$name-joined" --initial-cluster-state=existing --initial-cluster="$from=${peer_url[$from]},$to=${peer_url[$to]}"
-    expect "$hash" "$(hashkv "$to")"
+    output_is "$hash" hashkv "$to"
     ctl "$to" put key replicated
-    expect replicated "$(ctl "$from" get key --print-value-only)"
+    output_is replicated ctl "$from" get key --print-value-only
     kill_all
 }
 

@@ -79,14 +79,9 @@ is_running() { readlink "/proc/$(cat "$PIDS/$1")/exe" >/dev/null 2>&1; }
 # wait_for NAME WHAT COMMAND…: repeats COMMAND until it succeeds. Exits with the log of the daemon
 # NAME if that exits, or after a timeout.
 wait_for() {
-  local name=$1 what=$2 deadline=$((SECONDS + 300 * ${TIMEOUT_FACTOR:-1})) output
-  until output=$("${@:3}" 2>&1); do
-    if ! is_running "$name" || [ $SECONDS -ge $deadline ]; then
-      { tail -n 10 "$LOGS/$name.log" && echo "$output"; } | cut -c1-400 >&2
-      die "gave up waiting until $what; see $LOGS/$name.log"
-    fi
-    sleep 0.5
-  done
+  keep_waiting="is_running $1" poll_seconds=0.5 eventually "${@:2}" && return
+  tail -n 10 "$LOGS/$1.log" | cut -c1-400 >&2
+  die "see $LOGS/$1.log"
 }
 
 # in_node N COMMAND…

@@ -51,18 +51,6 @@ finish() {
 }
 trap finish EXIT
 
-# eventually WHAT COMMAND…: retries for up to two minutes.
-eventually() {
-    local what=$1
-    shift
-    for _ in $(seq 240); do
-        if "$@" >/dev/null 2>"$work/last-error"; then return; fi
-        sleep 0.5
-    done
-    say "timed out after two minutes waiting until $what: $(tail -n 1 "$work/last-error")"
-    return 1
-}
-
 start() {
     local name=$1
     shift
@@ -140,12 +128,6 @@ fi
 kubectl() { admin --request-timeout=30s "$@"; }
 # apply FILE: retries as a controller would, because requests fail during an election.
 apply() { eventually "$1 is applied" kubectl apply -f "$1"; }
-# output_is VALUE COMMAND…: whether COMMAND prints VALUE.
-output_is() {
-    local actual
-    actual=$("${@:2}" 2>/dev/null) || true
-    [ "$1" = "$actual" ] || { echo "${*:2} returned \"$actual\", expected \"$1\"" >&2 && false; }
-}
 
 apiserver_options=()
 compaction_interval=10s

@@ -18,13 +18,11 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../.." && pwd)
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$root/target}")
 output=$(realpath --canonicalize-missing "${OUTPUT:-$target/endurance}")
 
-die() { echo "endurance: $*" >&2 && exit 1; }
+SAY_AS=endurance
+source "$root/tests/tools/common.sh"
 
 [ "$(id -u)" = 0 ] || die "needs root"
-if ! hash gnuplot ip iptables 2>/dev/null; then
-    apt-get update -qq
-    apt-get install -y -qq --no-install-recommends gnuplot-nox iproute2 iptables
-fi
+ensure_packages gnuplot=gnuplot-nox ip=iproute2 iptables=iptables
 if [ -z "${CHECK_HISTORY:-}" ]; then
     CHECK_HISTORY=$("$root/.ci/scripts/binaries.sh")/check-history
 fi

@@ -38,15 +38,7 @@ finish() {
 }
 trap finish EXIT
 
-eventually() {
-    local deadline=$((SECONDS + 300))
-    until "$@"; do
-        [ "$SECONDS" -lt "$deadline" ] || { echo "kind: timed out: $*" >&2; return 1; }
-        sleep 2
-    done
-}
 ctl() { timeout 60 kubectl metastore shell example -- metastorectl "$@"; }
-has_value() { [ "$(ctl get --print-value-only "$1")" = "$2" ]; }
 is_pod_recreated_and_ready() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].ready}' | grep -v "$2" | grep -q true; }
 
 start_kind() {
@@ -81,14 +73,14 @@ kubectl rollout status deployment/metastore-operator --namespace metastore-syste
 kubectl apply -f examples/kubernetes/cluster.yaml
 kubectl wait --for=jsonpath='{.status.ready}'=3/3 metastorecluster/example --timeout=5m
 kubectl wait --for=condition=AllMembersReady metastorecluster/example --timeout=5m
-eventually ctl put before 1
+eventually "a key is written" ctl put before 1
 
 leader=$(kubectl get metastorecluster example -o jsonpath='{.status.leader}')-0
 uid=$(kubectl get pod "$leader" -o jsonpath='{.metadata.uid}')
 kubectl delete pod "$leader" --grace-period=0 --force
-eventually ctl put after 2
-eventually is_pod_recreated_and_ready "$leader" "$uid"
-eventually has_value before 1
-eventually has_value after 2
+eventually "a new leader accepts writes" ctl put after 2
+eventually "the Pod is back" is_pod_recreated_and_ready "$leader" "$uid"
+eventually "the first key is read" output_is 1 ctl get --print-value-only before
+eventually "the second key is read" output_is 2 ctl get --print-value-only after
 kubectl wait --for=condition=AllMembersReady metastorecluster/example --timeout=5m
 say "passed with PROVIDER=$PROVIDER"

@@ -100,24 +100,8 @@ rbac_denied_nothing() {
     return 1
 }
 
-# eventually WHAT COMMAND…: retries COMMAND until it succeeds. WHAT describes the condition in the
-# timeout message.
-eventually() {
-    local what=$1 end=$((SECONDS + timeout_seconds))
-    shift
-    while [ $SECONDS -lt $end ]; do
-        if "$@" >"$work/last" 2>&1; then return; fi
-        rbac_denied_nothing || return
-        sleep 2
-    done
-    cat "$work/last" >&2
-    say "timed out after $timeout_seconds s waiting until $what"
-    return 1
-}
+keep_waiting=rbac_denied_nothing poll_seconds=1
 
-# output_is VALUE COMMAND…: whether COMMAND succeeds and prints VALUE.
-output_is() { local actual; actual=$("${@:2}") && [ "$1" = "$actual" ]; }
-output_is_not() { local actual; actual=$("${@:2}") && [ "$1" != "$actual" ]; }
 # field KIND NAME JSONPATH: prints a field of a Kubernetes object.
 field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
 # in_shell CLUSTER COMMAND…: runs COMMAND with the cluster's endpoints and credentials.

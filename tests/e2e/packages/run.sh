@@ -8,31 +8,14 @@
 #   KUBEADM=PATH   a kubeadm binary; its static Pod for etcd is tested, too
 set -euo pipefail
 
-cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../suite.sh"
 dist=$(realpath "${CARGO_TARGET_DIR:-target}/dist")
 debian=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/debian-$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 
-say() { echo "packages: $*" >&2; }
-die() { say "$*" && exit 1; }
-eventually() {
-    local deadline=$((SECONDS + 90))
-    until "$@" >"$work/attempt" 2>&1; do
-        ((SECONDS < deadline)) || die "timed out: $*: $(cat "$work/attempt")"
-        sleep 0.5
-    done
-}
-# expect VALUE COMMAND…: fails the test unless COMMAND prints VALUE.
-expect() {
-    local actual
-    actual=$("${@:2}") || true
-    [ "$actual" = "$1" ] || die "${*:2}: expected '$1', got '$actual'"
-}
+timeout_seconds=90
 
 [ "$(id -u)" = 0 ] || die "needs root"
-for tool in debootstrap systemd-nspawn lintian ip jq curl; do
-    command -v $tool >/dev/null && continue
-    apt-get update -qq && apt-get install -y -qq --no-install-recommends debootstrap systemd-container lintian iproute2 jq curl
-done
+ensure_packages debootstrap=debootstrap systemd-nspawn=systemd-container lintian=lintian ip=iproute2 jq=jq curl=curl
 if [ ! -e "$debian" ]; then
     say "installing a minimal Debian into $debian"
     rm -rf "$debian.part"
@@ -89,17 +72,17 @@ for machine in a b; do
     echo "127.0.0.1 localhost $machine" >"$work/$machine/etc/hosts"
     "${nspawn[@]}" --boot --directory "$work/$machine" --network-namespace-path "/run/netns/$netns-$machine" >"$work/$machine.log" 2>&1 &
     pids[$machine]=$!
-    eventually on $machine systemctl is-active multi-user.target
+    eventually "machine $machine has booted" on $machine systemctl is-active multi-user.target
 done
 
 run_guide_section a "Install the packages"
-expect inactive on a systemctl is-active metastore
-expect disabled on a systemctl is-enabled metastore
+output_is inactive on a sh -c '! systemctl is-active metastore'
+output_is disabled on a sh -c '! systemctl is-enabled metastore'
 run_guide_section a "Start the service"
 on a metastorectl put key backed-up
-expect 200 http_status
-expect 403 http_status --header 'Origin: http://evil.example'
-expect 421 http_status --header 'Host: evil.example' --header 'Origin: http://evil.example'
+output_is 200 http_status
+output_is 403 http_status --header 'Origin: http://evil.example'
+output_is 421 http_status --header 'Host: evil.example' --header 'Origin: http://evil.example'
 run_guide_section a "Back up the service"
 on a metastorectl put key newer
 
@@ -107,27 +90,27 @@ say "a: an upgrade restarts the member"
 before=$(on a systemctl show --property MainPID metastore)
 on a sh -c 'dpkg --install metastore_*.deb' >/dev/null
 [ "$(on a systemctl show --property MainPID metastore)" != "$before" ] || die "the upgrade did not restart the member"
-expect newer on a metastorectl get key --print-value-only
+output_is newer on a metastorectl get key --print-value-only
 
 run_guide_section b "Install the tarball"
 run_guide_section b "Join a cluster"
-eventually on a metastorectl member promote "$(on a metastorectl member list | sed -n 's/,.*10.0.0.2.*//p')"
-eventually on b metastorectl get key
-expect newer on b metastorectl get key --print-value-only
+eventually "b is promoted" on a metastorectl member promote "$(on a metastorectl member list | sed -n 's/,.*10.0.0.2.*//p')"
+eventually "b serves" on b metastorectl get key
+output_is newer on b metastorectl get key --print-value-only
 
 on b systemctl disable --now metastore
 run_guide_section a "Force a new cluster"
 ! on a systemctl show-environment | grep ETCD_ || die "the next restart would force a new cluster again"
 on a metastorectl put forced yes
-expect newer on a metastorectl get key --print-value-only
+output_is newer on a metastorectl get key --print-value-only
 
 say "a: a restore that fails changes nothing"
 on a mv backup.db moved.db
 ! (run_guide_section a "Restore the service") 2>/dev/null || die "the restore succeeded without a backup file"
-expect newer on a metastorectl get key --print-value-only
+output_is newer on a metastorectl get key --print-value-only
 on a mv moved.db backup.db
 run_guide_section a "Restore the service"
-expect backed-up on a metastorectl get key --print-value-only
+output_is backed-up on a metastorectl get key --print-value-only
 
 on a apt-get purge --yes metastore | grep "was kept"
 on a test -d /var/lib/metastore/member
@@ -136,9 +119,9 @@ on a test -d /var/lib/metastore/member
 on b rm -r /var/lib/metastore /etc/default/metastore
 (cd "$work/b/srv" && apt-get download -qq etcd-server 2>/dev/null)
 on b sh -c 'dpkg --force-depends --install etcd-server_*.deb' >/dev/null 2>&1
-eventually on b metastorectl put key from-etcd
+eventually "etcd serves" on b metastorectl put key from-etcd
 run_guide_section b "Replace etcd on this machine"
-expect from-etcd on b metastorectl get key --print-value-only
+output_is from-etcd on b metastorectl get key --print-value-only
 for machine in a b; do stop $machine && unset "pids[$machine]"; done
 
 mkdir "$work/image" "$work/images"
@@ -146,8 +129,8 @@ tar --extract --file "$dist"/*-images.tar --directory "$work/images"
 tar --extract --file "$work/images/metastore.tar" --directory "$work/image"
 grep -q ^Version: "$work/image/var/lib/dpkg/status.d/libc6"
 image_config() { jq --raw-output ".config.$1" "$work/images/metastore.json"; }
-expect null image_config Entrypoint
-expect metastore image_config 'Labels["org.opencontainers.image.title"]'
+output_is null image_config Entrypoint
+output_is metastore image_config 'Labels["org.opencontainers.image.title"]'
 # in_image COMMAND…: runs COMMAND in the image like a container engine, in the network namespace of
 # machine a.
 in_image() {
@@ -160,10 +143,10 @@ check_server_starts() {
     say "image: $*"
     in_image "$@" >"$work/image.log" 2>&1 &
     pids[image]=$!
-    eventually eval "(in_image etcdctl ${tls:-} endpoint health)"
+    eventually "the server is healthy" eval "(in_image etcdctl ${tls:-} endpoint health)"
     kill -KILL "${pids[image]}" && wait "${pids[image]}" 2>/dev/null || true
     unset 'pids[image]'
-    eventually eval "! (in_image etcdctl ${tls:-} --command-timeout=1s endpoint health)"
+    eventually "the server is gone" eval "! (in_image etcdctl ${tls:-} --command-timeout=1s endpoint health)"
 }
 mkdir "$work/image/proc"
 check_server_starts "$(image_config 'Cmd[]')"
