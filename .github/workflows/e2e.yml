@@ -93,5 +93,6 @@ jobs:
           name: e2e-${{ matrix.name }}
           path: |
             ${{ runner.temp }}/output.log
+            target/e2e-operator/
             target/endurance/
             target/kind/

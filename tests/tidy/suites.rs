@@ -60,13 +60,13 @@ fn a_workflow_runs_every_part_of_the_operator_suite() {
         .flat_map(str::split_whitespace)
         .collect();
     let words = workflow_words("e2e.yml");
-    let core = read(Path::new("tests/e2e/operator/core.sh"));
+    let core = read(Path::new("tests/e2e/operator/parts/core.sh"));
 
-    let missing: Vec<_> = files_under("tests/e2e/operator")
+    let missing: Vec<_> = files_under("tests/e2e/operator/parts")
         .iter()
         .filter_map(|path| path.file_name()?.to_str()?.strip_suffix(".sh"))
-        .filter(|part| *part != "run" && !defaults.contains(part))
-        .filter(|part| !core.contains(&format!("source \"$here/{part}.sh\"")))
+        .filter(|part| !defaults.contains(part))
+        .filter(|part| !core.contains(&format!("source \"$here/parts/{part}.sh\"")))
         .map(|part| format!("PARTS={part}"))
         .filter(|word| !words.contains(word))
         .collect();

@@ -1,10 +1,12 @@
 # shellcheck shell=bash disable=SC2034
 # Settings and helpers for the scripts that start or use a cluster. Sourced, not run.
 #
-#   CLUSTER_DIR   the cluster's certificates, kubeconfigs, logs and data. down.sh deletes it.
-#                 No other user may be able to write to it
-#   IP_FAMILY     ipv4 (default), or ipv6 for an IPv6-only cluster
-#   IPV4_PREFIX   the first two bytes of all IPv4 addresses (default: 10.97)
+#   CLUSTER_DIR      the cluster's certificates, kubeconfigs, logs and data. down.sh deletes it.
+#                    No other user may be able to write to it
+#   IP_FAMILY        ipv4 (default), or ipv6 for an IPv6-only cluster
+#   IPV4_PREFIX      the first two bytes of all IPv4 addresses (default: 10.97)
+#   CLUSTER_NUMBER   0 (default) to 50. Clusters with different numbers can run side by side: the
+#                    number is added to the second byte of their addresses
 set -euo pipefail
 
 SCRIPT_DIR=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -24,22 +26,26 @@ PROVISIONER=test.metastore.io/directory
 
 # NETWORK names the host's interface, the bridge's network namespace, and the nodes' cgroups.
 # HOST_IP is this machine's address on that interface. The API server and DNS listen on it.
+: "${CLUSTER_NUMBER:=0}"
 case ${IP_FAMILY:=ipv4} in
 ipv4)
   : "${IPV4_PREFIX:=10.97}"
-  NETWORK=metastore4 ALL_CIDR=$IPV4_PREFIX.0.0/16 HOST_IP=$IPV4_PREFIX.0.1 NODE_PREFIX_LENGTH=24
-  POD_CIDR=$IPV4_PREFIX.128.0/17 SERVICE_CIDR=$IPV4_PREFIX.64.0/18 DEFAULT_ROUTE=0.0.0.0/0
-  KUBERNETES_SERVICE_IP=$IPV4_PREFIX.64.1
-  pod_cidr() { echo "$IPV4_PREFIX.13$1.0/24"; }
+  IP_PREFIX=${IPV4_PREFIX%.*}.$((${IPV4_PREFIX#*.} + CLUSTER_NUMBER))
+  NETWORK=metastore4 ALL_CIDR=$IP_PREFIX.0.0/16 HOST_IP=$IP_PREFIX.0.1 NODE_PREFIX_LENGTH=24
+  POD_CIDR=$IP_PREFIX.128.0/17 SERVICE_CIDR=$IP_PREFIX.64.0/18 DEFAULT_ROUTE=0.0.0.0/0
+  KUBERNETES_SERVICE_IP=$IP_PREFIX.64.1
+  pod_cidr() { echo "$IP_PREFIX.13$1.0/24"; }
   ;;
 ipv6)
-  NETWORK=metastore6 ALL_CIDR=fd97::/16 HOST_IP=fd97::1 NODE_PREFIX_LENGTH=64
-  POD_CIDR=fd97:1::/32 SERVICE_CIDR=fd97:2::/112 DEFAULT_ROUTE=::/0
-  KUBERNETES_SERVICE_IP=fd97:2::1
-  pod_cidr() { echo "fd97:1:$1::/64"; }
+  IP_PREFIX=$(printf %x $((0xfd97 + CLUSTER_NUMBER)))
+  NETWORK=metastore6 ALL_CIDR=$IP_PREFIX::/16 HOST_IP=$IP_PREFIX::1 NODE_PREFIX_LENGTH=64
+  POD_CIDR=$IP_PREFIX:1::/32 SERVICE_CIDR=$IP_PREFIX:2::/112 DEFAULT_ROUTE=::/0
+  KUBERNETES_SERVICE_IP=$IP_PREFIX:2::1
+  pod_cidr() { echo "$IP_PREFIX:1:$1::/64"; }
   ;;
 *) die "IP_FAMILY is '$IP_FAMILY': set it to ipv4 or ipv6" ;;
 esac
+[ "$CLUSTER_NUMBER" = 0 ] || NETWORK+=-$CLUSTER_NUMBER
 node_ip() { echo "$HOST_IP$1"; }
 # host_port ADDRESS PORT
 host_port() { if [[ $1 == *:* ]]; then echo "[$1]:$2"; else echo "$1:$2"; fi; }

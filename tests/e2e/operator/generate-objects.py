@@ -1,4 +1,4 @@
-"""Creates objects of every kind from the schemas of the installed CRDs, for isolation.sh.
+"""Creates objects of every kind from the schemas of the installed CRDs, for parts/isolation.sh.
 
     generate-objects.py API_URL PKI_DIRECTORY NAMESPACE SEED
 

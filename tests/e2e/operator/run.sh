@@ -4,423 +4,154 @@
 # partitioned, a Pod with etcd's Go client reads and writes through their Service. No acknowledged
 # write may be lost, the history must be linearizable, and RBAC may deny the operator no request.
 #
-# The namespace has a ResourceQuota, and enforces Pod Security `restricted` and NetworkPolicies.
+# Each script in parts/ gets its own process and its own Kubernetes cluster: see part.sh. So a part
+# cannot depend on another, and a failed part does not stop the next. The logs of each part are in
+# target/e2e-operator.
 #
-#   PARTS=core               the parts to run, which are the scripts next to this one. CI runs `core`.
-#                            The default is all of them except `chaos`
+#   PARTS="core history"     the parts to run, in this order. CI runs `core`. The default is all of
+#                            them except `chaos`
 #   PARTS=chaos MINUTES=60   random user errors and infrastructure faults. SEED=N replays them
-#   IP_FAMILY=ipv6           an IPv6-only cluster
+#   JOBS=2                   how many parts run side by side (default: one for every two cores)
+#   IP_FAMILY=ipv6           IPv6-only clusters
 #   SEED=N                   replays the objects that `isolation` generates
-#   KEEP=1                   leaves the cluster running for inspection
+#   KEEP=1                   leaves the clusters running for inspection
 #   REPORT=FILE              writes a table of the write downtime during each operation
 #   TIMEOUT_FACTOR=2         multiplies all timeouts, for a busy machine
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../suite.sh"
-# A directory for this run alone, so that it never removes another cluster.
-CLUSTER_DIR=$(mktemp --dry-run "${XDG_CACHE_HOME:-$HOME/.cache}/metastore/operator-test-XXXXXX")
-: "${PARTS:=core isolation recovery node-pool lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}"
+# The long parts come first, so that parts that run side by side end at about the same time.
+: "${PARTS:=core lifecycle misconfiguration history monitoring recovery node-pool gitops charts cert-manager live-migration isolation}"
+: "${JOBS:=$((($(nproc) + 1) / 2))}"
 cluster_scripts=$root/tests/e2e/cluster
+logs=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/e2e-operator/${IP_FAMILY:-ipv4}")
 
-# --- prerequisites
+# --- the arguments
+declare -A cluster_numbers=()
+known=("$here"/parts/*.sh)
+known=("${known[@]##*/}")
+known=("${known[@]%.sh}")
+for number in "${!known[@]}"; do cluster_numbers[${known[number]}]=$((number + 1)); done
+
+parts=()
+for part in $PARTS; do
+    [ -n "${cluster_numbers[$part]:-}" ] || die "there is no part '$part'; choose from: ${known[*]}"
+    [[ " ${parts[*]} " != *" $part "* ]] || die "PARTS names '$part' twice"
+    parts+=("$part")
+done
+[ ${#parts[@]} != 0 ] || die "PARTS is blank; choose from: ${known[*]}"
+[[ $JOBS =~ ^[1-9][0-9]*$ ]] || die "JOBS is '$JOBS': set it to a positive number"
 [ "$(id -u)" = 0 ] || die "this suite needs root, for nodes that run containers"
-for part in $PARTS; do [ "$part" != run ] && [ -e "$here/$part.sh" ] || die "there is no part '$part' in $here"; done
 .ci/scripts/prerequisites.sh images
-# shellcheck source=tests/e2e/cluster/env.sh
-source "$cluster_scripts/env.sh"
-check_host_for_nodes "Use a virtual machine."
 
+# use_cluster PART: for a subshell. The directory is for this run alone, so that it never removes
+# another cluster.
+clusters=$(mktemp --dry-run "${XDG_CACHE_HOME:-$HOME/.cache}/metastore/operator-test-XXXXXX")
+use_cluster() {
+    export CLUSTER_DIR=$clusters-$1 CLUSTER_NUMBER=${cluster_numbers[$1]}
+    # shellcheck source=tests/e2e/cluster/env.sh
+    source "$cluster_scripts/env.sh"
+    export KUBECONFIG=$KUBECONFIG_ADMIN KUBECACHEDIR=$CLUSTER_DIR/kubectl-cache
+}
+for part in "${parts[@]}"; do (use_cluster "$part" && check_host_for_nodes "Use a virtual machine."); done
+
+# --- what the parts share, and only read: tools, binaries and images
 KUBERNETES_BIN=$(tests/tools/install-kubernetes.sh nodes)
-tools=$(tests/tools/install.sh | tail -n 1)
+ETCD_TOOLS=$(tests/tools/install.sh | tail -n 1)
 build_binaries
 
-work=$(mktemp -d)
-# kubectl finds the kubectl-metastore plugin in $work.
-export PATH=$work:$KUBERNETES_BIN:$PATH:/usr/sbin:/sbin KUBECONFIG=$KUBECONFIG_ADMIN KUBECACHEDIR=$work/cache
-unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
-# A login takes seconds on a busy machine.
-export ETCDCTL_DIAL_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s
-audit=$work/audit.log
-# Timeout for one operation.
-timeout_seconds=$((300 * ${TIMEOUT_FACTOR:-1}))
-
+shared=$(mktemp -d)
 finish() {
-    local status=$?
-    for process in ${operator_killer_pid:-} ${object_store_pid:-} ${prometheus_pid:-} ${cert_manager_pid:-}; do kill "$process" 2>/dev/null || true; done
-    if [ "$status" != 0 ] && kubectl get --raw /readyz --request-timeout=10s >/dev/null 2>&1; then
-        say "failed; current state:"
-        kubectl get pods,msc,msb,mst,pvc -A -o wide >&2 || true
-        kubectl get msc -A -o jsonpath='{range .items[*]}{.metadata.name}{": "}{range .status.conditions[*]}{.type}={.status} {.message}{"\n  "}{end}{"\n"}{end}' >&2 || true
-        kubectl get events -A --sort-by=.lastTimestamp 2>/dev/null | tail -n 15 >&2 || true
-        kubectl logs -n metastore-system -l app.kubernetes.io/name=metastore-operator --prefix --tail=15 2>/dev/null | cut -c1-600 >&2 || true
-        kubectl logs -l metastore.io/cluster --prefix --tail=5 2>/dev/null | cut -c1-400 >&2 || true
+    # After an interrupt, the running parts still remove their clusters.
+    trap '' INT TERM HUP PIPE
+    jobs -pr | xargs --no-run-if-empty kill 2>/dev/null || true
+    wait
+    rm -rf "$shared"
+}
+trap finish EXIT
+
+for binary in metastore metastorectl metastoreutl metastore-history metastore-operator kubectl-metastore check-history; do
+    # A copy, so that a build during the test changes nothing.
+    strip -o "$shared/$binary" "$BIN_DIR/$binary"
+done
+BIN_DIR=$shared
+QUIET=1 .ci/scripts/images.sh "$BIN_DIR/images.tar"
+# kubectl finds the kubectl-metastore plugin in BIN_DIR.
+export BIN_DIR KUBERNETES_BIN ETCD_TOOLS PATH=$BIN_DIR:$KUBERNETES_BIN:$PATH:/usr/sbin:/sbin
+
+# --- the parts
+describe_cluster() {
+    local get=(kubectl --request-timeout=20s get --all-namespaces)
+    local log=(kubectl --request-timeout=20s logs --prefix)
+    "${get[@]}" nodes,pods,pvc -o wide
+    "${get[@]}" msc,msb,mst -o wide
+    "${get[@]}" msc -o jsonpath='{range .items[*]}{.metadata.name}{": "}{range .status.conditions[*]}{.type}={.status} {.message}{"\n  "}{end}{"\n"}{end}'
+    "${get[@]}" events --sort-by=.lastTimestamp | tail -n 15
+    "${log[@]}" -n metastore-system -l app.kubernetes.io/name=metastore-operator --tail=15 | cut -c1-600
+    "${log[@]}" -l metastore.io/cluster --tail=5 | cut -c1-400
+}
+
+# save_diagnostics DIRECTORY WORK_DIRECTORY: saves whatever it can get.
+save_diagnostics() {
+    local node
+    unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
+    if kubectl get --raw /readyz --request-timeout=10s >/dev/null 2>&1; then
+        # Some CI systems show only the output.
+        say "the state of the cluster:"$'\n'"$(describe_cluster 2>&1 | tee "$1/state.txt")"
+        kubectl get msc,msb,msbs,mst,msu,pods,pvc,events -A -o yaml --request-timeout=20s >"$1/objects.yaml"
     fi
+
+    cp -r "$2" "$1/work"
+    cp -r "$LOGS" "$1/kubernetes"
+    for node in 1 2 3; do cp -r "$CLUSTER_DIR/node-$node/var/log/pods" "$1/node-$node"; done
+    find "$CLUSTER_DIR" -maxdepth 1 -name '*.jsonl' -exec cp -t "$1/work" {} +
+}
+
+# run_part PART: for a background job. It writes the result only if it gets to the end.
+run_part() {
+    local part=$1 directory=$logs/$1 work=$shared/$1.work result=passed start=$SECONDS pid
+    # For a command that hangs without a timeout of its own.
+    local minutes=$((60 * ${TIMEOUT_FACTOR:-1}))
+    [ "$part" != chaos ] || minutes=$((minutes + ${MINUTES:-60}))
+    export SAY_AS=operator/$part
+    use_cluster "$part"
+    rm -rf "$directory"
+    mkdir -p "$directory" "$work"
+
+    # `timeout` gives the part a process group, and with the mark, down.sh finds whatever leaves it.
+    env "$PROCESS_MARK" timeout --verbose --kill-after=10 "${minutes}m" \
+        "$here/part.sh" "$part" "$work" </dev/null &> >(tee "$directory/output.log" >&2) &
+    pid=$!
+    # An interrupt may also end whatever reads our output.
+    trap 'result=interrupted' TERM HUP PIPE
+    wait "$pid" || [ "$result" = interrupted ] || result=FAILED
+    kill -KILL -- "-$pid" 2>/dev/null || true
+
+    [ "$result" != FAILED ] || save_diagnostics "$directory" "$work" || true
+    rm -rf "$work"
     if [ -n "${KEEP:-}" ]; then
         say "the cluster is running: export KUBECONFIG=$KUBECONFIG"
         say "remove it with: CLUSTER_DIR=$CLUSTER_DIR $cluster_scripts/down.sh"
     else
-        "$cluster_scripts/down.sh"
+        "$cluster_scripts/down.sh" || result=FAILED
     fi
-    rm -rf "$work"
-}
-trap finish EXIT
-
-# step NAME COMMAND…: runs COMMAND and prints its duration. Exits if it fails.
-step() {
-    local name=$1 start=$SECONDS status
-    shift
-    # No `||` here: it would disable `set -e` inside the function.
-    set +e
-    (set -e && "$@") >"$work/out" 2>&1
-    status=$?
-    set -e
-    [ "$status" = 0 ] || { cat "$work/out" >&2; die "$name: failed"; }
-    say "$name: $((SECONDS - start)) s"
+    say "$result"
+    echo "$result $((SECONDS - start))" >"$shared/$part.result"
 }
 
-now() { date +%s%N; }
-
-# step_under_load POD NAME COMMAND…: runs a step and logs its time span, so that check-history can
-# report the downtime during that step. POD is the name of the client Pod that start_clients
-# created.
-step_under_load() {
-    local pod=$1 name=$2 begin
-    shift
-    begin=$(now)
-    step "$@"
-    echo "$begin $(now) $name" >>"$work/$pod.phases"
-}
-
-# Matches authorization decisions, not status 403: admission also returns 403, such as for a denied
-# volume expansion.
-rbac_denied_nothing() {
-    grep --max-count=3 '"authorization.k8s.io/decision":"forbid"' "$audit" >&2 || return 0
-    say "the chart's role lacks a permission"
-    return 1
-}
-
-keep_waiting=rbac_denied_nothing poll_seconds=1
-
-# field KIND NAME JSONPATH: prints a field of a Kubernetes object.
-field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
-# in_shell CLUSTER COMMAND…: runs COMMAND with the cluster's endpoints and credentials.
-in_shell() { kubectl metastore shell "$1" -- "${@:2}"; }
-# value CLUSTER KEY: prints the value of a key.
-value() { in_shell "$1" metastorectl get --print-value-only "$2"; }
-# restrict_namespace NAME: admits only restricted Pods with limits, and denies connections that no
-# policy allows.
-restrict_namespace() {
-    kubectl label namespace "$1" pod-security.kubernetes.io/enforce=restricted
-    kubectl apply -n "$1" -f - <<'YAML'
-apiVersion: v1
-kind: ResourceQuota
-metadata: {name: strict}
-spec: {hard: {requests.cpu: "4", limits.cpu: "40", requests.memory: 4Gi, limits.memory: 20Gi, persistentvolumeclaims: "60", pods: "20"}}
----
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata: {name: strict}
-spec: {podSelector: {}, policyTypes: [Ingress]}
-YAML
-}
-# The resources of every member.
-resources='{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}'
-# A cluster's spec in production: limits, mutual TLS and authentication.
-production='"pods": {"resources": '$resources'}, "auth": {"enabled": true},
-  "tls": {"client": {"mode": "Required", "clientAuth": true}, "issuer": {"operatorCA": {}}}'
-production=${production//$'\n'/}
-# create_pod NAME CONTAINER [SPEC]: a Pod that the namespace admits, with extra container and spec
-# fields.
-create_pod() {
-    kubectl apply -f - <<YAML
-apiVersion: v1
-kind: Pod
-metadata: {name: $1, labels: {app: client}}
-spec:
-  restartPolicy: Never
-  securityContext: {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
-  containers:
-  - {name: client, securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}, resources: $resources, $2}
-  ${3:-}
-YAML
-}
-# apply_example FILE: applies an example, with the production settings.
-apply_example() {
-    kubectl patch --local -f "$root/examples/kubernetes/$1" --type=merge -p "{\"spec\": {$production}}" -o yaml | kubectl apply -f -
-}
-
-members() { field msc "$1" '{.status.members[*].name}'; }
-condition() { field msc "$1" "{.status.conditions[?(@.type==\"$2\")].status}"; }
-# condition_is KIND NAME TYPE "STATUS REASON"
-condition_is() {
-    kubectl get "$1" "$2" -o json | jq -e --arg type "$3" --arg expected "$4" '
-        .status.conditions[] | select(.type == $type) | debug | "\(.status) \(.reason)" == $expected'
-}
-
-# has_converged CLUSTER N: whether the cluster has N ready, up-to-date members, according to both
-# the operator and the kubelets.
-has_converged() {
-    kubectl get msc "$1" -o json | jq -e --argjson count "$2" '
-        (.metadata.generation == .status.observedGeneration) and (.status.voters == $count) and
-        ([.status.conditions[] | select(.type | IN("Available", "AllMembersReady", "AllMembersUpdated")) | .status] == ["True", "True", "True"])' &&
-        kubectl get pods -l "metastore.io/cluster=$1,metastore.io/member" -o json | jq -e --argjson count "$2" '
-        [.items[] | select(.metadata.deletionTimestamp == null and any(.status.conditions[]?; .type == "Ready" and .status == "True"))] | length == $count'
-}
-# patch_cluster CLUSTER N PATCH: patches the spec and waits for the cluster to converge.
-patch_cluster() { kubectl patch msc "$1" --type=merge -p "$3" && eventually "$1 has converged" has_converged "$1" "$2"; }
-scale() { kubectl scale msc "$1" --replicas="$2" && eventually "$1 has $2 members" has_converged "$1" "$2"; }
-is_removed() { [[ " $(members "$1") " != *" $2 "* ]]; }
-# wait_for_replacement CLUSTER N MEMBER
-wait_for_replacement() { eventually "$3 is replaced" is_removed "$1" "$3" && eventually "$1 has recovered" has_converged "$1" "$2"; }
-# incarnation POD: prints a value that changes whenever the Pod is recreated or its container
-# restarts.
-incarnation() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].restartCount}'; }
-# wait_for_restart CLUSTER N POD INCARNATION
-wait_for_restart() { eventually "$3 has restarted" output_is_not "$4" incarnation "$3" && eventually "$1 has recovered" has_converged "$1" "$2"; }
-node_of() { local node; node=$(field pod "$1" '{.spec.nodeName}') && echo "${node#node-}"; }
-# signal SIGNAL POD: signals the container's process directly, like the OOM killer.
-signal() {
-    local id
-    id=$(field pod "$2" '{.status.containerStatuses[0].containerID}')
-    in_node "$(node_of "$2")" ctr -n k8s.io task kill --signal "$1" "${id#containerd://}"
-}
-leader() { field msc "$1" '{.status.leader}'; }
-volume_directory() { echo "$CLUSTER_DIR/volumes/$(field pvc "$1" '{.spec.volumeName}')"; }
-operator_leader() { kubectl get lease -n metastore-system metastore-operator -o jsonpath='{.spec.holderIdentity}'; }
-kill_operator() { { kubectl delete pod -n metastore-system --grace-period=0 --force "$(operator_leader)" || true; } >/dev/null 2>&1; }
-# disconnect_node N
-disconnect_node() { set_node_link "$1" down; }
-# reconnect_node N: reconnects node N, and waits for the node and for its kube-proxy, whose watches
-# can back off for a minute after the node is ready.
-reconnect_node() {
-    local ip port
-    set_node_link "$1" up
-    eventually "the node is back" output_is True field node "node-$1" '{.status.conditions[?(@.type=="Ready")].status}'
-    read -r ip port <<<"$(kubectl expose -n metastore-system deployment/metastore-operator --name probe -o jsonpath='{.spec.clusterIP} {.spec.ports[0].port}')"
-    eventually "the node reaches a new Service" in_node "$1" curl --silent --show-error --noproxy '*' --max-time 2 "http://$(host_port "$ip" "$port")"
-    kubectl delete -n metastore-system service probe
-}
-follower() { field msc "$1" '{.status.members[?(@.role=="Follower")].name}' | cut -d' ' -f1; }
-# pod_address POD PORT
-pod_address() { host_port "$(field pod "$1" '{.status.podIP}')" "$2"; }
-# kill_member leader|follower: kills a member of `example`, and waits until it is back.
-kill_member() {
-    local pod before
-    pod=$("$1" example)-0
-    before=$(incarnation "$pod")
-    signal SIGKILL "$pod" && wait_for_restart example 3 "$pod" "$before"
-}
-# fill CLUSTER KEY: writes large values until the store is full. KEY may contain $number.
-fill() {
-    in_shell "$1" sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0)
-        for number in $(seq 200); do
-            output=$(echo "$value" | metastorectl put "'"$2"'" 2>&1) && continue
-            case $output in *"database space exceeded"*) exit 0 ;; esac
-        done
-        echo "the store is not full: $output"; exit 1'
-}
-# is_archived CLUSTER REVISION
-is_archived() { [ "$(field msc "$1" '{.status.history.revision}')" -ge "$2" ]; }
-has_disarm_event() { kubectl get events.events.k8s.io -o json | jq -e --arg name "$1" 'any(.items[]; .reason == "Disarm" and .regarding.name == $name)'; }
-# create_volume_store NAME: a backup store on a new PVC.
-create_volume_store() {
-    kubectl apply -f - <<YAML
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: $1}
-spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
----
-apiVersion: metastore.io/v1alpha1
-kind: MetaStoreBackupStore
-metadata: {name: $1}
-spec: {pvc: {claimName: $1}}
-YAML
-}
-# The serial number of the certificate that a member presents.
-certificate_serial() {
-    # The handshake may fail without a client certificate, but the server has sent its certificate
-    # by then.
-    { openssl s_client -connect "$(pod_address "$1" 2379)" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
-}
-# A local S3 server with the bucket `backups`, and a certificate from a private CA.
-s3_address=$(host_port "$HOST_IP" 17070)
-start_object_store() {
-    [ -z "${object_store_pid:-}" ] || return 0
-    local stores
-    stores=$(tests/tools/install-stores.sh versitygw | tail -n 1)
-    mkdir -p "$work/objects/backups"
-    ensure_certificate s3-ca s3 /CN=s3 "IP:$HOST_IP"
-    ROOT_ACCESS_KEY=access ROOT_SECRET_KEY=secret-secret "$stores/versitygw" --port "$s3_address" \
-        --cert "$PKI/s3.crt" --key "$PKI/s3.key" posix "$work/objects" >>"$work/s3.log" 2>&1 &
-    object_store_pid=$!
-}
-# create_bucket_store NAME: an encrypted backup store under the prefix NAME of that bucket.
-create_bucket_store() {
-    kubectl apply -f - <<YAML
-apiVersion: v1
-kind: Secret
-metadata: {name: s3}
-stringData: {AWS_ACCESS_KEY_ID: access, AWS_SECRET_ACCESS_KEY: secret-secret}
----
-apiVersion: v1
-kind: Secret
-metadata: {name: s3-ca}
-data: {ca.crt: $(base64 -w0 "$PKI/s3-ca.crt")}
----
-apiVersion: v1
-kind: Secret
-metadata: {name: backup-key}
-stringData: {age.key: AGE-SECRET-KEY-1DAHXC7FQVEHHYGR5DPJJQAR9WD68XGR0VCSX6ET5V9EHGMMJV5SSEPUJFF}
----
-apiVersion: metastore.io/v1alpha1
-kind: MetaStoreBackupStore
-metadata: {name: $1}
-spec:
-  s3:
-    bucket: backups
-    prefix: $1
-    endpoint: "https://$s3_address"
-    credentialsSecretRef: {name: s3}
-    caSecretRef: {name: s3-ca}
-  encryptionKeyRef: {name: backup-key}
-YAML
-}
-
-# --- the Kubernetes cluster
-for binary in metastore metastorectl metastoreutl metastore-history metastore-operator kubectl-metastore check-history; do
-    # A copy, so that a build during the test changes nothing.
-    strip -o "$work/$binary" "$BIN_DIR/$binary"
+for part in "${parts[@]}"; do
+    while [ "$(jobs -pr | wc -l)" -ge "$JOBS" ]; do sleep 1; done
+    run_part "$part" &
 done
-# Audit every API call by the operator, to find any that its role forbids.
-# --audit-log-maxsize is set so high that the audit log is never rotated.
-cat >"$work/audit-policy.yaml" <<'YAML'
-apiVersion: audit.k8s.io/v1
-kind: Policy
-omitStages: [RequestReceived]
-rules:
-- {level: Metadata, users: ["system:serviceaccount:metastore-system:metastore-operator"]}
-- {level: None}
-YAML
-step "a control plane on MetaStore, and three nodes" env NODES=3 \
-    APISERVER_ARGS="--audit-policy-file=$work/audit-policy.yaml --audit-log-path=$audit --audit-log-maxsize=10000" \
-    "$cluster_scripts/up.sh" "$work/metastore"
-# shellcheck source=/dev/null # Sets API_URL.
-source "$CLUSTER_DIR/settings"
-load_images() {
-    BIN_DIR=$work .ci/scripts/images.sh "$work/images.tar"
-    "$cluster_scripts/load.sh" "$work/images.tar"
-    "$cluster_scripts/image.sh" localhost/clients:0.1.0-test "$tools/clientv3-check"
-}
-step "the nodes load the images" load_images
+wait
 
-# --- the operator, and the cluster `example`
-install_operator() {
-    # The replicas run on different nodes, so that one survives the loss of a node.
-    helm install metastore-operator "$root/charts/metastore-operator" \
-        --namespace metastore-system --create-namespace --set replicas=2 \
-        --set-json 'affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution=[{
-            "topologyKey": "kubernetes.io/hostname",
-            "labelSelector": {"matchLabels": {"app.kubernetes.io/name": "metastore-operator"}}}]'
-    eventually "both replicas are ready" kubectl rollout status -n metastore-system deployment/metastore-operator --timeout=10s
-}
-create_first_cluster() {
-    apply_example cluster.yaml
-    eventually "three members serve" has_converged example 3
-    eventually "the cluster is ready" output_is True condition example Ready
-}
-step "helm installs the operator" install_operator
-step "the namespace is restricted" restrict_namespace default
-step "three members serve" create_first_cluster
-kubectl get metastoreclusters >&2
-output_is 3/3 field msc example '{.status.ready}' || die "fewer than three members are ready"
-node_count=$(kubectl get pods -l metastore.io/cluster=example -o jsonpath='{.items[*].spec.nodeName}' | tr ' ' '\n' | sort -u | wc -l)
-[ "$node_count" = 3 ] || die "the members are on $node_count nodes instead of three"
-step "a key is put and read" in_shell example metastorectl put greeting hello
-output_is hello value example greeting || die "cannot read back the key that was just written"
-step "helm test" helm test metastore-operator --namespace metastore-system
-
-# --- continuous client load
-# start_clients POD CLUSTER-URL: starts a client Pod named POD, which records its operations. It
-# uses the cluster's client certificate and root password, if they exist. It runs on node 3, which
-# stays up while the clients run.
-start_clients() {
-    local pod=$1 url=$2 cluster=${2#*//} flags=
-    cluster=${cluster%:*}
-    [[ $url != https://* ]] || flags="-cacert=/tls/ca.crt, -cert=/tls/tls.crt, -key=/tls/tls.key,"
-    ! output_is true field msc "$cluster" '{.spec.auth.enabled}' || flags+=" -user=root, -password=/root-user/password,"
-
-    create_pod "$pod" "image: \"localhost/clients:0.1.0-test\",
-      args: [\"-endpoints=$url\", -duration=24h, -output=/record/history.jsonl, $flags history],
-      volumeMounts: [{name: record, mountPath: /record}, {name: tls, mountPath: /tls}, {name: root, mountPath: /root-user}]" \
-        "terminationGracePeriodSeconds: 60
-  nodeSelector: {kubernetes.io/hostname: node-3}
-  volumes:
-  - {name: record, emptyDir: {}}
-  - {name: tls, secret: {secretName: $cluster-client-tls, optional: true}}
-  - {name: root, secret: {secretName: $cluster-root, optional: true}}"
-    kubectl wait --for=condition=Ready "pod/$pod" --timeout="${timeout_seconds}s"
-    eventually "the clients are ready" clients_are_ready "$pod"
-    # A hard link keeps the recorded history available after the client Pod is gone.
-    ln "$CLUSTER_DIR/node-3/var/lib/kubelet/pods/$(field pod "$pod" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$pod.jsonl"
-}
-clients_are_ready() { kubectl logs "$1" | grep READY; }
-# stop_clients POD: the clients do a final write and wait for its watch event, then their history is
-# checked.
-stop_clients() {
-    local pod=$1
-    kubectl delete pod "$pod" --wait=false
-    # Save the Pod's log, which is needed to diagnose an incomplete history.
-    kubectl logs "$pod" --follow >"$work/$pod.log" 2>&1 || true
-    kubectl wait --for=delete "pod/$pod" --timeout="${timeout_seconds}s"
-    check-history "$CLUSTER_DIR/$pod.jsonl" "$work/$pod.phases" >"$work/$pod.verdict" 2>&1 || {
-        cat "$work/$pod.verdict" "$work/$pod.log"
-        return 1
-    }
-}
-show_verdict() { cat "$work/$1.verdict" >&2; [ -z "${REPORT:-}" ] || { echo "## $1" && cat "$work/$1.verdict"; } >>"$REPORT"; }
-
-# Frees the ResourceQuota, CPU and disk for the next part. Keeps the cluster `example`, which
-# several parts use.
-delete_leftovers() {
-    kubectl delete msc --field-selector 'metadata.name!=example' --timeout="${timeout_seconds}s"
-    kubectl delete pvc,secret,configmap -l 'metastore.io/cluster,metastore.io/cluster!=example' --wait=false
-}
-for part in $PARTS; do
-    # shellcheck source=/dev/null
-    source "$here/$part.sh"
-    step "the clusters of $part.sh are deleted" delete_leftovers
+failed=()
+for part in "${parts[@]}"; do
+    result=FAILED seconds=0
+    [ ! -e "$shared/$part.result" ] || read -r result seconds <"$shared/$part.result"
+    [ "$result" = passed ] || failed+=("$part")
+    say "$(printf '%-18s %-6s %3d min %2d s' "$part" "$result" $((seconds / 60)) $((seconds % 60)))"
 done
-
-# --- teardown
-step "clusters are deleted" kubectl delete msc --all --timeout="${timeout_seconds}s"
-# During the uninstall, the operator must remove this cluster's finalizer even if the other CRDs are
-# already gone.
-create_last_cluster() {
-    kubectl apply -f - <<YAML
-apiVersion: metastore.io/v1alpha1
-kind: MetaStoreCluster
-metadata: {name: last}
-spec: {replicas: 1, storage: {size: 1Gi}, $production, deletion: {policy: Delete}}
-YAML
-    eventually "the cluster serves" has_converged last 1
-}
-step "a cluster with the deletion policy Delete is created" create_last_cluster
-[ "$(wc -l <"$audit")" -gt 100 ] || die "the audit log has too few calls by the operator"
-rbac_denied_nothing
-say "$(wc -l <"$audit") API calls by the operator, none forbidden"
-mkdir -p "$work/objects"
-count_backups() { find "$work/objects" -name '*.manifest.json' | wc -l; }
-# Uninstall only after the audit log check, because Helm removes the operator's RBAC role before its
-# Pods have terminated, so their last calls are forbidden. The commands are in the same order as in
-# the operator guide.
-uninstall() {
-    local before
-    before=$(count_backups)
-    kubectl delete crd -l app.kubernetes.io/part-of=metastore --timeout="${timeout_seconds}s"
-    output_is "" kubectl get crd metastoreclusters.metastore.io --ignore-not-found -o name
-    helm uninstall metastore-operator --namespace metastore-system
-    [ "$(count_backups)" = "$before" ] || die "backups were deleted from the bucket"
-}
-step "the operator is uninstalled, and the backups remain" uninstall
-say "done"
+[ ${#failed[@]} = 0 ] || die "these parts failed: ${failed[*]}. See $logs"
+say "all parts passed, in $((SECONDS / 60)) min $((SECONDS % 60)) s"

@@ -65,7 +65,7 @@ fn assert_metrics_exist(location: &str, expression: &str) {
     ];
 
     // Operator metrics are checked by the operator's tests, archiver metrics by
-    // tests/e2e/operator/monitoring.sh.
+    // tests/e2e/operator/parts/monitoring.sh.
     let is_server_metric = |name: &String| {
         !["metastore_operator_", "metastore_history_"]
             .iter()

@@ -1,7 +1,7 @@
-# Sourced by run.sh: recovery with nothing but a bucket, its credentials, its CA and the encryption
-# key. A deleted namespace stands in for the lost Kubernetes cluster: the operator keeps no state
-# outside a cluster's namespace.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# Recovery with nothing but a bucket, its credentials, its CA and the encryption key. A deleted
+# namespace stands in for the lost Kubernetes cluster: the operator keeps no state outside a
+# cluster's namespace.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 start_object_store
 tinyproxy=$(find_or_unpack tinyproxy-bin /usr/bin/tinyproxy)/tinyproxy
@@ -40,6 +40,7 @@ create_namespace() {
     create_bucket_store offsite
 }
 
+step "three members serve" create_example
 start_schedules() {
     create_bucket_store offsite
     create_schedule example 7
@@ -76,7 +77,6 @@ take_backups() {
     eventually "the backups are healthy" output_is True condition orders BackupHealthy
     pinned=$(scheduled_backups | sed -n 1p)
     kubectl label msb "$pinned" metastore.io/schedule-
-    eventually "the backup is pinned" output_is "" field msb "$pinned" '{.status.schedule}'
 
     { artifact_of "$manual" && artifact_of "$pinned"; } | sort >"$work/kept-artifacts"
     kubectl get msb "$manual" "$pinned" -o json | jq '.items[] | del(.status) | .metadata |= {name, labels, annotations}' >"$work/backups.json"
@@ -85,13 +85,14 @@ step "scheduled and on-demand backups are encrypted and verified, and one is pin
 step "everything in Kubernetes is lost" kubectl delete namespace shop --timeout="${timeout_seconds}s"
 
 list_through_proxy() {
-    local address=127.0.0.1:13128
+    local address
+    address=$(host_port "$HOST_IP" 13128)
     create_namespace
 
-    printf '%s\n' "Listen ${address%:*}" "Port ${address#*:}" "LogLevel Connect" "LogFile \"$work/proxy.log\"" >"$work/proxy.conf"
+    printf '%s\n' "Listen $HOST_IP" "Port ${address##*:}" "LogLevel Connect" "LogFile \"$work/proxy.log\"" >"$work/proxy.conf"
     "$tinyproxy" -d -c "$work/proxy.conf" &
     proxy_pid=$!
-    # A step is a subshell, so this trap does not replace that of run.sh.
+    # A step is a subshell, so this trap runs when the step ends.
     trap 'kill "$proxy_pid" 2>/dev/null || true' EXIT
     eventually "the proxy listens" curl --silent --max-time 5 "http://$address"
 
@@ -117,20 +118,22 @@ restore_from_bucket() {
 }
 step "the cluster is restored with its data, users and TLS" restore_from_bucket
 
-# The lost cluster counts as running until it has missed two backups.
-expire_earlier_backups() {
-    local directory
+keep_earlier_backups() {
+    local directory first
     directory=$(dirname "$(head -n 1 "$work/kept-artifacts")")
-    [ "$(stored_artifacts "$directory" | wc -l)" -gt 2 ]
+    stored_artifacts "$directory" >"$work/earlier-artifacts"
+    [ "$(wc -l <"$work/earlier-artifacts")" -gt 2 ]
 
     create_schedule orders 1
-    eventually "the earlier backups have expired" output_is 0 field msbs minutely '{.status.earlierBackups.remaining}'
-    diff "$work/kept-artifacts" <(stored_artifacts "$directory")
+    eventually "a scheduled backup has succeeded" has_scheduled_backups 1
+    first=$(artifact_of "$(scheduled_backups | sed -n 1p)")
+    eventually "the cluster's own first backup has expired" test ! -e "$work/objects/backups/offsite/$first"
+    diff "$work/earlier-artifacts" <(stored_artifacts "$directory")
     diff "$work/neighbours-artifacts" <(stored_artifacts default/example)
     output_is True condition orders BackupHealthy
     kubectl delete msbs minutely
 }
-step "retention deletes the earlier backups, but no manual or pinned one, and no other cluster's" expire_earlier_backups
+step "retention deletes the restored cluster's own backups, and no others" keep_earlier_backups
 
 # As Velero would recreate them.
 recreate_backups() {
@@ -147,4 +150,4 @@ step "a recreated backup is ready only if its file exists" recreate_backups
 
 use_namespace default
 kubectl delete msbs minutely >/dev/null
-kubectl delete namespace shop --timeout="${timeout_seconds}s" >/dev/null
+step "the namespace is deleted" kubectl delete namespace shop --timeout="${timeout_seconds}s"

@@ -1,8 +1,9 @@
-# Sourced by run.sh: no object can affect another cluster. The operator decodes whatever the CRDs
-# accept, and reports an object that fails anyway on its own. SEED replays the generated objects.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# No object can affect another cluster. The operator decodes whatever the CRDs accept, and reports
+# an object that fails anyway on its own. SEED replays the generated objects.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 python=$(tests/tools/install-hypothesis.sh)/python
+step "three members serve" create_example
 
 operator_metrics() { kubectl get --raw "/api/v1/namespaces/metastore-system/pods/$(operator_leader):8080/proxy/metrics"; }
 undecodable_objects() { operator_metrics | sed -n 's/^metastore_operator_undecodable_objects{.*name="\([^"]*\)".*/\1/p'; }

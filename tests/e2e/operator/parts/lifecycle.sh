@@ -1,7 +1,7 @@
-# Sourced by run.sh: the lifecycle of a cluster under client load. The clients' history is checked
-# for linearizability.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# The lifecycle of a cluster under client load. The clients' history is checked for linearizability.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
+step "three members serve" create_example
 step "clients write and read" start_clients clients https://example:2379
 idle() { sleep 10; } # the baseline for the other measurements
 step_under_load clients "a ten-second baseline" idle
@@ -29,7 +29,6 @@ operator_killer_pid=$!
 step_under_load clients "scaling up to five while operators are killed" scale example 5
 step_under_load clients "scaling down to three while operators are killed" scale example 3
 kill "$operator_killer_pid"
-operator_killer_pid=
 
 drain() { kubectl drain node-2 --ignore-daemonsets --delete-emptydir-data --timeout="${timeout_seconds}s" && eventually "three members are ready on two nodes" has_converged example 3; }
 step_under_load clients "draining a node" drain
@@ -82,7 +81,7 @@ wipe_member() {
 step_under_load clients "wiping the leader" wipe_member
 # The next step needs exactly one member on node 2, but the replacements may have been scheduled
 # elsewhere.
-output_is 1 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member --field-selector spec.nodeName=node-2 -o name | wc -l' ||
+output_is 1 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member --field-selector spec.nodeName=node-2 -o name | wc -l' 2>/dev/null ||
     step_under_load clients "spreading the members again" spread_members
 # Partitions the node without closing its connections.
 partition_node() {

@@ -1,6 +1,6 @@
 # Sourced by core.sh, or alone as a part: the API server accepts the manifests of the guides and
 # examples, and rejects mistakes. Everything is a dry run.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 # With `create`, an object of the same name in another manifest or step does not matter.
 dry_run() { kubectl create --dry-run=server --validate=strict "$@"; }

@@ -1,6 +1,6 @@
-# Sourced by run.sh: kubeadm creates a three-node etcd, which is then live-migrated to MetaStore
-# with the commands and the manifest from docs/guides/live-migration.md. They assume IPv4.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# kubeadm creates a three-node etcd, which is then live-migrated to MetaStore with the commands and
+# the manifest from docs/guides/live-migration.md. They assume IPv4.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 # urls PORT [names]: prints the nodes' URLs, comma-separated. With `names`, each is prefixed with
 # `node-N=`.
@@ -14,7 +14,7 @@ pod_is_ready() { kubectl -n kube-system wait --for=condition=Ready "pod/$1" --ti
 
 create_kubeadm_etcd() {
     local node pki
-    "$cluster_scripts/image.sh" localhost/etcd:3.7.0-test "$tools/etcd"
+    "$cluster_scripts/image.sh" localhost/etcd:3.7.0-test "$ETCD_TOOLS/etcd"
     for node in 1 2 3; do
         cat >"$work/kubeadm.yaml" <<YAML
 apiVersion: kubeadm.k8s.io/v1beta4
@@ -44,7 +44,7 @@ YAML
 # kube-apiserver.
 can_write() {
     local pki=/etc/kubernetes/pki
-    in_node "$1" "$tools/etcdctl" --endpoints https://127.0.0.1:2379 --cacert $pki/etcd/ca.crt \
+    in_node "$1" "$ETCD_TOOLS/etcdctl" --endpoints https://127.0.0.1:2379 --cacert $pki/etcd/ca.crt \
         --cert $pki/apiserver-etcd-client.crt --key $pki/apiserver-etcd-client.key put "node-$1" serves
 }
 wait_for_all_members() { for node in 1 2 3; do eventually "the member on node $node accepts writes" can_write "$node"; done; }
@@ -97,4 +97,3 @@ cut_over() {
     ctl endpoint status --cluster -w table
 }
 step "MetaStore cuts over" cut_over
-for node in 1 2 3; do in_node "$node" rm /etc/kubernetes/manifests/metastore.yaml; done

@@ -1,5 +1,5 @@
-# Sourced by run.sh: tests the Helm charts, and a new member that is scheduled onto a lost node.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# Tests the Helm charts, and a new member that is scheduled onto a lost node.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 deploy_team_chart() {
     helm upgrade --install team "$root/charts/metastore-cluster" \

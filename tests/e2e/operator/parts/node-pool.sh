@@ -1,6 +1,6 @@
-# Sourced by run.sh: a node pool upgrade with local volumes, under client load. Each node in turn is
-# drained, loses its disk, and comes back empty. Only the PodDisruptionBudget paces the drains.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# A node pool upgrade with local volumes, under client load. Each node in turn is drained, loses its
+# disk, and comes back empty. Only the PodDisruptionBudget paces the drains.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 # add_disk NODE: provides empty local volumes on a node.
 add_disk() {

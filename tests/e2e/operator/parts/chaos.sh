@@ -1,6 +1,6 @@
-# Sourced by run.sh: injects random user errors and infrastructure faults for $MINUTES minutes under
-# load, and sometimes kills the operator. SEED replays the same events.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# Injects random user errors and infrastructure faults for $MINUTES minutes under load, and
+# sometimes kills the operator. SEED replays the same events.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 RANDOM=${SEED:=$RANDOM}
 say "${MINUTES:=60} minutes of chaos with SEED=$SEED"
@@ -112,8 +112,7 @@ a_control_plane_component_hangs() {
 mapfile -t events < <(declare -F | sed -nE 's/^declare -f ((the|a|no)_.*)$/\1/p')
 
 # The cluster has no client TLS: the events delete its CA and root password, which would lock out
-# the clients for good. The example cluster would only compete for CPU.
-kubectl delete msc example --timeout="${timeout_seconds}s" >/dev/null
+# the clients for good.
 step "the cluster under test is created" eval 'apply_spec && eventually "three members serve" all_ready'
 step "clients write and read" start_clients busy-clients http://busy:2379
 kill_operators() { while sleep $((RANDOM % 60)); do kill_operator; done; }
@@ -133,7 +132,6 @@ while [ $SECONDS -lt $end ]; do
 done
 
 kill "$operator_killer_pid"
-operator_killer_pid=
 reapply_and_wait() { apply_spec && eventually "all members serve" all_ready; }
 step_under_load busy-clients "the cluster recovers" reapply_and_wait
 step "the clients' history is checked" stop_clients busy-clients

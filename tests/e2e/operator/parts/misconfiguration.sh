@@ -1,5 +1,5 @@
-# Sourced by run.sh: common user errors, and how to recover the data.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# Common user errors, and how to recover the data.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 pvc_uids() { kubectl get pvc -l "metastore.io/cluster=$1,!metastore.io/retired" -o jsonpath='{.items[*].metadata.uid}' | tr ' ' '\n' | sort; }
 
@@ -153,6 +153,5 @@ delete_namespace() {
 }
 step "a namespace with a cluster and its backups is deleted within $((60 * ${TIMEOUT_FACTOR:-1})) s" delete_namespace
 pkill -P "$operator_killer_pid" || true
-operator_killer_pid=
 say "the operator was killed $(wc -l <"$work/kills") times"
 kubectl delete msbs nightly >/dev/null

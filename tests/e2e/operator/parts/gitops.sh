@@ -1,6 +1,5 @@
-# Sourced by run.sh: tests Helm's wait and rollback, and objects that reappear from a backup or from
-# Git.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# Tests Helm's wait and rollback, and objects that reappear from a backup or from Git.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 start_object_store
 deploy_git_chart() {

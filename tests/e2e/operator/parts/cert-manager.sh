@@ -1,6 +1,6 @@
-# Sourced by run.sh: cert-manager issues, renews and rotates a cluster's certificates under client
-# load. cert-manager's controllers run on the host, without its validating webhook.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# cert-manager issues, renews and rotates a cluster's certificates under client load. cert-manager's
+# controllers run on the host, without its validating webhook.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 cert_manager_directory=$("$root/tests/tools/install-cert-manager.sh" | tail -n 1)
 issued_secrets=(issued-server-tls issued-client-tls)
@@ -11,7 +11,6 @@ install_cert_manager_crds() {
 }
 step "cert-manager's CRDs are installed" install_cert_manager_crds
 "$cert_manager_directory/cert-manager" >"$CLUSTER_DIR/logs/cert-manager.log" 2>&1 &
-cert_manager_pid=$!
 
 secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x509 -noout -serial; }
 presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && output_is "$serial" certificate_serial "$1"; }
@@ -84,6 +83,3 @@ rotate_ca() {
 step_under_load issued-clients "the CA is rotated" rotate_ca
 step "the clients' history is checked" stop_clients issued-clients
 show_verdict issued-clients
-kubectl delete msc issued --timeout="${timeout_seconds}s" >/dev/null
-kill "$cert_manager_pid"
-cert_manager_pid=

@@ -1,9 +1,9 @@
-# Sourced by run.sh: a real Prometheus discovers its targets through our PodMonitors, and evaluates
-# our dashboard and alerts as well as etcd's. jq stands in for the Prometheus Operator.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# A real Prometheus discovers its targets through our PodMonitors, and evaluates our dashboard and
+# alerts as well as etcd's. jq stands in for the Prometheus Operator.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 monitoring=$("$root/tests/tools/install-monitoring.sh" | tail -n 1)
-prometheus_address=127.0.0.1:19090
+prometheus_address=$(host_port "$HOST_IP" 19090)
 job=metastore-etcd/default/etcd
 
 # Like kube-prometheus-stack, selects only objects that have the release label.
@@ -52,10 +52,8 @@ dashboard_has_data() {
 }
 
 create_monitored_clusters() {
-    # Delete the other clusters, because the queries below count the leaders and alerts of all
-    # clusters.
-    kubectl delete msc --all --timeout="${timeout_seconds}s"
     kubectl apply --server-side -f "$("$root/tests/tools/install-crds.sh" | tail -n 1)"
+    kubectl wait --for=condition=Established crd --all --timeout="${timeout_seconds}s"
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values --wait \
         --set monitoring.podMonitor=true,monitoring.prometheusRule=true,monitoring.labels.release=stack
     kubectl create namespace neighbour
@@ -77,7 +75,6 @@ step "two namespaces have a cluster of the same name" create_monitored_clusters
 # Shorten the lookback delta, because the series of a removed scrape job stay visible for that long.
 "$monitoring/bin/prometheus" --query.lookback-delta=20s --config.file="$work/prometheus.json" --storage.tsdb.path="$work/tsdb" \
     --web.listen-address="$prometheus_address" --web.enable-lifecycle >"$work/prometheus.log" 2>&1 &
-prometheus_pid=$!
 
 dashboards() {
     eventually "the members are scraped" has_data "sum(up{job=\"$job\"}) == 3"
@@ -127,6 +124,3 @@ hibernate() {
     timeout_seconds=$((timeout_seconds + 600)) eventually "there is no alert" no_alerts
 }
 step "a hibernated cluster raises no alert" hibernate
-kill "$prometheus_pid"
-prometheus_pid=
-kubectl delete msc etcd --timeout="${timeout_seconds}s" >/dev/null

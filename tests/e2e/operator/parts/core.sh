@@ -1,12 +1,15 @@
-# Sourced by run.sh: the part that CI runs. The everyday operations on a cluster with mutual TLS and
-# authentication, under client load.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# The part that CI runs. The everyday operations on a cluster with mutual TLS and authentication,
+# under client load.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
+
+step "three members serve" create_example
+step "helm test" helm test metastore-operator --namespace metastore-system
 
 has_nothing_to_do() { kubectl metastore plan example | grep "nothing to do"; }
 step "the operator has no pending action" eventually "the plan is empty" has_nothing_to_do
 
-# shellcheck source=tests/e2e/operator/manifests.sh
-source "$here/manifests.sh"
+# shellcheck source=tests/e2e/operator/parts/manifests.sh
+source "$here/parts/manifests.sh"
 
 enable_archiver() {
     create_volume_store volume
@@ -39,7 +42,7 @@ serves_web_ui() {
     local url range='{"key":"Z3JlZXRpbmc="}'
     kubectl metastore ui example --no-browser >"$work/ui-url" &
     ui_pid=$!
-    # A step is a subshell, so this trap does not replace that of run.sh.
+    # A step is a subshell, so this trap runs when the step ends.
     trap 'kill "$ui_pid" 2>/dev/null || true' EXIT
     eventually "the plugin has printed a URL" grep /ui/ "$work/ui-url"
     url=$(cat "$work/ui-url")
@@ -134,6 +137,3 @@ restore_scheduled_backup() {
     output_is "" value from-schedule after-the-backup
 }
 step "a cluster is restored from the backup" restore_scheduled_backup
-
-# Later parts use this cluster, and write more.
-[ "$PARTS" = core ] || step "the cluster is reset" patch_cluster example 3 '{"spec":{"config":null,"history":null}}'

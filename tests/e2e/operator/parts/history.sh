@@ -1,5 +1,5 @@
-# Sourced by run.sh: a history archive in S3, undo, and point-in-time recovery.
-# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+# A history archive in S3, undo, and point-in-time recovery.
+# shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 archiver_selector=metastore.io/cluster=ledger,app.kubernetes.io/component=history
 backup_health() { field msc ledger '{.status.conditions[?(@.type=="BackupHealthy")]}' | jq -r '"\(.status) \(.reason): \(.message)"'; }
@@ -96,7 +96,6 @@ YAML
 step "a new cluster is restored to a point in time, and undo works without an archive" restore_to_new_cluster
 
 kill "$object_store_pid"
-object_store_pid=
 bucket_is_unavailable() { ledger_ctl compact "$(put_marker during-outage)" && eventually "BackupHealthy reports the lag" backup_health_matches '^False HistoryBehind'; }
 step "the bucket is unavailable" bucket_is_unavailable
 backup_health >&2
