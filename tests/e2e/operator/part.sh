@@ -39,11 +39,8 @@ step "a control plane on MetaStore, and three nodes" env NODES=3 \
     "$cluster_scripts/up.sh" "$BIN_DIR/metastore"
 # shellcheck source=/dev/null # Sets API_URL.
 source "$CLUSTER_DIR/settings"
-load_images() {
-    "$cluster_scripts/load.sh" "$BIN_DIR/images.tar"
+step "the nodes load the clients' image" \
     "$cluster_scripts/image.sh" localhost/clients:0.1.0-test "$ETCD_TOOLS/clientv3-check"
-}
-step "the nodes load the images" load_images
 
 # --- the operator
 install_operator() {

@@ -62,12 +62,13 @@ ETCD_TOOLS=$(tests/tools/install.sh | tail -n 1)
 build_binaries
 
 shared=$(mktemp -d)
+IMAGES=$clusters.images
 finish() {
     # After an interrupt, the running parts still remove their clusters.
     trap '' INT TERM HUP PIPE
     jobs -pr | xargs --no-run-if-empty kill 2>/dev/null || true
     wait
-    rm -rf "$shared"
+    rm -rf "$shared" "$IMAGES"
 }
 trap finish EXIT
 
@@ -76,9 +77,10 @@ for binary in metastore metastorectl metastoreutl metastore-history metastore-op
     strip -o "$shared/$binary" "$BIN_DIR/$binary"
 done
 BIN_DIR=$shared
-QUIET=1 .ci/scripts/images.sh "$BIN_DIR/images.tar"
 # kubectl finds the kubectl-metastore plugin in BIN_DIR.
-export BIN_DIR KUBERNETES_BIN ETCD_TOOLS PATH=$BIN_DIR:$KUBERNETES_BIN:$PATH:/usr/sbin:/sbin
+export BIN_DIR IMAGES KUBERNETES_BIN ETCD_TOOLS PATH=$BIN_DIR:$KUBERNETES_BIN:$PATH:/usr/sbin:/sbin
+QUIET=1 .ci/scripts/images.sh "$shared/images.tar"
+"$cluster_scripts/unpack.sh" "$shared/images.tar" "$IMAGES"
 
 # --- the parts
 describe_cluster() {
