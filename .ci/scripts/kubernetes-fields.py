@@ -6,7 +6,8 @@ For a new Kubernetes release, update VERSION and run it.
 
 Each line describes a message: `GROUP.VERSION.NAME field field …`. Field numbers are consecutive, unless one is given as a prefix:
 `5;name`. A field named `^` is inlined in JSON. The type follows the name: none = string, # = integer, ? = bool, ! = bytes,
-~ = float, `:MESSAGE` = message. JSON omits zero values unless a 0 follows the type. Suffixes: `*` = list, `%` = map with string keys.
+~ = float, `:MESSAGE` = message. JSON omits zero values unless a 0 follows the type. `$0` is such a string, whose empty value differs
+from a missing one. Suffixes: `*` = list, `%` = map with string keys.
 """
 
 import json
@@ -65,6 +66,8 @@ def parse_messages(path):
                 kind = TYPES[kind]
                 if kind in ("#", "?", "~") and not label == "repeated" and ("*" in go_type or "omit" not in options):
                     kind += "0"
+                elif kind == "" and label == "optional" and go_type.startswith("*"):
+                    kind = "$0"
             else:
                 kind = ":" + short_name(kind if kind.startswith(".") else f"{package}.{kind}")
             fields.append((int(number), json_name or "^", kind, "%" if map_value_type else "*" if label == "repeated" else ""))

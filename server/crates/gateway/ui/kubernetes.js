@@ -5,7 +5,7 @@ import { asText, toBase64 } from "./bytes.js";
 
 // The first bytes of every value that an API server encodes as protobuf.
 const MAGIC = [0x6b, 0x38, 0x73, 0x00];
-const FIELD = /^(?:(\d+);)?([^#?!~:*%]*)([#?!~]|:[^*%]+)?(0?)([*%]?)$/;
+const FIELD = /^(?:(\d+);)?([^$#?!~:*%]*)([$#?!~]|:[^*%]+)?(0?)([*%]?)$/;
 // Message name → its field descriptions from kubernetes.txt. On first use they are parsed into
 // fields by number.
 let messages = null;
@@ -182,7 +182,7 @@ function decodeMessage(bytes, name, depth = 0) {
       Object.assign(object, convert(value, field.type));
     } else {
       const converted = convert(value, field.type);
-      // As in JSON, empty strings and most zeros are omitted.
+      // As in JSON, most empty strings and zeros are omitted.
       if (converted || field.keepsZero || (converted === 0 && field.type.startsWith(":")))
         object[field.name] = converted;
     }

@@ -37,12 +37,12 @@ static MESSAGES: LazyLock<HashMap<&'static str, HashMap<u32, Field>>> = LazyLock
             let collection = word.chars().next_back().filter(|last| "*%".contains(*last));
             let word = word.trim_end_matches(['*', '%']);
             let (name, kind) =
-                word.split_at(word.find(['#', '?', '!', '~', ':']).unwrap_or(word.len()));
+                word.split_at(word.find(['$', '#', '?', '!', '~', ':']).unwrap_or(word.len()));
             let keeps_zero = kind.ends_with('0');
             let kind = match kind.strip_prefix(':') {
                 Some(full) if full.contains('.') => full.to_owned(),
                 Some(local) => format!("{package}.{local}"),
-                None => kind.trim_end_matches('0').to_owned(),
+                None => kind.trim_end_matches(['$', '0']).to_owned(),
             };
             (
                 number,
@@ -155,8 +155,8 @@ fn add_fields(
             }
             (None, _) => {
                 let value = convert(raw, &field.kind, depth)?;
-                let is_zero = matches!(raw, WireValue::Varint(0)) && !field.keeps_zero;
-                if !is_zero && !value.is_null() && value != "" {
+                let is_zero = matches!(raw, WireValue::Varint(0)) || value == "";
+                if !value.is_null() && (field.keeps_zero || !is_zero) {
                     object.insert(field.name.into(), value);
                 }
             }
