@@ -15,17 +15,16 @@ use metastore_tests::binaries::{metastorectl, server_under_test};
 use metastore_tests::client::{decode, revision};
 use metastore_tests::member::free_port;
 use metastore_tests::{Client, Member, MemberBuilder, eventually};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::{self, KillOnDrop};
 
 mod archiver;
 mod export;
-mod objects;
-mod pause;
+mod incidents;
 mod previous;
-mod safety;
+mod show;
 mod undo;
 
 /// Timeout for one archiver operation. A debug build can need minutes for a snapshot of 200 MB.
@@ -35,6 +34,12 @@ const AGE_KEYS: [&str; 2] = [
     "AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSUZRZYL",
     "AGE-SECRET-KEY-1YG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3Q0KAHAN",
 ];
+
+/// The Namespace `shop` in protobuf, deflated and framed in the storage format of Kubernetes 1.38.
+const COMPRESSED_NAMESPACE: &[u8] = b"\
+    \x00\x6b\x38\x73\x01\xaa\x06\x85\xff\x22\xcb\xb6\x28\x66\xe0\xe2\xe7\x62\x2a\x33\x14\
+    \xe2\xf4\x4b\xcc\x4d\x2d\x2e\x48\x4c\x4e\x15\xe2\xe6\xe2\xe4\x62\x29\xce\xc8\x2f\xd0\x62\x2c\x05\x00";
+const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:text";
 
 async fn with_test_timeout(test: impl Future<Output = ()>) {
     metastore_tests::with_test_timeout(
@@ -191,6 +196,23 @@ impl ArchiveFixture {
         );
     }
 
+    /// Runs a command, whose arguments are separated by spaces, and asserts its exit status.
+    /// Returns stdout and stderr.
+    #[track_caller]
+    fn run_with_status(&self, arguments: &str, status: i32) -> [String; 2] {
+        let mut command = self.command(&arguments.split(' ').collect::<Vec<_>>());
+        let output = tokio::task::block_in_place(|| command.output()).unwrap();
+        let texts = [output.stdout, output.stderr]
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        assert_eq!(
+            output.status.code(),
+            Some(status),
+            "{arguments}: {}",
+            texts.concat()
+        );
+        texts
+    }
+
     /// Uses bash to run the revert command printed in the `output` of an undo.
     #[track_caller]
     fn revert(&self, output: &str) {
@@ -204,11 +226,8 @@ impl ArchiveFixture {
             .get_envs()
             .filter_map(|(name, value)| Some((name, value?)));
         let mut bash = Command::new("bash");
-        bash.args([
-            "-c",
-            &format!("$0 {arguments} --yes --controllers-stopped --allow-delete=namespaces"),
-        ])
-        .arg(template.get_program());
+        bash.args(["-c", &format!("$0 {arguments} --yes")])
+            .arg(template.get_program());
         run_command(bash.envs(variables)).unwrap();
     }
 
@@ -327,6 +346,24 @@ impl ArchiveFixture {
         )
     }
 
+    /// Writes a Kubernetes object as JSON. Its UID defaults to `path`, and its kind is the singular
+    /// resource name, such as `secret`.
+    async fn store(&self, path: &str, mut object: Value) -> i64 {
+        let resource = path.split('/').find(|part| !part.contains('.')).unwrap();
+        object["kind"] = json!(resource.trim_end_matches('s'));
+        object["metadata"]["name"] = json!(path.rsplit('/').next());
+        if object["metadata"]["uid"].is_null() {
+            object["metadata"]["uid"] = json!(path);
+        }
+        self.put(&format!("/registry/{path}"), &object.to_string())
+            .await
+    }
+
+    /// Deletes the Kubernetes objects whose path starts with `path`.
+    async fn remove(&self, path: &str) -> i64 {
+        self.delete_prefix(&format!("/registry/{path}")).await
+    }
+
     async fn revision(&self) -> i64 {
         self.client.get("any").await.unwrap().1
     }
@@ -345,6 +382,23 @@ impl ArchiveFixture {
     pub async fn keys(&self, prefix: &str) -> Keys {
         keys_at(&self.client, prefix, 0).await
     }
+}
+
+fn terminating(mut object: Value) -> Value {
+    object["metadata"]["deletionTimestamp"] = json!("2026-12-20T12:03:17Z");
+    object
+}
+
+/// Returns an object whose controller is the object at `path`.
+fn owned_by(path: &str) -> Value {
+    let kind = if path.starts_with("pods/") {
+        "Pod"
+    } else {
+        "Other"
+    };
+    let name = path.rsplit('/').next();
+    let owner = json!({"kind": kind, "name": name, "uid": path, "controller": true});
+    json!({"metadata": {"ownerReferences": [owner]}})
 }
 
 /// The value and the lease of each key.

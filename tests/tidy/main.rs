@@ -92,7 +92,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("watch", "proto revision-model store"),
     ("lease", "proto"),
     ("auth", "proto store"),
-    ("undo-planner", "proto"),
     // Consensus: knows nothing about keys.
     ("raft-log", "proto"),
     ("consensus", "proto raft-log"),
@@ -155,7 +154,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "history",
-        "proto revision-model network etcd-format object-stores client undo-planner",
+        "proto revision-model network etcd-format object-stores client",
     ),
     // The operator uses the server only through its API.
     ("operator-api", ""),
@@ -180,7 +179,6 @@ const DETERMINISTIC_CRATES: &[&str] = &[
     "metastore-watch",
     "metastore-lease",
     "metastore-auth",
-    "metastore-undo-planner",
     "metastore-operator-core",
     "metastore-operator-resources",
 ];

@@ -79,9 +79,6 @@ pub struct Flags {
     /// no keys [default: off]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// The --etcd-prefix of kube-apiserver, for the undo plans that the web UI shows
-    #[arg(long, default_value = "/registry", value_name = "PREFIX")]
-    kubernetes_prefix: String,
     /// Format of the log on stderr
     #[arg(long, default_value = "text", value_parser = ["text", "json"], value_name = "FORMAT")]
     log_format: String,
@@ -148,7 +145,6 @@ pub async fn run(
         .context("HOME is not set; use --spool-dir")?;
     let archiver = Arc::new(Archiver {
         cluster: Cluster::new(&endpoints, options.clone())?,
-        kubernetes_prefix: flags.kubernetes_prefix,
         bucket,
         spool: Spool::open(&spool_directory, flags.spool_bytes)?,
         interval: flags.interval,

@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use anyhow::Context as _;
-use metastore_undo_planner::kubernetes::ObjectKey;
 use serde::Deserialize;
 
+use crate::kubernetes::ObjectKey;
 use crate::text::SECOND_MS;
 
 /// Maximum time between a change and its matching audit event.

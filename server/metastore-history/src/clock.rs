@@ -1,9 +1,8 @@
 //! Maps revisions to commit times. Without an archive, the times are estimated from timestamps in
 //! Kubernetes objects.
 
-use metastore_undo_planner::kubernetes::Registry;
-
 use crate::format::Event;
+use crate::kubernetes::Registry;
 use crate::text::{MINUTE_MS, format_time, now_ms};
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,12 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
 use metastore_proto::KeyValue;
-use metastore_undo_planner::kubernetes::{
-    CRDS, NAMESPACES, Object, ObjectKey, RANGE_ALLOCATIONS, Registry,
-};
 
 use crate::clock::RevisionTime;
 use crate::format::Event;
+use crate::kubernetes::{CRDS, NAMESPACES, Object, ObjectKey, RANGE_ALLOCATIONS, Registry};
 use crate::selection::deep_copy;
 use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 
@@ -21,6 +19,9 @@ const SERIES_GAP_MS: i64 = 30 * SECOND_MS;
 /// The maximum time between related edits, or between changes to cluster-scoped objects, in one
 /// incident.
 const BURST_GAP_MS: i64 = 5 * SECOND_MS;
+/// How long after its start an incident can grow through links that rest on timing. Without a
+/// limit, steady churn would chain unrelated accidents together.
+const TIMING_SPAN_MS: i64 = 30 * SECOND_MS;
 /// The assumed write rate when revisions have no timestamps.
 const REVISIONS_PER_SECOND: i64 = 4;
 /// The minimum number of edited keys for an incident to be listed.
@@ -209,12 +210,24 @@ enum Link {
     /// Groups the changes of one client command across namespaces: deletions by resource, and edits
     /// by field manager.
     Command(String),
+    /// Like `Command`, for custom resources. Their controllers may delete them all the time.
+    CustomCommand(String),
     ClusterScoped,
     AnyObject,
     Directory(Vec<u8>),
     /// The first path segment of a non-Kubernetes key, and whether its revision changed several
     /// keys.
     TopLevelPrefix(Vec<u8>, bool),
+}
+
+impl Link {
+    /// Whether the changes have little in common but their time.
+    fn rests_on_timing(&self) -> bool {
+        matches!(
+            self,
+            Self::CustomCommand(_) | Self::ClusterScoped | Self::AnyObject
+        )
+    }
 }
 
 /// The most recent change that has a given [`Link`]. Later changes with the same link join its
@@ -404,14 +417,13 @@ impl Detector {
             deleted_value_hash: event.previous.as_ref().map_or(0, |pair| hash(&pair.value)),
         };
 
-        let (lookup_links, anchor_links) = Default::default();
         let may_be_routine = !is_edit && object.is_some_and(|object| !object.is_readable());
         let mut candidate = Candidate {
             key,
             change,
             by: None,
-            lookup_links,
-            anchor_links,
+            lookup_links: Vec::new(),
+            anchor_links: Vec::new(),
             may_be_routine,
         };
 
@@ -574,9 +586,8 @@ impl Detector {
         }
 
         let owners = object.map_or(&[][..], Object::owners);
-        let volume = object.and_then(|object| self.registry.volume(object));
         let uids = owners.iter().map(|owner| owner.uid.clone());
-        let uids = uids.chain(volume.and_then(|volume| volume.claim).map(|(_, uid)| uid));
+        let uids = uids.chain(object.and_then(Object::claim_uid).map(str::to_owned));
         let causes = uids.map(Link::Uid).chain(
             self.registry
                 .namespace_and_crd(&candidate.key)
@@ -622,7 +633,8 @@ impl Detector {
         let holds_more = name.is_claim()
             || name.crd_name().is_some() && object.is_some_and(Object::may_have_finalizers);
         candidate.change.is_routine |= !owners.is_empty() && !holds_more
-            || owners.iter().any(|owner| owner.kind == "Pod")
+            || !name.is_claim() && owners.iter().any(|owner| owner.kind == "Pod")
+            || object.is_some_and(Object::is_ephemeral_claim)
             || ["certificatesigningrequests", "volumeattachments"].contains(&name.resource)
             || object.is_some_and(Object::is_automanaged)
             || name.resource == "jobs" && object.is_some_and(has_ttl);
@@ -670,6 +682,34 @@ impl Detector {
         (!incident.is_closed && is_within(anchor.when, when, gap_ms)).then_some(anchor)
     }
 
+    /// Returns the incidents that a change can join through its links.
+    fn linked_incidents(
+        &self,
+        links: &[(Link, i64)],
+        is_edit: bool,
+        when: RevisionTime,
+    ) -> BTreeSet<usize> {
+        let find = |by_timing: bool| {
+            links
+                .iter()
+                .filter(move |(link, _)| link.rests_on_timing() == by_timing)
+                .filter_map(move |(link, gap_ms)| self.anchor(is_edit, link, when, *gap_ms))
+                .map(move |anchor| self.find_root(anchor.incident))
+        };
+        let is_young = |index: &usize| {
+            self.incidents[*index]
+                .as_ref()
+                .is_ok_and(|incident| is_within(incident.first, when, TIMING_SPAN_MS))
+        };
+
+        // All linked incidents are merged, so timing must not add a young one to an old one either.
+        let mut linked: BTreeSet<_> = find(false).collect();
+        if linked.iter().all(is_young) {
+            linked.extend(find(true).filter(is_young));
+        }
+        linked
+    }
+
     /// Merges the incidents linked to a change and adds the change. Starts a new incident if none
     /// is linked.
     fn assign(&mut self, candidate: Candidate, is_edit: bool) {
@@ -683,12 +723,7 @@ impl Detector {
         } = candidate;
         let when = change.when;
 
-        let anchors = lookup_links
-            .iter()
-            .filter_map(|(link, gap_ms)| self.anchor(is_edit, link, when, *gap_ms));
-        let mut linked: BTreeSet<_> = anchors
-            .map(|anchor| self.find_root(anchor.incident))
-            .collect();
+        let mut linked = self.linked_incidents(&lookup_links, is_edit, when);
 
         // An incident can delete an object twice, because controllers recreate objects during a
         // deletion. In all other cases, a second change to the same key starts a new incident.
@@ -716,13 +751,12 @@ impl Detector {
             Some(index) => index,
             None if change.is_routine => return,
             None => {
-                let (changes, by) = Default::default();
                 self.incidents.push(Ok(Incident {
                     first: when,
                     last: when,
                     is_edit,
-                    changes,
-                    by,
+                    changes: BTreeMap::new(),
+                    by: BTreeSet::new(),
                     is_closed: false,
                 }));
                 self.incidents.len() - 1
@@ -778,18 +812,30 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
         return;
     }
 
-    if name.namespace.is_none() {
-        candidate.link(Link::ClusterScoped, BURST_GAP_MS);
+    // Some custom resources come and go with every Pod, such as the addresses of a network plugin,
+    // so time alone links none of them.
+    let crd_name = name.crd_name();
+    if crd_name.is_none() {
+        if name.namespace.is_none() {
+            candidate.link(Link::ClusterScoped, BURST_GAP_MS);
+        }
+        candidate.anchor_links.push(Link::AnyObject);
     }
-    let command = if candidate.change.edit_fingerprint.is_some() {
-        candidate.by.clone()
-    } else {
-        Some(name.resource.to_owned())
+
+    let is_edit = candidate.change.edit_fingerprint.is_some();
+    let command = match crd_name {
+        _ if is_edit => candidate.by.clone().map(Link::Command),
+        Some(crd_name) => Some(Link::CustomCommand(crd_name)),
+        None => Some(Link::Command(name.resource.to_owned())),
     };
     if let Some(command) = command {
-        candidate.link(Link::Command(command), BURST_GAP_MS / 5);
+        candidate.link(command, BURST_GAP_MS / 5);
     }
-    candidate.anchor_links.push(Link::AnyObject);
+    // One command can delete custom resources, and then their CRD.
+    if name.resource == CRDS {
+        let link = Link::CustomCommand(name.name.to_owned());
+        candidate.lookup_links.push((link, BURST_GAP_MS / 5));
+    }
 
     // A Helm release record can be in a different namespace than the release's objects.
     if let Some((release, _)) = name

@@ -3,13 +3,14 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 
-use metastore_undo_planner::kubernetes::{FieldManager, Object, Time};
 use serde::Serialize;
 
 use crate::audit::{AUDIT_TOLERANCE_MS, AuditLog};
 use crate::clock::{RevisionClock, RevisionTime};
 use crate::cluster::Cluster;
 use crate::format::{Event, History};
+use crate::incident::DIRECT_WRITE;
+use crate::kubernetes::{FieldManager, Object, Time};
 use crate::past::search_range;
 use crate::selection::Selection;
 use crate::source::{self, Source};
@@ -298,7 +299,7 @@ impl Printer<'_> {
             .map(|pair| pair.value.len()),
             key: printable(&pair.key),
             by: is_direct_write
-                .then_some("a direct write to the store, such as an undo")
+                .then_some(DIRECT_WRITE)
                 .or(user)
                 .or(manager.map(|manager| manager.manager.as_str()))
                 .map(|by| printable(by.as_bytes())),

@@ -1,32 +1,35 @@
 //! `metastore-history`: undo and point-in-time recovery for MetaStore and etcd. It restores deleted
-//! keys in a running cluster, and archives the history that compaction removes.
+//! keys in a running cluster, prints deleted Kubernetes objects as manifests, and archives the
+//! history that compaction removes.
 //!
 //! Data flows through the modules as follows:
 //!
 //! ```text
 //! cluster ─► archiver ─► bucket ─► export ─► snapshot file
 //! cluster, bucket or snapshot file ─► reader ─► incident ─► past ─► undo ─► cluster
+//!                                                             └─► show ─► kubectl
 //! ```
 //!
-//! The rules of an undo are in `metastore_undo_planner`. This crate uses only etcd's API, and links
-//! no storage engine.
+//! This crate uses only etcd's API, and links no storage engine.
 
 mod archiver;
 mod audit;
 mod bucket;
 mod clock;
 mod cluster;
-mod diff;
 mod export;
 mod format;
 mod incident;
 mod incidents;
+mod kubernetes;
 mod log;
 mod past;
 mod progress;
 mod reader;
+mod reason;
 mod saved;
 mod selection;
+mod show;
 mod snapshot;
 mod source;
 mod status;
@@ -45,27 +48,26 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use metastore_client::{Credentials, DialOptions};
 use metastore_network::tls::{ClientTls, TlsSettings};
 use metastore_object_stores::Location;
-use metastore_undo_planner::kubernetes::Registry;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
+use crate::kubernetes::Registry;
 use crate::progress::ProgressReporter;
 use crate::reader::Reader;
 use crate::selection::{Selection, Subject};
-use crate::text::RestorePoint;
 
 /// Interval and timeout of keepalive pings. etcd refuses pings that are less than 5 s apart.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout after which a read is sent to another endpoint.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The exit status of an undo that restores less than was requested.
+/// The exit status if `undo` restores, or `show` prints, less than was requested.
 const EXIT_INCOMPLETE: u8 = 3;
 
 const EXAMPLES: &str = "Examples:
   metastore-history incidents --since=2h
   metastore-history undo incident/812346 --diff
-  metastore-history undo namespace/shop
+  metastore-history show namespace/shop --show-secrets >shop.json
   metastore-history archive --to=s3://backups/prod
   metastore-history undo prefix=/config/ --from=s3://backups/prod --at=2h
   metastore-history export --from=s3://backups/prod --at=2026-12-20T12:00:00Z noon.db
@@ -156,26 +158,26 @@ enum Command {
         flags: incidents::Flags,
     },
     /// Restores deleted or overwritten keys in the running cluster after you confirm a plan. Exits
-    /// with status 3 if incomplete. The undo of Kubernetes objects is experimental
+    /// with status 3 if incomplete. Refuses Kubernetes objects: see `show`
+    // The flags for objects are accepted, so that the refusal can say what to do instead.
+    #[command(
+        mut_arg("what", |what| what.help("incident/ID, key=KEY, prefix=PREFIX, or revert=FILE (an earlier undo)")),
+        mut_arg("namespace", |flag| flag.hide(true)),
+        mut_arg("kubernetes_prefix", |flag| flag.hide(true))
+    )]
     Undo {
         #[command(flatten)]
         keys: Keys,
         #[command(flatten)]
         flags: Box<undo::Flags>,
     },
-    /// Prints old values. Kubernetes objects are printed as JSON
+    /// Prints old values. Kubernetes objects are printed as manifests for `kubectl apply`, and
+    /// stderr lists what was left out. Exits with status 3 if incomplete
     Show {
         #[command(flatten)]
         keys: Keys,
         #[command(flatten)]
-        source: source::Flags,
-        /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just
-        /// before the last deletion or edit]
-        #[arg(long, value_name = "WHEN")]
-        at: Option<RestorePoint>,
-        /// Do not mask the contents of Secrets
-        #[arg(long)]
-        show_secrets: bool,
+        flags: show::Flags,
     },
     /// Prints each change to the selected keys, oldest first
     Log {
@@ -206,8 +208,7 @@ enum Command {
 #[derive(Args)]
 struct Keys {
     /// incident/ID, namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), objects as
-    /// in kubectl (deployment/front, configmaps), key=KEY, prefix=PREFIX, or revert=FILE (an
-    /// earlier undo)
+    /// in kubectl (deployment/front, configmaps), key=KEY, or prefix=PREFIX
     what: OsString,
     /// Only the Kubernetes objects in this namespace [default: `default` for RESOURCE and
     /// RESOURCE/NAME, otherwise all]
@@ -354,6 +355,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Undo { keys, mut flags } => {
             flags.revert_flags = revert_flags;
             let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
+            undo::check_subject(selection)?;
             // Fail early on wrong endpoints or credentials. `revert=` skips this check, because the
             // check reads a selected key, and the keys to revert are not known yet.
             if !matches!(selection.subject, Subject::Revert(_)) {
@@ -364,14 +366,9 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
             return run_undo(&flags, &reader, selection, age_key.as_deref(), json_output).await;
         }
-        Command::Show {
-            keys,
-            source,
-            at,
-            show_secrets,
-        } => {
+        Command::Show { keys, flags } => {
             let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
-            let source = source.open(age_key.clone(), &scratch_dir).await?;
+            let source = flags.source.open(age_key.clone(), &scratch_dir).await?;
             let reader = &Reader::new(cluster, &source, selection, &scratch_dir).await?;
             let search = past::RestorePointSearch {
                 reader,
@@ -381,7 +378,8 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
                 age_key: age_key.as_deref(),
             };
 
-            show_past_values(&search, at, show_secrets).await
+            let omitted = show::run(&flags, &search).await?;
+            return Ok(exit_status(omitted, "object", "not printed"));
         }
         Command::Log { keys, flags } => {
             let selection = keys.plain_selection()?;
@@ -447,14 +445,18 @@ async fn run_undo(
     if json_output {
         print(true, &report, "")?;
     }
-    if report.not_written > 0 {
-        eprintln!(
-            "Incomplete: {} not written",
-            text::count(report.not_written, "key")
-        );
-        return Ok(ExitCode::from(EXIT_INCOMPLETE));
+    Ok(exit_status(report.not_written, "key", "not written"))
+}
+
+/// Returns the exit status of a command that has omitted this many keys or objects, and reports
+/// them.
+fn exit_status(omitted: usize, noun: &str, outcome: &str) -> ExitCode {
+    if omitted == 0 {
+        return ExitCode::SUCCESS;
     }
-    Ok(ExitCode::SUCCESS)
+
+    eprintln!("Incomplete: {} {outcome}", text::count(omitted, noun));
+    ExitCode::from(EXIT_INCOMPLETE)
 }
 
 /// Prints the status of the archive at `from`.
@@ -475,32 +477,6 @@ async fn show_status(
     print(json_output, &status, &lines.join("\n"))?;
     anyhow::ensure!(status.error.is_empty(), status.error);
     Ok(())
-}
-
-/// Prints the values that the selected keys had at the restore point.
-async fn show_past_values(
-    search: &past::RestorePointSearch<'_>,
-    at: Option<RestorePoint>,
-    show_secrets: bool,
-) -> anyhow::Result<()> {
-    let selection = search.selection;
-    let progress = ProgressReporter::with_message("Searching the history");
-    let past = search.past_state(at).await?;
-    drop(progress);
-
-    let pairs: Vec<_> = past
-        .state
-        .values()
-        .filter(|pair| selection.contains(&pair.key))
-        .collect();
-    anyhow::ensure!(
-        !pairs.is_empty(),
-        "{} had no keys at revision {}",
-        selection.text,
-        past.revision
-    );
-    eprintln!("{} at revision {}:", selection.text, past.revision);
-    diff::show(&selection.registry, &pairs, show_secrets)
 }
 
 fn main() -> ExitCode {

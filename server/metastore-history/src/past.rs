@@ -1,5 +1,4 @@
-//! Finds the restore point that an undo goes back to, and reads the selected keys as they were
-//! then.
+//! Finds the restore point of `undo` and `show`, and reads the selected keys as they were then.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -7,11 +6,11 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use metastore_revision_model::KeyRange;
-use metastore_undo_planner::kubernetes::{SNAPSHOT_VOLUMES, VOLUMES};
 
 use crate::clock::RevisionTime;
 use crate::format::Event;
 use crate::incident::{DIRECT_WRITE, Detector, Incident, are_close_in_time};
+use crate::kubernetes::VOLUMES;
 use crate::reader::{Coverage, FROM_FLAG_HINT, Reader};
 use crate::saved;
 use crate::selection::{Selection, State, Subject, apply, deep_copy, prefix_range};
@@ -29,7 +28,7 @@ const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
 const MAX_CANDIDATES_SHOWN: usize = 10;
 
-/// The state that an undo restores.
+/// The state that `undo` restores, or `show` prints.
 pub struct PastState {
     /// The user's selection, narrowed to an incident and extended with the PVs that are bound to
     /// selected PVCs.
@@ -41,33 +40,22 @@ pub struct PastState {
     pub cause: Option<String>,
     pub warnings: Vec<String>,
     pub state: State,
-    /// The Leases of `kube-system` at the restore point.
-    pub leases: State,
-    /// How and when the incident changed each key.
-    pub changes: HashMap<Bytes, (&'static str, RevisionTime)>,
     /// The keys whose edits are reverted, each with its fingerprint after the edit. `None` if the
     /// key was deleted.
     pub edit_fingerprints: HashMap<Bytes, Option<u64>>,
-    /// Whether the values may come from another cluster.
-    pub may_be_other_cluster: bool,
 }
 
 impl PastState {
     fn new(selection: Selection, revision: i64, state: State) -> Self {
-        let (timeline, time_ms, cause, warnings) = Default::default();
-        let (leases, changes, edit_fingerprints, may_be_other_cluster) = Default::default();
         Self {
             selection,
             revision,
-            timeline,
-            time_ms,
-            cause,
-            warnings,
+            timeline: None,
+            time_ms: None,
+            cause: None,
+            warnings: Vec::new(),
             state,
-            leases,
-            changes,
-            edit_fingerprints,
-            may_be_other_cluster,
+            edit_fingerprints: HashMap::new(),
         }
     }
 
@@ -122,31 +110,23 @@ impl RestorePointSearch<'_> {
             }
             _ => self.before_last_incident().await?,
         };
-        past.may_be_other_cluster = reader.may_be_other_cluster() && !past.is_revert();
-        if past.may_be_other_cluster {
+        if reader.may_be_other_cluster() && !past.is_revert() {
             let text = "the history in --from may not belong to this cluster: it is from another cluster, this cluster was restored, or you lack permission to check";
             past.warnings.insert(0, text.to_owned());
-            past.leases.clear();
         }
         Ok(past)
     }
 
-    /// Reads the selected keys, the PVs bound to selected PVCs, and the Leases of `kube-system` at
-    /// `point`.
+    /// Reads the selected keys, and the PVs bound to selected PVCs, at `point`.
     async fn read_at(
         &self,
         selection: Selection,
         point: RestorePoint,
     ) -> anyhow::Result<PastState> {
         let registry = &self.selection.registry;
-        let leases_prefix = registry.key("leases", "kube-system/");
         let mut extended = selection.clone();
         if selection.may_include_kubernetes_objects() {
-            extended.prefixes = vec![
-                registry.key(VOLUMES, ""),
-                registry.key(SNAPSHOT_VOLUMES, ""),
-                leases_prefix.clone(),
-            ];
+            extended.prefixes = vec![registry.key(VOLUMES, "")];
         }
 
         let view = self.reader.state_at(&extended, point).await?;
@@ -156,7 +136,7 @@ impl RestorePointSearch<'_> {
             .values()
             .filter(|pair| past.selection.contains(&pair.key));
         let volumes: Vec<_> = selected
-            .filter_map(|pair| registry.bound_volume_key(&registry.object(pair)?))
+            .filter_map(|pair| registry.volume_key(&registry.object(pair)?))
             .collect();
 
         past.selection.keys.extend(
@@ -165,8 +145,6 @@ impl RestorePointSearch<'_> {
                 .filter(|key| past.state.contains_key(key)),
         );
 
-        past.leases = past.state.clone();
-        past.leases.retain(|key, _| key.starts_with(&leases_prefix));
         past.state.retain(|key, _| past.selection.contains(key));
         past.timeline = view.timeline;
         if let RestorePoint::TimeMs(time_ms) = point {
@@ -220,7 +198,7 @@ impl RestorePointSearch<'_> {
             Ok(PastState {
                 revision, cause, ..
             }) => bail!(
-                "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} selects the state before the incident; {hint}",
+                "the snapshot may be from after the incident: {}. --at={revision} selects the state before the incident; {hint}",
                 cause.unwrap_or_default()
             ),
         }
@@ -480,7 +458,7 @@ impl RestorePointSearch<'_> {
                 .collect();
             eprintln!("The last incidents in {}:{lines}", selection.text);
             bail!(
-                "{} has several incidents, so nothing was written; choose one with `undo incident/ID`, or use --at",
+                "{} has several incidents, so choose one with incident/ID, or use --at",
                 selection.text
             );
         }
@@ -488,7 +466,7 @@ impl RestorePointSearch<'_> {
         let mut past = self.before_incident(&last, coverage).await?;
         past.warnings.extend(alternatives.iter().map(|other| {
             format!(
-                "this undo does not include an earlier incident: {}",
+                "an earlier incident is not included: {}",
                 self.summary(other)
             )
         }));
@@ -569,7 +547,6 @@ impl RestorePointSearch<'_> {
         let Self {
             reader, selection, ..
         } = *self;
-        let registry = &selection.registry;
 
         let undo_selection = self.undo_selection(incident)?;
         let cause = self.summary(incident);
@@ -588,38 +565,13 @@ impl RestorePointSearch<'_> {
                 .previous_revision
                 .is_none_or(|revision| revision >= incident.id())
         }) {
-            // A PV becomes `Released` before it is deleted, but must be restored as it was while
-            // `Bound`.
-            let is_released = |event: &Event| {
-                registry
-                    .object(&event.pair)
-                    .and_then(|object| registry.volume(&object))
-                    .is_some_and(|volume| volume.is_released)
-            };
             let apply_earlier_edits = |events: &[Event], when: RevisionTime| {
                 for event in events.iter().filter(|event| !event.is_deletion) {
-                    // In a cascade, the edit of an encrypted object is most likely its deletion
-                    // mark.
-                    let may_be_mark = event.pair.version > 1
-                        && registry
-                            .object(&event.pair)
-                            .is_some_and(|object| !object.is_readable());
                     let key = &event.pair.key;
-                    let Some(change) = incident.changes.get(key).filter(|change| {
-                        when.revision < change.when.revision
-                            && past.selection.contains(key)
-                            && !is_released(event)
-                    }) else {
-                        continue;
-                    };
-
-                    if may_be_mark && change.cause.is_some() {
-                        past.warnings.push(format!(
-                            "the encrypted edit of {} may be its deletion mark, and is not restored; to restore it, use --at={}",
-                            crate::text::printable(key),
-                            when.revision
-                        ));
-                    } else {
+                    let change = incident.changes.get(key);
+                    if change.is_some_and(|change| when.revision < change.when.revision)
+                        && past.selection.contains(key)
+                    {
                         apply(&mut past.state, event);
                     }
                 }
@@ -629,13 +581,7 @@ impl RestorePointSearch<'_> {
                 .await?;
         }
 
-        let verb = if incident.is_edit {
-            "changed"
-        } else {
-            "deleted"
-        };
         for (key, change) in changes {
-            past.changes.insert(key.clone(), (verb, change.when));
             past.state
                 .extend(change.helm_release.clone().map(|pair| (key.clone(), pair)));
             past.edit_fingerprints.extend(
@@ -699,7 +645,7 @@ impl RestorePointSearch<'_> {
         Ok(undo_selection)
     }
 
-    /// Warns about what an undo of `incident` may miss, or may include by mistake.
+    /// Warns about what the state before `incident` may miss, or may include by mistake.
     fn add_warnings(&self, past: &mut PastState, incident: &Incident, coverage: Coverage) {
         let registry = &self.selection.registry;
         if incident
@@ -708,7 +654,7 @@ impl RestorePointSearch<'_> {
         {
             let rest = incident.describe(registry, |key| !past.selection.contains(key));
             past.warnings.push(format!(
-                "the same incident also {rest}. `undo incident/{}` covers the whole incident",
+                "the same incident also {rest}. incident/{} selects all of it",
                 incident.id()
             ));
         }
@@ -732,7 +678,7 @@ impl RestorePointSearch<'_> {
                 .time_ms
                 .is_some_and(|time_ms| now_ms() - time_ms < IN_PROGRESS_WINDOW_MS)
         {
-            past.warnings.push("the incident may still be in progress. Stop the client that is causing it, and repeat the undo afterwards".into());
+            past.warnings.push("the incident may still be in progress. Stop the client that is causing it, and repeat this command afterwards".into());
         }
 
         if incident.first.revision < incident.last.revision && incident.first.time_ms.is_none() {
@@ -743,7 +689,7 @@ impl RestorePointSearch<'_> {
         }
 
         if incident.by.contains(DIRECT_WRITE) {
-            past.warnings.push("informers may have missed a part of this incident, which changed many objects in one revision. Restart the API servers after the undo".into());
+            past.warnings.push("informers may have missed a part of this incident, which changed many objects in one revision. Restart the API servers before you apply anything".into());
         }
 
         past.warnings.extend(coverage.gaps);
@@ -820,7 +766,7 @@ impl RestorePointSearch<'_> {
 }
 
 /// Formats a revision and its time, if known: "2026-12-20T12:00:00Z, revision 8".
-pub fn format_when(when: RevisionTime) -> String {
+fn format_when(when: RevisionTime) -> String {
     format!(
         "{}revision {}",
         when.time().map(|time| time + ", ").unwrap_or_default(),

@@ -9,12 +9,12 @@ use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use metastore_proto::rpc;
 use metastore_revision_model::KeyRange;
-use metastore_undo_planner::kubernetes::Registry;
 use prost::Message;
 
 use crate::clock::{RevisionClock, RevisionTime};
 use crate::cluster::{Cluster, is_revision_unavailable};
 use crate::format::{Event, History};
+use crate::kubernetes::Registry;
 use crate::selection::{Selection, State, apply, deep_copy};
 use crate::snapshot::Snapshot;
 use crate::source::Source;
@@ -324,24 +324,6 @@ impl<'a> Reader<'a> {
             oldest,
             gaps,
         })
-    }
-
-    /// Visits the revisions from `first` up to now. Returns whether none was missing.
-    pub async fn replay_since(
-        &self,
-        range: &KeyRange,
-        first: i64,
-        mut visit: impl FnMut(&[Event]),
-    ) -> anyhow::Result<bool> {
-        let coverage = self
-            .revisions(range, first, |events, _| visit(events))
-            .await?;
-        let mut is_complete = coverage.oldest <= first && coverage.gaps.is_empty();
-        if let Source::Snapshot(snapshot) = self.source {
-            let next = snapshot.revision + 1;
-            is_complete &= self.cluster.replay(range, next, visit).await? <= next;
-        }
-        Ok(is_complete)
     }
 
     /// Reads the selected keys at a restore point.

@@ -1,27 +1,18 @@
 //! The keys that a command works on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
 use bytes::Bytes;
 use metastore_proto::KeyValue;
 use metastore_revision_model::{KeyRange, prefix_end};
-pub use metastore_undo_planner::State;
-use metastore_undo_planner::kubernetes::{CRDS, NAMESPACES, Registry, has_magic};
 
 use crate::format::Event;
+use crate::kubernetes::{CRDS, NAMESPACES, Registry};
 use crate::text::printable;
 
-/// Rejects a Kubernetes object outside the registry, because it would pass as a plain key.
-pub fn check_prefix(registry: &Registry, pair: &KeyValue) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        pair.key.starts_with(registry.0.as_bytes()) || !has_magic(&pair.value),
-        "{} is a Kubernetes object outside {}: set --kubernetes-prefix to the API server's --etcd-prefix",
-        printable(&pair.key),
-        registry.0
-    );
-    Ok(())
-}
+/// Keys at one revision.
+pub type State = BTreeMap<Bytes, KeyValue>;
 
 pub fn apply(state: &mut State, event: &Event) {
     // Copy the key-value pair, because a slice would keep the whole decoded archive file in memory.
@@ -149,7 +140,6 @@ impl Selection {
             Subject::NamespaceOrCrd(key) => BTreeSet::from([key.clone()]),
             _ => BTreeSet::new(),
         };
-        let (keys, prefixes) = Default::default();
         Self {
             text,
             registry,
@@ -157,19 +147,18 @@ impl Selection {
             namespace,
             includes_subject: true,
             roots,
-            keys,
-            prefixes,
+            keys: BTreeSet::new(),
+            prefixes: Vec::new(),
         }
     }
 
     /// Returns a selection of only these keys.
     pub fn narrowed(&self, keys: BTreeSet<Bytes>) -> Self {
-        let (roots, prefixes) = Default::default();
         Self {
             includes_subject: false,
-            roots,
+            roots: BTreeSet::new(),
             keys,
-            prefixes,
+            prefixes: Vec::new(),
             ..self.clone()
         }
     }
@@ -235,6 +224,12 @@ impl Selection {
     /// Whether the user has named one key or one object.
     pub fn is_single(&self) -> bool {
         self.is_single_key() || matches!(self.subject, Subject::Objects { name: Some(_), .. })
+    }
+
+    /// Whether the user has named this object or its resource.
+    pub fn names(&self, key: &[u8]) -> bool {
+        (self.is_single_key() || matches!(self.subject, Subject::Objects { .. }))
+            && self.matches_subject(key)
     }
 
     /// Returns a range that includes all keys of the subject, and possibly others.

@@ -6,7 +6,6 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
-pub use metastore_undo_planner::printable;
 
 pub const SECOND_MS: i64 = 1000;
 pub const MINUTE_MS: i64 = 60 * SECOND_MS;
@@ -80,6 +79,14 @@ pub fn parse_revisions(text: &str) -> Option<Vec<RangeInclusive<i64>>> {
         (0 < first && first <= last).then_some(first..=last)
     };
     text.split(',').map(range).collect()
+}
+
+/// Escapes control characters, so that the terminal does not interpret them.
+pub fn printable(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => bytes.escape_ascii().to_string(),
+    }
 }
 
 /// Quotes bytes as one argument for bash.

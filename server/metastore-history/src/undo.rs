@@ -1,50 +1,40 @@
 //! `undo`: shows a plan, and writes past values into the running cluster.
 //!
-//! `metastore_undo_planner` decides what to write. This module reads its input, has the user
-//! confirm the plan, and executes it. After a pause or a conflict it plans again, limited to the
-//! confirmed writes, so the cluster only ever receives a prefix of a safe plan.
+//! It never writes Kubernetes objects: `docs/decisions/2027-01-01-objects-through-the-api-server.md`
+//! says why.
 
-mod observe;
-mod pause;
+mod plan;
 mod report;
 mod write;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
-use bytes::Bytes;
+use anyhow::{Context as _, anyhow, bail, ensure};
 use metastore_proto::KeyValue;
 use metastore_proto::v1::{ArchivedVersion, ReportRequest};
-use metastore_undo_planner::kubernetes::Registry;
-use metastore_undo_planner::reason::UNCONFIRMED;
-use metastore_undo_planner::{Action, Options, Plan, Write};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use self::observe::Observer;
-use self::pause::Pause;
+use self::plan::{Observation, Options, Plan, UNCONFIRMED, Write};
 use self::report::Printer;
 pub use self::report::Report;
 use self::write::{Outcome, Writer};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, is_revision_unavailable};
 use crate::format::{Changes, Event, History, Position};
 use crate::past::{NothingToUndo, PastState, RestorePointSearch};
 use crate::progress::ProgressReporter;
 use crate::reader::Reader;
-use crate::selection::Selection;
+use crate::selection::{Selection, Subject};
 use crate::snapshot::state_directory;
 use crate::source::{self, Source};
-use crate::text::{self, DAY_MS, RestorePoint, now_ms, shell_quote};
+use crate::text::{self, RestorePoint, now_ms, printable, shell_quote};
 use crate::{bucket, saved};
 
-/// How many plans in a row may end in a conflict without writing anything.
-const MAX_STALLED_PLANS: usize = 5;
-/// A deletion in progress counts as stopped when it has deleted nothing more for this long.
-const QUIET_PERIOD: Duration = Duration::from_secs(2);
+/// How often a read starts over because a compaction has interrupted it.
+const MAX_READS: usize = 5;
 
 /// The flags of `undo`.
-#[derive(Default, clap::Args)]
+#[derive(clap::Args)]
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
@@ -54,14 +44,10 @@ pub struct Flags {
     at: Option<RestorePoint>,
     #[command(flatten)]
     options: Options,
-    /// You have stopped every kube-controller-manager, so the undo need not stop them by holding
-    /// their leader Lease. Start them again afterwards
-    #[arg(long)]
-    controllers_stopped: bool,
     /// Only show the plan
     #[arg(long)]
     dry_run: bool,
-    /// Show every field that each write changes. The contents of Secrets are masked
+    /// Show the current and the restored value of each key
     #[arg(long)]
     diff: bool,
     /// Directory in which the overwritten values are saved, so that the undo can be reverted
@@ -88,49 +74,6 @@ pub struct Flags {
     pub revert_flags: Vec<String>,
 }
 
-/// The writes that the user has agreed to.
-#[derive(Default)]
-struct Confirmed {
-    writes: HashMap<Bytes, Write>,
-    /// The keys that were written or have failed for good. No key is written twice.
-    finished: HashSet<Bytes>,
-    /// Whether a deletion is in progress, whose further victims are restored as well.
-    includes_creations: bool,
-}
-
-impl Confirmed {
-    fn add(&mut self, plan: &Plan) {
-        self.includes_creations |= plan.cancels_deletion;
-        self.writes.extend(
-            plan.writes
-                .iter()
-                .map(|write| (write.key().clone(), write.clone())),
-        );
-    }
-
-    fn is_pending(&self, key: &Bytes) -> bool {
-        self.writes.contains_key(key) && !self.finished.contains(key)
-    }
-
-    fn allows(&self, registry: &Registry, write: &Write) -> bool {
-        // A controller's status update does not count as a change.
-        let content = |write: &Write| {
-            write
-                .current
-                .as_ref()
-                .map(|pair| (registry.fingerprint(pair), pair.lease))
-        };
-        let is_creation = write.action == Action::Create;
-        let is_same = |seen: &Write| {
-            seen.action == write.action && (is_creation || content(seen) == content(write))
-        };
-
-        !self.finished.contains(write.key())
-            && (is_creation && self.includes_creations
-                || self.writes.get(write.key()).is_some_and(is_same))
-    }
-}
-
 /// A running undo.
 struct Undo<'a> {
     cluster: &'a Cluster,
@@ -138,11 +81,95 @@ struct Undo<'a> {
     flags: &'a Flags,
     /// The `age` encryption keys for the file of overwritten values.
     age_key: Option<&'a str>,
-    observer: Observer<'a>,
     printer: Printer<'a>,
-    confirmed: Confirmed,
-    /// The writes so far, with the values that they overwrite.
-    saved_writes: History,
+}
+
+/// Returns the error for a selection with Kubernetes objects.
+fn refusal(reason: &str) -> anyhow::Error {
+    anyhow!(
+        "{reason}, and `undo` restores only other keys. Apply the manifests that \
+         `metastore-history show` prints with kubectl, or use point-in-time recovery \
+         (`metastore-history export`). Follow the undo guide, whose first step protects your disks"
+    )
+}
+
+/// Fails if the arguments name Kubernetes objects.
+pub fn check_subject(selection: &Selection) -> anyhow::Result<()> {
+    match selection.subject {
+        Subject::NamespaceOrCrd(_) | Subject::Objects { .. } => Err(refusal(&format!(
+            "{} selects Kubernetes objects",
+            selection.text
+        ))),
+        _ if selection.namespace.is_some() => {
+            Err(refusal("--namespace selects Kubernetes objects"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if a value is a Kubernetes object.
+fn check_value(selection: &Selection, pair: &KeyValue) -> anyhow::Result<()> {
+    if selection.registry.is_kubernetes_value(pair) {
+        let key = printable(&pair.key);
+        return Err(refusal(&format!("{key} is a Kubernetes object")));
+    }
+    Ok(())
+}
+
+/// Fails if the user's range holds a Kubernetes object, even one that no incident has changed.
+async fn check_range(cluster: &Cluster, selection: &Selection) -> anyhow::Result<()> {
+    let Subject::Range(range) = &selection.subject else {
+        return Ok(());
+    };
+
+    let mut outcome = Ok(());
+    let check = |pair: KeyValue| {
+        outcome = check_value(selection, &pair);
+        outcome.is_ok()
+    };
+    cluster.scan(range, 0, false, check).await?;
+    outcome
+}
+
+/// Reads the selected keys at the cluster's newest revision.
+async fn observe(cluster: &Cluster, past: &PastState) -> anyhow::Result<Observation> {
+    for _ in 0..MAX_READS {
+        let header = cluster.header(&past.selection.probe_key()).await?;
+        if let Some(observation) = observe_at(cluster, past, header.revision).await? {
+            return Ok(observation);
+        }
+    }
+    bail!("the cluster is compacted faster than the undo can read it")
+}
+
+/// Returns `None` if the revision is compacted. Every plan starts here, so this fails if an old or
+/// a current value is a Kubernetes object.
+async fn observe_at(
+    cluster: &Cluster,
+    past: &PastState,
+    revision: i64,
+) -> anyhow::Result<Option<Observation>> {
+    let state = match cluster.state(&past.selection, revision).await {
+        Err(error) if is_revision_unavailable(&error) => return Ok(None),
+        state => state?,
+    };
+    for pair in past.state.values().chain(state.values()) {
+        check_value(&past.selection, pair)?;
+    }
+
+    let leases: BTreeSet<_> = past.state.values().map(|pair| pair.lease).collect();
+    let mut live_leases = HashSet::new();
+    for lease in leases {
+        if lease != 0 && cluster.lease_ttl(lease).await?.is_some() {
+            live_leases.insert(lease);
+        }
+    }
+
+    Ok(Some(Observation {
+        revision,
+        state,
+        live_leases,
+    }))
 }
 
 /// Plans the undo of one key's deletion, for the web UI. The result is empty if no deletion is
@@ -154,13 +181,12 @@ pub async fn preview(
     scratch_dir: &Path,
 ) -> anyhow::Result<ReportRequest> {
     let reader = &Reader::new(cluster, source, selection, scratch_dir).await?;
-    let (reverts_edits, planned_at, age_key) = (false, None, None);
     let search = RestorePointSearch {
         reader,
         selection,
-        reverts_edits,
-        planned_at,
-        age_key,
+        reverts_edits: false,
+        planned_at: None,
+        age_key: None,
     };
     let mut past = match search.last_change().await {
         Err(error) if error.is::<NothingToUndo>() => return Ok(ReportRequest::default()),
@@ -170,7 +196,6 @@ pub async fn preview(
         past = search.past_state(None).await?;
     }
 
-    let flags = &Flags::default();
     let mut printer = Printer::new(&past, false, false, |_| {});
     let versions: Vec<_> = past
         .state
@@ -178,27 +203,13 @@ pub async fn preview(
         .filter(|pair| selection.contains(&pair.key))
         .collect();
     let mut can_undo = false;
-    // The web UI writes the key itself, and cannot stop the controllers.
-    if let Some(object) = versions
-        .iter()
-        .find(|pair| selection.registry.is_kubernetes_value(pair))
-    {
-        let target = shell_quote(&[b"key=", &object.key[..]].concat());
-        printer.line("Kubernetes' controllers must be stopped while an object is restored. Run:");
-        printer.line(&format!("metastore-history undo {target} --from=ARCHIVE"));
-        printer.line(&format!(
-            "or, with the operator: kubectl metastore undo CLUSTER {target}"
-        ));
-    } else {
-        let mut observer = Observer::new(reader, &past, &flags.options);
-        match observer.observe().await {
-            Ok(cluster) => {
-                let plan = observer.plan(&cluster, &|_| true);
-                printer.plan(&plan, &[]);
-                can_undo = matches!(&plan.writes[..], [write] if !write.is_object);
-            }
-            Err(error) => printer.line(&text::error_chain(&error)),
+    match observe(cluster, &past).await {
+        Ok(now) => {
+            let plan = Plan::new(&past, &now, &Options::default());
+            printer.plan(&plan);
+            can_undo = plan.writes.len() == 1;
         }
+        Err(error) => printer.line(&text::error_chain(&error)),
     }
 
     let version = |pair: &KeyValue| ArchivedVersion {
@@ -234,6 +245,7 @@ pub async fn run<F: Future<Output = ()>>(
         age_key,
     };
     let progress = ProgressReporter::with_message("Searching the history");
+    check_range(reader.cluster, selection).await?;
     let past = &search.past_state(flags.at).await?;
     drop(progress);
 
@@ -242,10 +254,7 @@ pub async fn run<F: Future<Output = ()>>(
         past,
         flags,
         age_key,
-        observer: Observer::new(reader, past, &flags.options),
         printer: Printer::new(past, flags.verbose, flags.diff, print),
-        confirmed: Confirmed::default(),
-        saved_writes: History::default(),
     };
     let plan = undo.show_plan().await?;
 
@@ -256,7 +265,7 @@ pub async fn run<F: Future<Output = ()>>(
             && !past.is_revert();
         ensure!(
             !past.state.is_empty() || flags.options.exact || past.is_revert(),
-            "{} had no keys at the restore point; check its spelling and --namespace",
+            "{} had no keys at the restore point; check its spelling",
             selection.text
         );
         ensure!(
@@ -285,311 +294,138 @@ fn prompt() -> anyhow::Result<()> {
 
 impl Undo<'_> {
     async fn show_plan(&mut self) -> anyhow::Result<Plan> {
-        let Self { past, flags, .. } = *self;
-        let progress = ProgressReporter::with_message("Planning");
-        let now = self.observer.observe().await?;
-        let plan = match flags.planned_at {
-            None => self.observer.plan(&now, &|_| true),
-            Some(revision) => match self.observer.observe_at(revision).await? {
-                Some(then) => {
-                    self.confirmed.add(&self.observer.plan(&then, &|_| true));
-                    let registry = &past.selection.registry;
-                    self.observer
-                        .plan(&now, &|write| self.confirmed.allows(registry, write))
-                }
-                // The dry run's revision is compacted, so overwrite only what is certain to be
-                // older.
-                None => self.observer.plan(&now, &|write| {
-                    write.action == Action::Create
-                        || write
-                            .current
-                            .as_ref()
-                            .is_some_and(|pair| pair.mod_revision <= revision)
-                }),
-            },
-        };
-        drop(progress);
-
-        let has_objects = plan.writes.iter().any(|write| write.is_object);
-        let is_old = past
-            .time_ms
-            .is_some_and(|time_ms| now_ms() - time_ms > DAY_MS);
-        let is_unsaved =
-            flags.command_name.is_some() && past.timeline.is_none() && !plan.writes.is_empty();
-        let stops = plan.needs_stopped_controllers();
-        let notes = [
-            (
-                stops && !flags.controllers_stopped,
-                "pause",
-                "kube-controller-manager is stopped for the undo, which takes half a minute by default, and then restarts",
-            ),
-            (
-                stops,
-                "check",
-                "other controllers keep running. Stop GitOps, and the operators that manage these objects",
-            ),
-            (
-                plan.cancels_deletion,
-                "check",
-                "the deletion is still in progress. The undo cancels it, and also restores the objects deleted until then",
-            ),
-            (
-                is_old && has_objects,
-                "check",
-                "the restore point is older than a day, and admission checks do not run for the old objects",
-            ),
-            (
-                is_unsaved,
-                "check",
-                "the overwritten values are not saved. Without an archive, the undo can be reverted only until the next compaction",
-            ),
-            (
-                has_objects,
-                "note",
-                "the undo of Kubernetes objects is experimental",
-            ),
-        ];
-        let notes = notes.into_iter().filter(|note| note.0);
-        let mut notes: Vec<_> = notes
-            .map(|(_, verb, text)| (verb, text.to_owned()))
-            .collect();
-        notes.extend(self.observer.unknown_resources(&now).map(|word| {
-            (
-                "check",
-                format!("no object belongs to the resource {word}; check its spelling"),
-            )
-        }));
-        self.printer.plan(&plan, &notes);
-
-        self.printer.report.planned_at = now.revision;
-        self.saved_writes.base = Position {
-            cluster_id: now.cluster_id,
-            revision: now.revision,
-            digest: 0,
-        };
-        self.confirmed.writes.clear();
-        self.confirmed.add(&plan);
-        Ok(plan)
-    }
-
-    /// Executes a confirmed plan, and lets the controllers resume however that ends.
-    async fn apply(&mut self, plan: Plan, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
         let Self {
             cluster,
             past,
             flags,
             ..
         } = *self;
-        let pause = plan.needs_stopped_controllers();
-        let pause = pause.then(|| Pause::new(cluster, &past.selection.registry));
+        let progress = ProgressReporter::with_message("Planning");
+        let now = observe(cluster, past).await?;
+        let mut plan = Plan::new(past, &now, &flags.options);
 
-        let work = async {
-            let writer = Writer {
-                cluster,
-                pause: pause.as_ref(),
-            };
-            let Some(pause) = &pause else {
-                return self.execute(flags.yes.then_some(plan), &writer).await;
-            };
-
-            let progress = ProgressReporter::with_message("Stopping kube-controller-manager");
-            if flags.controllers_stopped {
-                pause
-                    .verify_stopped()
-                    .await
-                    .context("nothing was written")?;
-            } else {
-                let lease = pause.find_lease_in_use(&past.leases).await;
-                let lease = lease.context("nothing was written")?;
-                self.retain_volumes(plan).await?;
-                pause
-                    .stop_controllers(lease)
-                    .await
-                    .context("nothing was restored")?;
+        if let Some(revision) = flags.planned_at {
+            match observe_at(cluster, past, revision).await? {
+                Some(then) => plan.limit_to(&Plan::new(past, &then, &flags.options)),
+                // The dry run's revision is compacted, so overwrite only what is certain to be
+                // older.
+                None => plan.retain(|write| {
+                    let current = write.current.as_ref();
+                    current.is_none_or(|pair| pair.mod_revision <= revision)
+                }),
             }
-            drop(progress);
-            self.execute(None, &writer).await
+        }
+        drop(progress);
+
+        self.printer.plan(&plan);
+        if flags.command_name.is_some() && past.timeline.is_none() && !plan.writes.is_empty() {
+            self.printer.warn("the overwritten values are not saved. Without an archive, the undo can be reverted only until the next compaction");
+        }
+        self.printer.report.planned_at = now.revision;
+        Ok(plan)
+    }
+
+    /// Executes a confirmed plan, and prints how to revert it however that ends.
+    async fn apply(&mut self, plan: Plan, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
+        let mut has_begun = false;
+        let work = async {
+            // The prompt may have been open for a long time.
+            let plan = if self.flags.yes {
+                plan
+            } else {
+                self.plan_again(&plan).await?
+            };
+            self.save_overwritten(&plan.writes).await?;
+            has_begun = true;
+            self.execute(&plan).await
         };
         let outcome = tokio::select! {
             outcome = work => outcome,
             () = stop => Err(anyhow!("interrupted")),
         };
-
-        if let Some(pause) = pause {
-            match pause.release().await {
-                Ok(true) => self.printer.line("kube-controller-manager may resume"),
-                Ok(false) => {}
-                Err(error) => self.printer.line(&format!(
-                    "kube-controller-manager resumes when the undo's Lease expires: {}",
-                    text::error_chain(&error)
-                )),
-            }
-        }
-        self.printer.policy_commands(
-            "only after a repeated undo has restored their claims, set the volumes' policies back:",
-        );
         self.print_revert_command();
 
-        if self.saved_writes.changes.is_empty() {
-            return outcome;
-        }
-        outcome.with_context(|| match &past.cause {
+        outcome.with_context(|| match &self.past.cause {
+            _ if !has_begun => "nothing was written".to_owned(),
             Some(_) => format!(
                 "the undo stopped partway; repeat it with incident/ID, or with --at={}",
-                past.revision
+                self.past.revision
             ),
             None => "the undo stopped partway; repeat it".to_owned(),
         })
     }
 
-    /// Protects the existing volumes, because a deletion in progress goes on until the controllers
-    /// have stopped.
-    async fn retain_volumes(&mut self, mut plan: Plan) -> anyhow::Result<()> {
+    /// Plans the confirmed writes again, and reports those that are no longer possible.
+    async fn plan_again(&mut self, confirmed: &Plan) -> anyhow::Result<Plan> {
+        let now = observe(self.cluster, self.past).await?;
+        let mut plan = Plan::new(self.past, &now, &self.flags.options);
+        plan.limit_to(confirmed);
+
+        self.printer.changed_plan(&plan, confirmed);
+        Ok(plan)
+    }
+
+    async fn execute(&mut self, plan: &Plan) -> anyhow::Result<()> {
+        let _progress = ProgressReporter::with_message("Writing");
+        let started = Instant::now();
         let writer = Writer {
             cluster: self.cluster,
-            pause: None,
         };
-        for _ in 0..MAX_STALLED_PLANS {
-            self.save_overwritten(&plan.urgent_writes)?;
 
-            let mut has_conflict = false;
-            let mut record = |write: &Write, outcome: Outcome| {
-                let Outcome::Written(revision) = outcome else {
-                    has_conflict = true;
-                    return;
-                };
-                self.printer.written(&plan, write, revision);
-                // A terminating volume is written again, to cancel its deletion.
-                let confirmed = self.confirmed.writes.get(write.key());
-                if confirmed.is_some_and(|confirmed| confirmed.action == Action::Change) {
-                    self.confirmed.finished.insert(write.key().clone());
-                }
-            };
-            for write in plan.urgent_writes.chunks(1) {
-                writer.write(write, &mut record).await?;
-            }
+        let mut record = |write: &Write, outcome: Outcome| match outcome {
+            Outcome::Written(revision) => self.printer.written(write, revision),
+            Outcome::Conflict => self.printer.fail(&write.key, UNCONFIRMED.text),
+            Outcome::Rejected(error) => self.printer.fail(&write.key, &error),
+        };
+        writer.write(&plan.writes, &mut record).await?;
 
-            if !has_conflict {
-                break;
-            }
-            (plan, _) = self.plan_once().await?;
-        }
+        self.printer.summary(started.elapsed());
         Ok(())
     }
 
-    async fn execute(
-        &mut self,
-        mut fresh: Option<Plan>,
-        writer: &Writer<'_>,
-    ) -> anyhow::Result<()> {
-        let _progress = ProgressReporter::with_message("Writing");
-        let (started, mut stalled_plans) = (Instant::now(), 0);
-        loop {
-            let plan = match fresh.take() {
-                Some(plan) => plan,
-                None => self.plan_again().await?,
-            };
-            self.save_overwritten(&plan.writes)?;
-
-            let finished_before = self.confirmed.finished.len();
-            let mut has_conflict = false;
-            let mut record = |write: &Write, outcome: Outcome| {
-                match outcome {
-                    Outcome::Written(revision) => self.printer.written(&plan, write, revision),
-                    Outcome::Conflict if write.is_object => {
-                        has_conflict = true;
-                        return;
-                    }
-                    Outcome::Conflict => self.printer.fail(&write.item, UNCONFIRMED.text),
-                    Outcome::Rejected(error) => self.printer.fail(&write.item, &error),
-                }
-                self.confirmed.finished.insert(write.key().clone());
-            };
-            writer.write(&plan.writes, &mut record).await?;
-
-            let has_progress = self.confirmed.finished.len() > finished_before;
-            stalled_plans = if has_progress { 0 } else { stalled_plans + 1 };
-            if stalled_plans == MAX_STALLED_PLANS {
-                let reason = "a client keeps changing this object, or one that it depends on";
-                plan.writes
-                    .iter()
-                    .for_each(|write| self.printer.fail(&write.item, reason));
-            }
-            if !has_conflict || stalled_plans == MAX_STALLED_PLANS {
-                self.printer.summary(started.elapsed());
-                return Ok(());
-            }
-        }
-    }
-
-    /// Plans the remaining confirmed writes, and prints how that plan differs from the last one.
-    /// Also returns whether it has new writes.
-    async fn plan_once(&mut self) -> anyhow::Result<(Plan, bool)> {
-        let now = self.observer.observe().await?;
-        let (confirmed, registry) = (&self.confirmed, &self.past.selection.registry);
-        let plan = self
-            .observer
-            .plan(&now, &|write| confirmed.allows(registry, write));
-
-        let is_new = |key: &Bytes| !confirmed.writes.contains_key(key);
-        let has_grown = plan.writes.iter().any(|write| is_new(write.key()));
-        self.printer
-            .changed_plan(&plan, &is_new, &|key| confirmed.is_pending(key));
-        self.confirmed.add(&plan);
-        Ok((plan, has_grown))
-    }
-
-    /// Plans until the plan stops growing.
-    async fn plan_again(&mut self) -> anyhow::Result<Plan> {
-        loop {
-            let (plan, has_grown) = self.plan_once().await?;
-            if !has_grown {
-                return Ok(plan);
-            }
-            // The API server deletes the objects of a CRD itself, and cannot be paused.
-            sleep(QUIET_PERIOD).await;
-        }
-    }
-
     /// Saves the values that these writes overwrite.
-    fn save_overwritten(&mut self, writes: &[Write]) -> anyhow::Result<()> {
-        if writes.is_empty() {
+    async fn save_overwritten(&mut self, writes: &[Write]) -> anyhow::Result<()> {
+        if writes.is_empty() || self.flags.command_name.is_some() {
             return Ok(());
         }
+
         let event = |write: &Write| Event {
             is_deletion: write.target.is_none(),
             pair: write.target.clone().unwrap_or(KeyValue {
-                key: write.key().clone(),
+                key: write.key.clone(),
                 ..KeyValue::default()
             }),
             previous: write.current.clone(),
         };
-        let (now, events) = (now_ms(), writes.iter().map(event).collect());
-        self.saved_writes.changes.push(Changes {
-            after_ms: now,
-            until_ms: now,
-            events,
-        });
-        if self.flags.command_name.is_some() {
-            return Ok(());
-        }
-
-        let path = match &self.printer.report.saved {
-            Some(path) => path.clone(),
-            None => {
-                let directory = self.flags.save_dir.clone().or_else(state_directory);
-                let directory = directory.context("HOME is not set; use --save-dir")?;
-                let (id, extension) = (std::process::id(), bucket::extension(self.age_key));
-                std::path::absolute(directory.join(format!("undo-{now}-{id}{extension}")))?
-            }
+        let now = now_ms();
+        let header = self
+            .cluster
+            .header(&self.past.selection.probe_key())
+            .await?;
+        let history = History {
+            base: Position {
+                cluster_id: header.cluster_id,
+                revision: self.printer.report.planned_at,
+                digest: 0,
+            },
+            changes: vec![Changes {
+                after_ms: now,
+                until_ms: now,
+                events: writes.iter().map(event).collect(),
+            }],
+            ..History::default()
         };
-        saved::write(&path, &self.saved_writes, self.age_key)?;
+
+        let directory = self.flags.save_dir.clone().or_else(state_directory);
+        let directory = directory.context("HOME is not set; use --save-dir")?;
+        let (id, extension) = (std::process::id(), bucket::extension(self.age_key));
+        let path = std::path::absolute(directory.join(format!("undo-{now}-{id}{extension}")))?;
+        saved::write(&path, &history, self.age_key)?;
         self.printer.report.saved = Some(path);
         Ok(())
     }
 
-    /// Prints the command that reverts the writes so far, deliberately leaving out
-    /// `--allow-delete`.
+    /// Prints the command that reverts the writes so far.
     fn print_revert_command(&mut self) {
         let Flags {
             command_name,
@@ -600,14 +436,11 @@ impl Undo<'_> {
         let Report {
             saved, revisions, ..
         } = &self.printer.report;
-        let mut arguments = match saved {
+        let arguments = match saved {
             Some(path) => [&[format!("revert={}", path.display())][..], revert_flags].concat(),
             None if revisions.is_empty() => return,
             None => vec![format!("revert={}", text::format_revisions(revisions))],
         };
-        let registry = &self.past.selection.registry.0;
-        arguments
-            .extend((registry != "/registry/").then(|| format!("--kubernetes-prefix={registry}")));
         let arguments: Vec<_> = arguments
             .iter()
             .map(|word| shell_quote(word.as_bytes()))

@@ -9,8 +9,7 @@
 #   scenario.sh live-migration   from three etcd members to three MetaStore members, under load. One
 #                                etcd machine is lost along the way. From the cutover on, no request
 #                                may fail, and no watch cache may relist
-#   scenario.sh undo             a namespace is deleted and restored: see ../undo/undo.sh
-#   scenario.sh incidents        finds and undoes incidents: see ../undo/incidents.sh and hazards.sh
+#   scenario.sh undo             restores objects after accidents: see ../undo/undo.sh
 #
 #   METASTORE_BIN   the server binary, which may be etcd
 #   SECONDS_MIN     minimum duration of the workload [default: 150 when killing members, otherwise 0]
@@ -21,7 +20,6 @@ set -euo pipefail
 mode=${1:-1}
 members=${mode/live-migration/3}
 members=${members/undo/1}
-members=${members/incidents/1}
 seconds_min=${SECONDS_MIN:-$([ "$mode" = 3 ] && echo 150 || echo 0)}
 kill_interval=${KILL_INTERVAL:-30}
 # How long a killed member stays down: longer than an election plus startup, but shorter than the
@@ -131,17 +129,9 @@ apply() { eventually "$1 is applied" kubectl apply -f "$1"; }
 
 apiserver_options=()
 compaction_interval=10s
-if [ "$mode" = undo ] || [ "$mode" = incidents ]; then
-    # shellcheck source=tests/e2e/undo/control-plane.sh
-    source "$here/../undo/control-plane.sh"
+if [ "$mode" = undo ]; then
     # shellcheck source=tests/e2e/undo/undo.sh
     source "$here/../undo/undo.sh"
-fi
-if [ "$mode" = incidents ]; then
-    # shellcheck source=tests/e2e/undo/incidents.sh
-    source "$here/../undo/incidents.sh"
-    # shellcheck source=tests/e2e/undo/hazards.sh
-    source "$here/../undo/hazards.sh"
 fi
 KUBE_WATCHCACHE_CONSISTENCY_CHECKER=true NODES=0 \
     APISERVER_ARGS="--etcd-compaction-interval=$compaction_interval ${apiserver_options[*]}" \
@@ -310,8 +300,10 @@ cut_over() {
     wait "$rounds_pid"
 }
 if [ "$mode" = live-migration ]; then cut_over; fi
-if [ "$mode" = undo ]; then undo_deletions; fi
-if [ "$mode" = incidents ]; then undo_incidents; fi
+if [ "$mode" = undo ]; then
+    restore_after_accidents
+    exit
+fi
 
 rounds=0
 until [ "$rounds" -gt 0 ] && [ "$SECONDS" -ge "$seconds_min" ]; do
@@ -324,8 +316,7 @@ has_compacted() {
     curl -sf ${client_tls[@]+"${client_tls[@]}"} "$(client_url 1)/metrics" |
         awk '$1 == "etcd_debugging_mvcc_compact_revision" { revision = $2 } END { exit !(revision > 1) }'
 }
-# With the default interval of `incidents`, a restarted API server first compacts after ten minutes.
-[ "$mode" = incidents ] || eventually "the API server has compacted" has_compacted
+eventually "the API server has compacted" has_compacted
 if grep -iE 'inconsisten|cache is out of sync' "$LOGS/kube-apiserver.log" >&2; then
     say "the API server found its cache inconsistent with the store"
     exit 1

@@ -6,6 +6,37 @@ use std::os::unix::ffi::OsStringExt;
 
 use super::*;
 
+impl ArchiveFixture {
+    /// Runs an undo, asserts its exit status, and returns its output.
+    #[track_caller]
+    fn undo(&self, arguments: &str, status: i32) -> String {
+        self.run_with_status(&format!("undo --yes {arguments}"), status)
+            .concat()
+    }
+
+    /// Asserts that an undo exits with `status` and prints `text`.
+    #[track_caller]
+    fn assert_undo(&self, arguments: &str, status: i32, text: &str) {
+        assert_contains(&self.undo(arguments, status), text);
+    }
+
+    /// Asserts that an undo writes nothing, and names the ways to restore Kubernetes objects.
+    async fn assert_refused(&self, arguments: &str) {
+        let revision = self.revision().await;
+        let text = self.undo(arguments, 1);
+        assert_contains(&text, "`metastore-history show`");
+        assert_contains(&text, "point-in-time recovery");
+        assert_eq!(self.revision().await, revision, "{text}");
+    }
+}
+
+fn revert_target(output: &str) -> &str {
+    output
+        .split_whitespace()
+        .find(|word| word.starts_with("revert="))
+        .unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
     with_test_timeout(async {
@@ -362,6 +393,183 @@ async fn the_example_works() {
             &run_command(&mut example).unwrap(),
             "example/colour\nblue\nexample/other\n1\nexample/size\n42\n",
         );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_lock_is_not_an_incident() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        setup.put("/app/config/a", "1").await;
+        setup.put("/app/config/b", "2").await;
+        let expected = setup.keys("/app/").await;
+        let incident_id = setup.delete_prefix("/app/config/").await;
+        setup
+            .put_with_lease("/app/lock/1", "", setup.grant(600).await)
+            .await;
+        setup.delete_prefix("/app/lock/").await;
+        assert_eq!(
+            setup.incidents(&[]),
+            [(incident_id, "deleted 2 keys under /app/config/".into())]
+        );
+        let report = setup.undo("prefix=/app/", 0);
+        assert_eq!(setup.keys("/app/").await, expected);
+        setup.assert_undo("key=/app/lock/1", 3, "--with-leases");
+
+        setup.put("/app/config/b", "newer").await;
+        setup.assert_undo(
+            revert_target(&report),
+            3,
+            "/app/config/b: changed again later",
+        );
+        assert_eq!(
+            setup.keys("/app/").await.into_keys().collect::<Vec<_>>(),
+            ["/app/config/b"]
+        );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        for key in ["a/config/1", "a/config/2", "a/other", "b", "c"] {
+            setup.put(key, "good").await;
+        }
+        let incident_id = setup.delete_prefix("a/config/").await;
+        let newest_revision = setup.put("b", "bad").await;
+        let file = setup.path("now.db");
+        setup.ctl(&["snapshot", "save", &file]);
+        setup.delete_prefix("a/other").await;
+
+        let text = setup.undo(&format!("prefix=a/ --from={file}"), 1);
+        assert_contains(&text, &format!("--at={}", incident_id - 1));
+        assert_contains(&text, &format!("--at={newest_revision}"));
+        setup.assert_undo(
+            &format!("key=b --overwrite --from={file}"),
+            1,
+            "after the incident",
+        );
+        setup.undo(&format!("incident/{incident_id} --from={file}"), 0);
+        assert_eq!(setup.keys("a/config/").await.len(), 2);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_plan_warns_if_overwritten_values_are_not_saved() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        setup.put("a", "").await;
+        setup.delete_prefix("a").await;
+        assert!(!setup.undo("key=a --dry-run", 0).contains("not saved"));
+        setup.assert_undo("key=a --dry-run --command-name=kubectl", 0, "not saved");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_edits_of_an_incident_are_reverted_unless_a_key_has_changed_again() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        let mut last_revision = 0;
+        for value in ["good", "bad"] {
+            for key in ["a/1", "a/2", "a/3"] {
+                last_revision = setup.put(key, value).await;
+            }
+        }
+        setup.put("a/2", "repaired").await;
+
+        let text = setup.undo(&format!("incident/{} --diff", last_revision - 2), 3);
+        assert_contains(&text, "change a/1\n  - value: bad\n  + value: good\n");
+        assert_contains(&text, "a/2: changed again later");
+        let values = setup.keys("a/").await.into_values().map(|(value, _)| value);
+        assert_eq!(values.collect::<Vec<_>>(), ["good", "repaired", "good"]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubernetes_objects_are_refused_in_every_format_and_under_any_prefix() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        let custom_resource = br#"{"apiVersion":"a.b/v1","kind":"W","metadata":{"uid":"u"}}"#;
+        let values: [&[u8]; 5] = [
+            b"k8s\0\x0a\x00",
+            COMPRESSED_NAMESPACE,
+            ENCRYPTED.as_bytes(),
+            custom_resource,
+            b"\xd9\xd9\xf7\xa3\x44kind\x41W\x48metadata\xa1\x43uid\x41u\x4aapiVersion\x46a.b/v1",
+        ];
+        for prefix in ["/registry/", "/other/"] {
+            let key = format!("{prefix}a.b/ws/shop/one");
+            for value in values {
+                // As the old value, beside a plain key.
+                setup.put(&format!("{prefix}plain"), "old").await;
+                setup.client.put(key.clone(), value).await.unwrap();
+                let id = setup.delete_prefix(prefix).await;
+                setup.assert_refused(&format!("incident/{id}")).await;
+                setup
+                    .assert_refused(&format!("prefix={prefix} --at={}", id - 1))
+                    .await;
+
+                // As the current value.
+                setup.put(&key, "old").await;
+                let id = setup.delete_prefix(prefix).await;
+                setup.client.put(key.clone(), value).await.unwrap();
+                setup
+                    .assert_refused(&format!("incident/{id} --overwrite"))
+                    .await;
+                setup
+                    .assert_refused(&format!("prefix={prefix} --at={id} --exact"))
+                    .await;
+            }
+        }
+
+        // As an object that the incident has not changed.
+        setup.put("/plain", "old").await;
+        setup.delete_prefix("/plain").await;
+        for arguments in [
+            "prefix=/",
+            "namespace/shop",
+            "crd/ws.a.b",
+            "deploy/front -n shop",
+        ] {
+            setup.assert_refused(arguments).await;
+        }
+        setup.undo("key=/plain", 0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_only_resemble_kubernetes_objects_are_restored() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        let values: [&[u8]; 6] = [
+            b"k8s",
+            b"k8s:cluster",
+            br#"{"kind":"service","address":"10.0.0.1"}"#,
+            br#"{"kind":"user","metadata":{"uid":"1000"}}"#,
+            br#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"template"}}"#,
+            b"\xd9\xd9\xf7\xa1\x64kind\x61W",
+        ];
+        for (number, value) in values.into_iter().enumerate() {
+            setup
+                .client
+                .put(format!("/app/things/{number}"), value)
+                .await
+                .unwrap();
+        }
+        setup.put("/registry/services/web/1", "10.0.0.1:80").await;
+        let original = setup.keys("/").await;
+        setup.delete_prefix("/").await;
+
+        let text = setup.undo("prefix=/", 0);
+        assert!(!text.contains("Kubernetes"), "{text}");
+        assert_eq!(setup.keys("/").await, original);
     })
     .await;
 }

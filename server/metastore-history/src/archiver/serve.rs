@@ -11,12 +11,12 @@ use metastore_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use metastore_proto::rpc;
 use metastore_proto::v1::archiver_client::ArchiverClient;
 use metastore_proto::v1::{ArchivedVersion, Lookup, LookupsRequest, ReportRequest, ReportResponse};
-use metastore_undo_planner::kubernetes::Registry;
 use tokio::time::{sleep, timeout};
 
 use super::state::Archiver;
 use crate::cluster::{Cluster, RpcError};
 use crate::format::History;
+use crate::kubernetes::Registry;
 use crate::selection::Selection;
 use crate::source::Source;
 use crate::timeline::Timeline;
@@ -202,7 +202,7 @@ async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<Repo
         let selection = Selection::parse(
             &[b"key=", &lookup.key[..]].concat(),
             None,
-            Registry::new(&archiver.kubernetes_prefix),
+            Registry::default(),
         )?;
         report = undo::preview(
             &archiver.cluster,

@@ -32,7 +32,6 @@ pub struct Archiver {
     pub retention: Option<Duration>,
     pub may_shorten_retention: bool,
     pub cache_bytes: usize,
-    pub kubernetes_prefix: String,
     pub started_ms: i64,
     pub started: std::time::Instant,
     pub progress: Mutex<Progress>,

@@ -6,13 +6,12 @@ use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, TxnResponse};
 use metastore_proto::retry::is_message_too_large;
-use metastore_undo_planner::Write;
 use tokio::time::{Instant, sleep};
 
-use super::pause::Pause;
+use super::plan::Write;
 use crate::cluster::{Cluster, RpcError, is_etcd_error, mod_revision_equals, put};
 
-/// Limits of one transaction of plain keys, below a member's defaults.
+/// Limits of one transaction, below a member's defaults.
 const BATCH_BYTES: usize = 1 << 20;
 const KEYS_PER_NESTED_TXN: usize = 60;
 const BATCH_KEYS: usize = KEYS_PER_NESTED_TXN * KEYS_PER_NESTED_TXN;
@@ -22,7 +21,7 @@ const OVERHEAD_BYTES: usize = 64;
 pub enum Outcome {
     /// The key has the planned value. Holds the revision, if this undo is known to have written it.
     Written(Option<i64>),
-    /// The key, or one of its guards, has changed since the plan.
+    /// The key has changed since the plan.
     Conflict,
     /// The cluster has rejected the write with this error.
     Rejected(String),
@@ -30,42 +29,11 @@ pub enum Outcome {
 
 pub struct Writer<'a> {
     pub cluster: &'a Cluster,
-    pub pause: Option<&'a Pause>,
 }
 
 impl Writer<'_> {
-    /// Sends the writes in order, and stops at a conflict that later writes may depend on.
+    /// Writes keys in batches, each key with its own condition.
     pub async fn write(
-        &self,
-        writes: &[Write],
-        record: &mut impl FnMut(&Write, Outcome),
-    ) -> anyhow::Result<()> {
-        let (keys, objects) = writes.split_at(writes.partition_point(|write| !write.is_object));
-        self.write_keys(keys, record).await?;
-
-        // One object per revision, as the API server writes. A watch resumes after the revision of
-        // its last event, so it would miss the other objects of that revision.
-        for write in objects {
-            let request = conditional_txn(write);
-            let (response, was_resent) = match self.pause {
-                Some(pause) => pause.txn(&request).await?,
-                None => self.cluster.txn(&request).await?,
-            };
-
-            let outcome = self
-                .outcome(write, response.succeeded, &response, was_resent)
-                .await?;
-            let voids_plan = write.is_prerequisite && !matches!(outcome, Outcome::Written(_));
-            record(write, outcome);
-            if voids_plan {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes plain keys in batches, each key with its own condition.
-    async fn write_keys(
         &self,
         writes: &[Write],
         record: &mut impl FnMut(&Write, Outcome),
@@ -114,7 +82,7 @@ impl Writer<'_> {
         }
 
         // A transaction whose response was lost may have been executed.
-        let live = self.cluster.get(write.key().clone(), 0).await?;
+        let live = self.cluster.get(write.key.clone(), 0).await?;
         let content = |pair: &KeyValue| (pair.value.clone(), pair.lease);
         Ok(
             if live.as_ref().map(content) == write.target.as_ref().map(content) {
@@ -126,15 +94,11 @@ impl Writer<'_> {
     }
 }
 
-/// Returns the transaction that makes a write only if its keys are unchanged since the plan.
+/// Returns the transaction that makes a write only if its key is unchanged since the plan.
 fn conditional_txn(write: &Write) -> TxnRequest {
-    let key = write.key().clone();
+    let key = write.key.clone();
     let revision = write.current.as_ref().map_or(0, |pair| pair.mod_revision);
-    let conditions = write
-        .guards
-        .iter()
-        .cloned()
-        .chain([(key.clone(), revision)]);
+    let compare = vec![mod_revision_equals(key.clone(), revision)];
     let operation = match &write.target {
         Some(pair) => put(key, pair.value.clone(), pair.lease),
         None => {
@@ -149,9 +113,7 @@ fn conditional_txn(write: &Write) -> TxnRequest {
     };
 
     TxnRequest {
-        compare: conditions
-            .map(|(key, revision)| mod_revision_equals(key, revision))
-            .collect(),
+        compare,
         success: vec![operation],
         failure: Vec::new(),
     }
@@ -192,7 +154,7 @@ fn batches(mut writes: &[Write]) -> Vec<&[Write]> {
         let mut bytes = 0;
         let fits = |write: &&Write| {
             let value_bytes = write.target.as_ref().map_or(0, |pair| pair.value.len());
-            bytes += 2 * write.key().len() + value_bytes + OVERHEAD_BYTES;
+            bytes += 2 * write.key.len() + value_bytes + OVERHEAD_BYTES;
             bytes <= BATCH_BYTES
         };
         let length = writes

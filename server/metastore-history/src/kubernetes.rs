@@ -1,8 +1,6 @@
-//! Reads and edits Kubernetes objects as the API server stores them.
+//! Reads Kubernetes objects as the API server stores them.
 
-mod edit;
 mod protobuf;
-mod volume;
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -15,15 +13,10 @@ use prost::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub(crate) use self::protobuf::reserve_node_ports;
-pub(crate) use self::volume::Fate;
-pub use self::volume::{Volume, VolumeHistory};
 use crate::text::printable;
 
 const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
-const KMS_V1: &str = "k8s:enc:kms:v1:";
-const KMS_V2: &str = "k8s:enc:kms:v2:";
 const COMPRESSED: &[u8] = b"\0k8s";
 const CBOR: &[u8] = b"\xd9\xd9\xf7";
 /// The API server's limit on the size of a decompressed value.
@@ -37,20 +30,23 @@ pub const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 pub const RANGE_ALLOCATIONS: &str = "ranges";
 /// The resource of PVs.
 pub const VOLUMES: &str = "persistentvolumes";
-/// A VolumeSnapshot binds to a VolumeSnapshotContent as a PVC binds to a PV, and the same rules
-/// apply to both pairs. *Claim* means a PVC or VolumeSnapshot, and *volume* a PV or this resource.
-pub const SNAPSHOT_VOLUMES: &str = "snapshot.storage.k8s.io/volumesnapshotcontents";
-pub(crate) const SNAPSHOT_CLAIMS: &str = "snapshot.storage.k8s.io/volumesnapshots";
-pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
-pub(crate) const SERVICES: &str = "services/specs";
-pub(crate) const IP_ADDRESSES: &str = "ipaddresses";
-pub(crate) const NODES: &str = "minions";
+/// The resource of PVCs.
+pub const CLAIMS: &str = "persistentvolumeclaims";
+/// The resource of VolumeSnapshots.
+pub const SNAPSHOTS: &str = "snapshot.storage.k8s.io/volumesnapshots";
+/// The resource of VolumeSnapshotContents.
+pub const SNAPSHOT_CONTENTS: &str = "snapshot.storage.k8s.io/volumesnapshotcontents";
+/// The resource of Services.
+pub const SERVICES: &str = "services/specs";
+/// The resource of Endpoints.
+pub const ENDPOINTS: &str = "services/endpoints";
+/// The resource of Nodes.
+pub const NODES: &str = "minions";
 
-const AGGREGATOR: &str = "clusterrole-aggregation-controller";
 /// The field managers of Kubernetes itself.
 const CONTROLLERS: [&str; 5] = [
     "kube-controller-manager",
-    AGGREGATOR,
+    "clusterrole-aggregation-controller",
     "kube-scheduler",
     "kube-apiserver",
     "kubelet",
@@ -63,8 +59,6 @@ const CONTROLLER_ANNOTATIONS: [&str; 5] = [
     "volume.kubernetes.io/",
     "volume.beta.kubernetes.io/",
 ];
-/// The fields of a PV's `spec` that name a disk without CSI.
-const DISK_SOURCES: [&str; 6] = ["fc", "hostPath", "iscsi", "local", "nfs", "rbd"];
 /// kubectl's short names for resources.
 const SHORT_NAMES: [(&str, &str); 19] = [
     ("cj", "cronjobs"),
@@ -92,6 +86,12 @@ const SHORT_NAMES: [(&str, &str); 19] = [
 #[derive(Clone, Debug)]
 pub struct Registry(pub String);
 
+impl Default for Registry {
+    fn default() -> Self {
+        Self::new("/registry")
+    }
+}
+
 /// The parts of an object's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectKey<'a> {
@@ -107,11 +107,6 @@ impl Registry {
     /// Takes the `--etcd-prefix` of the API server.
     pub fn new(prefix: &str) -> Self {
         Self(format!("{}/", prefix.trim_end_matches('/')))
-    }
-
-    /// Returns the key of kube-controller-manager's leader Lease.
-    pub fn leader_lease_key(&self) -> Bytes {
-        self.key("leases", "kube-system/kube-controller-manager")
     }
 
     /// Returns an object's key. `name` includes the namespace.
@@ -183,24 +178,18 @@ impl Registry {
         })
     }
 
-    /// Returns an object of which only the key is known.
-    pub(crate) fn unreadable<'a>(&self, pair: &'a KeyValue) -> Option<Object<'a>> {
-        let name = self.parse_key(&pair.key)?;
-        let (api_version, metadata, plain, json) = Default::default();
-        Some(Object {
-            pair,
-            name,
-            api_version,
-            kind: name.kind(),
-            metadata,
-            plain,
-            json,
-        })
+    /// Whether a value looks as if an API server wrote it, under this prefix or any other.
+    pub fn is_kubernetes_value(&self, pair: &KeyValue) -> bool {
+        has_magic(&pair.value) || self.object(pair).is_some() || is_custom_resource(&pair.value)
     }
 
-    /// Whether a value looks as if the API server wrote it, even if it cannot be decoded.
-    pub fn is_kubernetes_value(&self, pair: &KeyValue) -> bool {
-        has_magic(&pair.value) || self.object(pair).is_some()
+    /// Returns the key of the PV that a PVC names. `None` for other objects.
+    pub fn volume_key(&self, claim: &Object) -> Option<Bytes> {
+        if claim.name.resource != CLAIMS {
+            return None;
+        }
+        let name = claim.json()["spec"]["volumeName"].as_str()?;
+        Some(self.key(VOLUMES, name))
     }
 
     /// Whether this is an object that is marked for deletion.
@@ -213,7 +202,7 @@ impl Registry {
     /// only in this process.
     pub fn fingerprint(&self, pair: &KeyValue) -> u64 {
         let mut hasher = DefaultHasher::new();
-        match self.object(pair).filter(Object::can_be_checked) {
+        match self.object(pair).filter(Object::is_decoded) {
             Some(object) => (object.uid(), object.user_fields()).hash(&mut hasher),
             None => pair.value.hash(&mut hasher),
         }
@@ -282,19 +271,12 @@ impl<'a> ObjectKey<'a> {
             "events",
             "leases",
             "endpointslices",
-            "services/endpoints",
+            ENDPOINTS,
+            "masterleases",
+            "peerserverleases",
+            "ipaddresses",
         ];
         runtime_state.contains(&self.resource)
-            || ["masterleases", "peerserverleases", IP_ADDRESSES].contains(&self.resource)
-    }
-
-    /// Whether a controller puts this object into every namespace.
-    pub(crate) fn exists_in_every_namespace(&self) -> bool {
-        [
-            ("serviceaccounts", "default"),
-            ("configmaps", "kube-root-ca.crt"),
-        ]
-        .contains(&(self.resource, self.name))
     }
 
     /// Whether workload controllers create and delete objects of this resource in their normal
@@ -304,11 +286,6 @@ impl<'a> ObjectKey<'a> {
             || ["replicasets", "controllerrevisions", "jobs"].contains(&self.resource)
     }
 
-    /// Whether this is a custom resource, a CRD or an APIService.
-    pub(crate) fn is_extension(&self) -> bool {
-        self.resource.contains('.')
-    }
-
     /// Whether deleting this object deletes the objects in it.
     pub fn is_namespace_or_crd(&self) -> bool {
         [NAMESPACES, CRDS].contains(&self.resource)
@@ -316,51 +293,7 @@ impl<'a> ObjectKey<'a> {
 
     /// Whether this is a PVC or a VolumeSnapshot.
     pub fn is_claim(&self) -> bool {
-        [CLAIMS, SNAPSHOT_CLAIMS].contains(&self.resource)
-    }
-
-    /// Whether this is a PV or a VolumeSnapshotContent.
-    pub fn is_volume(&self) -> bool {
-        self.policy_field().is_some()
-    }
-
-    /// Returns the field of a volume's `spec` that can be `Retain`.
-    pub(crate) fn policy_field(&self) -> Option<&'static str> {
-        match self.resource {
-            VOLUMES => Some("persistentVolumeReclaimPolicy"),
-            SNAPSHOT_VOLUMES => Some("deletionPolicy"),
-            _ => None,
-        }
-    }
-
-    /// Whether the object only holds data: it has no status, and no built-in controller acts on it.
-    pub(crate) fn is_data(&self) -> bool {
-        ["secrets", "configmaps"].contains(&self.resource)
-    }
-
-    pub(crate) fn is_webhook(&self) -> bool {
-        [
-            "mutatingwebhookconfigurations",
-            "validatingwebhookconfigurations",
-        ]
-        .contains(&self.resource)
-    }
-
-    /// Whether this is an RBAC object, an admission webhook or an admission policy.
-    pub(crate) fn controls_access(&self) -> bool {
-        [
-            "roles",
-            "rolebindings",
-            "clusterroles",
-            "clusterrolebindings",
-        ]
-        .contains(&self.resource)
-            || self.is_webhook()
-            || !self.is_extension() && self.resource.contains("admissionpolic")
-    }
-
-    pub(crate) fn may_share_allocations(&self) -> bool {
-        ![SERVICES, NODES].contains(&self.resource)
+        [CLAIMS, SNAPSHOTS].contains(&self.resource)
     }
 }
 
@@ -383,19 +316,19 @@ pub struct Object<'a> {
 }
 
 impl Object<'_> {
-    /// Whether `word` names the object's resource or kind.
-    pub fn matches_resource(&self, word: &str) -> bool {
-        self.name.matches_resource(word) || word.eq_ignore_ascii_case(&self.kind)
-    }
-
     /// Whether the metadata is known.
     pub fn is_readable(&self) -> bool {
         self.metadata.is_some()
     }
 
-    /// Whether all fields are known.
-    pub fn can_be_checked(&self) -> bool {
+    /// Whether [`Self::json`] has the object's fields.
+    pub fn is_decoded(&self) -> bool {
         self.is_readable() && !self.json().is_null()
+    }
+
+    /// Whether the API server has encrypted the value.
+    pub fn is_encrypted(&self) -> bool {
+        self.plain.starts_with(ENCRYPTED)
     }
 
     /// Whether the object is known to be marked for deletion.
@@ -415,33 +348,26 @@ impl Object<'_> {
             .map_or(&[], |metadata| &metadata.owner_references)
     }
 
-    pub(crate) fn is_unfinished_job(&self) -> bool {
-        let is_final = |condition: &Value| {
-            (condition["type"] == "Complete" || condition["type"] == "Failed")
-                && condition["status"] == "True"
+    /// Returns the UID of the claim that a PV or a VolumeSnapshotContent is bound to.
+    pub fn claim_uid(&self) -> Option<&str> {
+        let reference = match self.name.resource {
+            VOLUMES => "claimRef",
+            SNAPSHOT_CONTENTS => "volumeSnapshotRef",
+            _ => return None,
         };
-        self.name.resource == "jobs" && !items(&self.json()["status"]["conditions"]).any(is_final)
+        self.json()["spec"][reference]["uid"].as_str()
     }
 
-    /// Whether a controller created this object because it was missing, and no user has touched it:
-    /// an empty ServiceAccount `default`, or an aggregated ClusterRole without its aggregation
-    /// rule.
-    pub(crate) fn is_placeholder(&self) -> bool {
-        let lacks = |field: &str| self.is_readable() && self.json()[field].is_null();
-        match (self.name.resource, self.name.name) {
-            ("serviceaccounts", "default") => {
-                lacks("imagePullSecrets") && self.managers().iter().all(FieldManager::is_controller)
-            }
-            ("clusterroles", _) => {
-                lacks("aggregationRule")
-                    && self
-                        .managers()
-                        .iter()
-                        .all(|entry| entry.manager == AGGREGATOR)
-                    && (lacks("rules") || !self.managers().is_empty())
-            }
-            _ => false,
-        }
+    /// Whether this is the PVC of a generic ephemeral volume, which lives only as long as its Pod.
+    /// Its name begins with the Pod's, whereas that of a StatefulSet's PVC ends with it.
+    pub fn is_ephemeral_claim(&self) -> bool {
+        let name = self.name.name;
+        let is_its_pod = |owner: &OwnerReference| {
+            owner.kind == "Pod"
+                && name.starts_with(&format!("{}-", owner.name))
+                && !name.ends_with(&format!("-{}", owner.name))
+        };
+        self.name.resource == CLAIMS && self.owners().iter().any(is_its_pod)
     }
 
     /// Whether this is an APIService that the API server creates and deletes automatically for an
@@ -500,9 +426,22 @@ impl Object<'_> {
         })
     }
 
+    /// Returns the fields whose names are known, and whether others had a value. `None` if the
+    /// object cannot be decoded exactly.
+    pub fn known_fields(&self) -> Option<(Value, bool)> {
+        let mut json = self.is_decoded().then(|| self.json().clone())?;
+        if !self.plain.starts_with(PROTOBUF) {
+            return Some((json, false));
+        }
+
+        protobuf::exact_message_name(&self.api_version, &self.kind)?;
+        let has_others = protobuf::remove_unknown_fields(&mut json);
+        Some((json, has_others))
+    }
+
     /// Returns the fields that users set: labels, annotations, and everything outside `metadata`
     /// and `status`.
-    pub fn user_fields(&self) -> Value {
+    fn user_fields(&self) -> Value {
         let Value::Object(mut fields) = self.json().clone() else {
             return Value::Null;
         };
@@ -519,115 +458,48 @@ impl Object<'_> {
         });
         json!([fields, metadata["labels"], annotations])
     }
+}
 
-    pub(crate) fn cluster_ips(&self) -> Vec<String> {
-        if self.name.resource != SERVICES {
-            return Vec::new();
-        }
-        let spec = &self.json()["spec"];
-        let ips = items(&spec["clusterIPs"])
-            .chain([&spec["clusterIP"]])
-            .filter_map(Value::as_str);
-        ips.filter(|ip| !["", "None"].contains(ip))
-            .map(str::to_owned)
-            .collect()
-    }
-
-    pub(crate) fn node_ports(&self) -> Vec<u64> {
-        if self.name.resource != SERVICES {
-            return Vec::new();
-        }
-        let spec = &self.json()["spec"];
-        let ports = items(&spec["ports"]).map(|port| &port["nodePort"]);
-        let ports = ports
-            .chain([&spec["healthCheckNodePort"]])
-            .filter_map(Value::as_u64);
-        ports.filter(|port| *port > 0).collect()
-    }
-
-    /// Returns the values that Kubernetes gives to only one object. `None` if they are unknown.
-    pub(crate) fn allocations(&self) -> Option<Vec<String>> {
-        let field = |path| self.json().pointer(path).unwrap_or(&Value::Null);
-        let values = match self.name.resource {
-            SERVICES => {
-                let ports = self.node_ports().into_iter().map(|port| port.to_string());
-                self.cluster_ips().into_iter().chain(ports).collect()
-            }
-            NODES => {
-                let cidrs = items(field("/spec/podCIDRs")).chain([field("/spec/podCIDR")]);
-                cidrs.filter_map(Value::as_str).map(str::to_owned).collect()
-            }
-            VOLUMES => {
-                let handle = field("/spec/csi/volumeHandle").as_str();
-                let csi = handle.map(|handle| format!("{} {handle}", field("/spec/csi/driver")));
-                let sources = DISK_SOURCES
-                    .iter()
-                    .filter_map(|name| field("/spec").get(name));
-                let nodes = field("/spec/nodeAffinity");
-                sources
-                    .map(|source| format!("{source} {nodes}"))
-                    .chain(csi)
-                    .collect()
-            }
-            "resourceclaims" => items(field("/status/allocation/devices/results"))
-                .map(|used| format!("{} {} {}", used["driver"], used["pool"], used["device"]))
-                .collect(),
-            _ => return Some(Vec::new()),
+/// Formats the kind and the name: `Secret shop/password`.
+impl std::fmt::Display for Object<'_> {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let name = match self.name.namespace {
+            Some(namespace) => format!("{namespace}/{}", self.name.name),
+            None => self.name.name.to_owned(),
         };
-        self.can_be_checked().then_some(values)
+        write!(formatter, "{} {}", self.kind, printable(name.as_bytes()))
     }
 }
 
 /// Iterates over a JSON list, which may be missing.
-pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// The outer encoding of a value. Whether the API server can decode it depends on the API server's
-/// version and configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Encoding {
-    Plain,
-    Compressed,
-    Cbor,
-    /// Holds the provider and key name, such as `k8s:enc:aescbc:v1:key1`. For KMS v2, the key id is
-    /// appended.
-    Encrypted(String),
-}
-
-impl Encoding {
-    pub fn is_encrypted(&self) -> bool {
-        matches!(self, Self::Encrypted(_))
-    }
-
-    /// Whether the encryption key is unidentifiable: KMS v1 stores only the provider name.
-    pub fn lacks_key_id(&self) -> bool {
-        matches!(self, Self::Encrypted(name) if name.starts_with(KMS_V1))
-    }
-
-    pub fn detect(value: &[u8]) -> Self {
-        if value.starts_with(ENCRYPTED) {
-            let mut parts: Vec<_> = value.splitn(6, |byte| *byte == b':').collect();
-            let payload = if parts.len() == 6 { parts.pop() } else { None };
-            // The payload of KMS v2 is an `EncryptedObject`, whose second field is `keyID`.
-            let payload = payload.filter(|_| value.starts_with(KMS_V2.as_bytes()));
-            parts.extend(payload.and_then(|payload| field(payload, 2)));
-            Self::Encrypted(printable(&parts.join(&b':')))
-        } else if inflate(value).is_some_and(|plain| plain.starts_with(CBOR)) {
-            Self::Cbor
-        } else if value.starts_with(COMPRESSED) {
-            Self::Compressed
-        } else {
-            Self::Plain
-        }
-    }
-}
-
 /// Whether a value starts with one of the API server's magic prefixes.
-pub fn has_magic(value: &[u8]) -> bool {
+fn has_magic(value: &[u8]) -> bool {
     [PROTOBUF, ENCRYPTED, COMPRESSED]
         .iter()
         .any(|magic| value.starts_with(magic))
+}
+
+/// Whether a value is a stored object in JSON or CBOR. Other programs use these formats too, even
+/// for manifests, but only a stored object has a UID.
+fn is_custom_resource(value: &[u8]) -> bool {
+    if value.starts_with(CBOR) {
+        // Each name follows the byte that encodes its length.
+        let has_field = |name: &&str| {
+            value.windows(name.len() + 1).any(|bytes| {
+                usize::from(bytes[0] & 0x1f) == name.len() && &bytes[1..] == name.as_bytes()
+            })
+        };
+        return ["apiVersion", "kind", "metadata", "uid"]
+            .iter()
+            .all(has_field);
+    }
+
+    serde_json::from_slice::<CustomResource>(value)
+        .is_ok_and(|object| !object.api_version.is_empty() && !object.metadata.uid.is_empty())
 }
 
 /// Decompresses a value if it is compressed (KEP-6264, Kubernetes 1.38). `None` for a corrupt frame
@@ -692,6 +564,9 @@ pub struct OwnerReference {
     /// The owner's UID.
     #[prost(string, tag = "4")]
     pub uid: String,
+    /// Whether the owner manages the object.
+    #[prost(bool, optional, tag = "6")]
+    pub controller: Option<bool>,
 }
 
 /// `ManagedFieldsEntry`.

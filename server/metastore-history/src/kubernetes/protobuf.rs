@@ -1,18 +1,16 @@
-//! Converts built-in objects from protobuf to JSON, and replaces their fields.
+//! Converts built-in objects from protobuf to JSON.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::Bytes;
 use metastore_proto::encoded_field_bytes;
-use prost::Message;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::encoding::{WireType, decode_key, decode_varint};
 use serde_json::{Map, Value, json};
 
 /// The web UI's table of field names. `.ci/scripts/kubernetes-fields.py` writes it and explains its
 /// format.
-const FIELD_TABLE: &str = include_str!("../../../gateway/ui/kubernetes.txt");
+const FIELD_TABLE: &str = include_str!("../../../crates/gateway/ui/kubernetes.txt");
 const DEPTH_MAX: usize = 64;
 
 struct Field {
@@ -36,8 +34,10 @@ static MESSAGES: LazyLock<HashMap<&'static str, HashMap<u32, Field>>> = LazyLock
             number = explicit_number.parse().unwrap_or(number + 1);
             let collection = word.chars().next_back().filter(|last| "*%".contains(*last));
             let word = word.trim_end_matches(['*', '%']);
-            let (name, kind) =
-                word.split_at(word.find(['$', '#', '?', '!', '~', ':']).unwrap_or(word.len()));
+            let (name, kind) = word.split_at(
+                word.find(['$', '#', '?', '!', '~', ':'])
+                    .unwrap_or(word.len()),
+            );
             let keeps_zero = kind.ends_with('0');
             let kind = match kind.strip_prefix(':') {
                 Some(full) if full.contains('.') => full.to_owned(),
@@ -86,14 +86,25 @@ fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, WireValue<'_>)>> {
     Some(fields)
 }
 
-/// Returns the name of a kind in the table. Other versions of a kind have nearly the same fields.
-pub fn message_name(api_version: &str, kind: &str) -> Option<&'static str> {
+fn group_and_version(api_version: &str) -> (&str, &str) {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
-    let group = group.split('.').next()?;
-    if let Some((name, _)) = MESSAGES.get_key_value(&format!("{group}.{version}.{kind}")[..]) {
+    (group.split('.').next().unwrap_or(group), version)
+}
+
+/// Returns the name in the table of exactly this version of a kind.
+pub fn exact_message_name(api_version: &str, kind: &str) -> Option<&'static str> {
+    let (group, version) = group_and_version(api_version);
+    let (name, _) = MESSAGES.get_key_value(&format!("{group}.{version}.{kind}")[..])?;
+    Some(name)
+}
+
+/// Returns the name of a kind in the table. Other versions of a kind have nearly the same fields.
+fn message_name(api_version: &str, kind: &str) -> Option<&'static str> {
+    if let Some(name) = exact_message_name(api_version, kind) {
         return Some(name);
     }
 
+    let (group, _) = group_and_version(api_version);
     let (prefix, suffix) = (format!("{group}."), format!(".{kind}"));
     MESSAGES
         .keys()
@@ -118,6 +129,31 @@ pub fn to_json(api_version: &str, kind: &str, bytes: &[u8]) -> Option<Value> {
         );
     }
     Some(object.into())
+}
+
+/// Removes the unknown fields from a result of [`to_json`]. Returns whether any had a value.
+pub fn remove_unknown_fields(value: &mut Value) -> bool {
+    let mut had_value = false;
+    match value {
+        Value::Object(fields) => fields.retain(|name, field| match field {
+            // The keys of a map can be numbers too, but its values are never lists.
+            Value::Array(values) if name.parse::<u32>().is_ok() => {
+                had_value |= values.iter().any(|value| value != 0 && value != "");
+                false
+            }
+            _ => {
+                had_value |= remove_unknown_fields(field);
+                true
+            }
+        }),
+        Value::Array(items) => {
+            for item in items {
+                had_value |= remove_unknown_fields(item);
+            }
+        }
+        _ => {}
+    }
+    had_value
 }
 
 fn add_fields(
@@ -207,112 +243,4 @@ fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
             object.into()
         }
     })
-}
-
-/// Returns the field numbers that lead from the `runtime.Unknown` envelope to a named field.
-pub fn field_path(mut message: &'static str, names: &[&str]) -> Option<Vec<u32>> {
-    let mut path = vec![2];
-    for name in names {
-        let (number, field) = MESSAGES
-            .get(message)?
-            .iter()
-            .find(|(_, field)| field.name == *name)?;
-        path.push(*number);
-        message = &field.kind;
-    }
-    Some(path)
-}
-
-/// Splits a message into its fields, each with its number and all of its bytes.
-fn split(mut message: &[u8]) -> Option<Vec<(u32, &[u8])>> {
-    let mut fields = Vec::new();
-    while !message.is_empty() {
-        let start = message;
-        let (number, wire_type) = decode_key(&mut message).ok()?;
-        skip_field(wire_type, number, &mut message, DecodeContext::default()).ok()?;
-        fields.push((number, &start[..start.len() - message.len()]));
-    }
-    Some(fields)
-}
-
-/// Returns all occurrences of a nested field, with their keys.
-pub fn raw_field(message: &[u8], path: &[u32]) -> Option<Vec<u8>> {
-    let (first, rest) = path.split_first()?;
-    if !rest.is_empty() {
-        return raw_field(encoded_field_bytes(message, *first)?, rest);
-    }
-    let fields = split(message)?
-        .into_iter()
-        .filter(|(number, _)| number == first);
-    Some(fields.flat_map(|(_, field)| field).copied().collect())
-}
-
-/// Replaces all occurrences of a nested field with `replacement`, which includes the keys.
-pub fn replace_field(message: &[u8], path: &[u32], replacement: &[u8]) -> Option<Vec<u8>> {
-    let (first, rest) = path.split_first()?;
-    let mut new = Vec::new();
-    if rest.is_empty() {
-        new.extend_from_slice(replacement);
-    } else {
-        let inner = replace_field(encoded_field_bytes(message, *first)?, rest, replacement)?;
-        prost::encoding::bytes::encode(*first, &inner, &mut new);
-    }
-
-    let mut fields = split(message)?;
-    fields.retain(|(number, _)| number != first);
-    fields.push((*first, &new));
-    fields.sort_by_key(|(number, _)| *number);
-    Some(
-        fields
-            .into_iter()
-            .flat_map(|(_, field)| field)
-            .copied()
-            .collect(),
-    )
-}
-
-/// A Kubernetes `runtime.Unknown` message that wraps a `RangeAllocation`.
-#[derive(Message)]
-struct Envelope {
-    #[prost(bytes = "vec", tag = "1")]
-    type_meta: Vec<u8>,
-    #[prost(message, required, tag = "2")]
-    allocation: RangeAllocation,
-}
-
-#[derive(Message)]
-struct RangeAllocation {
-    #[prost(bytes = "vec", required, tag = "1")]
-    metadata: Vec<u8>,
-    /// Such as `30000-32767`.
-    #[prost(string, tag = "2")]
-    range: String,
-    /// A big-endian number with one bit for each port.
-    #[prost(bytes = "vec", tag = "3")]
-    bitmap: Vec<u8>,
-}
-
-/// Marks `ports` as allocated in a stored bitmap. `None` if the bitmap cannot be decoded.
-pub fn reserve_node_ports(value: &[u8], ports: &[u64]) -> Option<Bytes> {
-    let mut envelope =
-        Envelope::decode(super::inflate(value)?.strip_prefix(super::PROTOBUF)?).ok()?;
-    let RangeAllocation { range, bitmap, .. } = &mut envelope.allocation;
-    let (first, last) = range.split_once('-')?;
-    let range = first.parse::<u16>().ok()?..=last.parse().ok()?;
-    let before = bitmap.clone();
-    bitmap.reverse();
-    for port in ports
-        .iter()
-        .filter_map(|port| u16::try_from(*port).ok())
-        .filter(|port| range.contains(port))
-    {
-        let offset = usize::from(port - range.start());
-        bitmap.resize(bitmap.len().max(offset / 8 + 1), 0);
-        bitmap[offset / 8] |= 1 << (offset % 8);
-    }
-    bitmap.reverse();
-    if *bitmap == before {
-        return Some(Bytes::copy_from_slice(value));
-    }
-    Some([super::PROTOBUF, &envelope.encode_to_vec()].concat().into())
 }
