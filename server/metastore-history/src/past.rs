@@ -5,12 +5,13 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
+use metastore_proto::KeyValue;
 use metastore_revision_model::KeyRange;
 
 use crate::clock::RevisionTime;
 use crate::format::Event;
 use crate::incident::{DIRECT_WRITE, Detector, Incident, are_close_in_time};
-use crate::kubernetes::VOLUMES;
+use crate::kubernetes::{FieldManager, VOLUMES};
 use crate::reader::{Coverage, FROM_FLAG_HINT, Reader};
 use crate::saved;
 use crate::selection::{Selection, State, Subject, apply, deep_copy, prefix_range};
@@ -106,7 +107,9 @@ impl RestorePointSearch<'_> {
             (Subject::Incident(id), ..) => self.before_incident_id(*id).await?,
             (_, Some(point), _) => self.read_at(selection.clone(), point).await?,
             (_, None, Source::Snapshot(snapshot)) => {
-                self.read_from_snapshot(snapshot.revision).await?
+                let mut past = self.read_from_snapshot(snapshot.revision).await?;
+                self.mention_last_edit(&mut past).await?;
+                past
             }
             _ => self.before_last_incident().await?,
         };
@@ -173,10 +176,14 @@ impl RestorePointSearch<'_> {
 
         // Earlier edits of a single key are normal, and do not indicate an incident.
         let reverts_edits = self.reverts_edits && !is_deleted && !self.selection.is_single();
-        let is_missing = |key: &Bytes| {
-            past.state
-                .get(key)
-                .is_none_or(|pair| self.selection.registry.is_terminating(pair))
+        let registry = &self.selection.registry;
+        let is_missing = |old: &KeyValue| {
+            past.state.get(&old.key).is_none_or(|pair| {
+                // A controller recreates a PVC empty, and a Secret with other contents.
+                let is_recreated = registry.is_kubernetes_value(pair)
+                    && pair.create_revision != old.create_revision;
+                is_recreated || registry.is_terminating(pair)
+            })
         };
 
         let hint = format!("--at={newest} selects the snapshot's newest revision");
@@ -191,7 +198,8 @@ impl RestorePointSearch<'_> {
             before if is_deleted => before,
             Err(error) => bail!("{}; {hint}", error_chain(&error)),
             Ok(before)
-                if before.edit_fingerprints.is_empty() && !before.state.keys().any(is_missing) =>
+                if before.edit_fingerprints.is_empty()
+                    && !before.state.values().any(is_missing) =>
             {
                 Ok(past)
             }
@@ -202,6 +210,29 @@ impl RestorePointSearch<'_> {
                 cause.unwrap_or_default()
             ),
         }
+    }
+
+    /// A snapshot can be a backup of a good object, or the history of a bad edit. Only the user
+    /// knows which.
+    async fn mention_last_edit(&self, past: &mut PastState) -> anyhow::Result<()> {
+        let is_object = |pair| self.selection.registry.is_kubernetes_value(pair);
+        if past.cause.is_some()
+            || !self.selection.is_single()
+            || !past.state.values().any(is_object)
+        {
+            return Ok(());
+        }
+
+        match self.last_change().await {
+            Ok(edit) => past.warnings.push(format!(
+                "this is the snapshot's newest version, and {}. --at={} selects the version before",
+                edit.cause.unwrap_or_default(),
+                edit.revision
+            )),
+            Err(error) if error.is::<NothingToUndo>() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     async fn detect(&self, first: i64) -> anyhow::Result<(Vec<(Incident, bool)>, Coverage)> {
@@ -287,7 +318,14 @@ impl RestorePointSearch<'_> {
                            previous,
                        }: &Event| match previous {
             Some(old) if registry.is_kubernetes_value(old) => {
-                !is_deletion && registry.fingerprint(old) != registry.fingerprint(pair)
+                // Binding a recreated PVC, or autoscaling, must not hide what a user did.
+                let is_by_controller = registry.object(pair).is_some_and(|object| {
+                    let writer = object.writer(registry.object(old).as_ref());
+                    writer.is_some_and(FieldManager::is_controller)
+                });
+                !is_deletion
+                    && !is_by_controller
+                    && registry.fingerprint(old) != registry.fingerprint(pair)
             }
             // A controller may have recreated an object, whose deletion is the change to undo.
             _ => pair.version != 1 || !registry.is_kubernetes_value(pair),
@@ -671,14 +709,20 @@ impl RestorePointSearch<'_> {
             past.warnings.push(format!("the revisions before {} are not available, and the incident may have begun earlier", coverage.oldest));
         }
 
+        // A snapshot knows nothing of what happened after it was taken.
+        let known_until_ms = match self.reader.source {
+            Source::Snapshot(_) => coverage.last_ms,
+            _ => Some(now_ms()),
+        };
         if past.selection.roots.is_empty()
             && incident.first.revision < incident.last.revision
             && incident
                 .last
                 .time_ms
-                .is_some_and(|time_ms| now_ms() - time_ms < IN_PROGRESS_WINDOW_MS)
+                .zip(known_until_ms)
+                .is_some_and(|(time_ms, until_ms)| until_ms - time_ms < IN_PROGRESS_WINDOW_MS)
         {
-            past.warnings.push("the incident may still be in progress. Stop the client that is causing it, and repeat this command afterwards".into());
+            past.warnings.push("the incident may still be in progress. Stop the client that is causing it, and repeat this command afterwards, with a new snapshot if you read one".into());
         }
 
         if incident.first.revision < incident.last.revision && incident.first.time_ms.is_none() {

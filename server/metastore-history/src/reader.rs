@@ -43,6 +43,8 @@ enum Continuity {
 pub struct Coverage {
     /// The first revision that had events in the searched key range.
     pub first: RevisionTime,
+    /// The time of the last such revision, if it is known.
+    pub last_ms: Option<i64>,
     /// The search began at this revision.
     pub oldest: i64,
     /// Descriptions of the revisions after `oldest` that were unavailable.
@@ -234,10 +236,12 @@ impl<'a> Reader<'a> {
     ) -> anyhow::Result<Coverage> {
         let mut clock = RevisionClock::new(self.registry.clone());
         let mut first_visited: Option<RevisionTime> = None;
+        let mut last_ms = None;
         let mut visit = |events: &[Event], archived_ms: Option<i64>| {
             let when = clock.advance(events, archived_ms);
             let first_visited = first_visited.get_or_insert(when);
             first_visited.time_ms = first_visited.time_ms.or(when.time_ms);
+            last_ms = when.time_ms;
             visit(events, when);
         };
 
@@ -320,6 +324,7 @@ impl<'a> Reader<'a> {
         };
 
         Ok(Coverage {
+            last_ms,
             first: first_visited.unwrap_or_default(),
             oldest,
             gaps,

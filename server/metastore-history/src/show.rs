@@ -11,9 +11,10 @@ use metastore_proto::KeyValue;
 use serde_json::Value;
 
 use self::volumes::LiveVolumes;
+use crate::cluster::Cluster;
 use crate::kubernetes::{
-    CLAIMS, CRDS, ENDPOINTS, FieldManager, NAMESPACES, Object, RANGE_ALLOCATIONS, SERVICES,
-    SNAPSHOT_CONTENTS, SNAPSHOTS, VOLUMES,
+    CLAIMS, CRDS, ENDPOINTS, FieldManager, NAMESPACES, Object, RANGE_ALLOCATIONS, Registry,
+    SERVICES, SNAPSHOT_CONTENTS, SNAPSHOTS, VOLUMES,
 };
 use crate::past::{PastState, RestorePointSearch};
 use crate::progress::ProgressReporter;
@@ -35,6 +36,14 @@ const TERMINATING: Reason =
 const ENCRYPTED: Reason = Reason::omit("encrypted; use point-in-time recovery (`export`)");
 const UNREADABLE: Reason =
     Reason::omit("in an unknown format or version; use point-in-time recovery (`export`)");
+
+const HAD_STATUS: &str = "printed without its status, so its operator starts over: remove it if it is a finished restore, migration or pipeline run";
+const TOO_LARGE: &str = "too large for the annotation of kubectl apply; use --server-side";
+const STILL_TERMINATING: &str = "the cluster is still deleting it, and would delete what you restore; let that finish, and then repeat this with a new snapshot";
+const RECREATED_CLAIM: &str = "a new PVC with this name does not use the old disk; stop its Pods and delete it before you apply anything";
+
+/// The API server's limit for an object's annotations. `kubectl apply` stores the manifest in one.
+const ANNOTATION_BYTES_MAX: usize = 256 * 1024;
 
 /// Resources with runtime state, apart from the transient ones.
 const RUNTIME_RESOURCES: [&str; 7] = [
@@ -148,6 +157,12 @@ impl Output {
         if let Some(text) = manifest::clean(object, &mut manifest) {
             self.warn(object, text);
         }
+        if object.name.crd_name().is_some() && !object.json()["status"].is_null() {
+            self.warn(object, HAD_STATUS);
+        }
+        if manifest.to_string().len() > ANNOTATION_BYTES_MAX {
+            self.warn(object, TOO_LARGE);
+        }
         Some(manifest)
     }
 
@@ -235,6 +250,9 @@ pub async fn run(flags: &Flags, search: &RestorePointSearch<'_>) -> anyhow::Resu
     }
 
     eprintln!("{what} at revision {}:", past.revision);
+    if let Some(cause) = &past.cause {
+        eprintln!("  {:<15}{cause}", "before");
+    }
     for text in &past.warnings {
         eprintln!("  {:<15}{text}", "check");
     }
@@ -258,34 +276,65 @@ pub async fn run(flags: &Flags, search: &RestorePointSearch<'_>) -> anyhow::Resu
         object.name.resource == VOLUMES && (flags.volumes || past.selection.names(&object.pair.key))
     };
     let (volumes, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(is_printed_volume);
-    let live = LiveVolumes::read(search.reader.cluster, registry, &volumes).await;
-    if flags.volumes || !volumes.is_empty() {
-        let live = live.context("cannot read the current PVs and PVCs")?;
-        volumes
-            .iter()
-            .for_each(|volume| live.add(volume, &mut output));
-    } else {
-        match live {
-            Ok(live) => live.warn(&others, &mut output),
-            // An archive or a snapshot is readable without a cluster.
-            Err(error) => eprintln!(
-                "  {:<15}cannot read the current PVs: {}",
-                "check",
-                error_chain(&error)
-            ),
-        }
-    }
-
+    let mut printed = Vec::new();
     if !flags.volumes {
         for object in &others {
             if let Some(reason) = reason_to_skip(object, past, flags) {
                 output.skip(object, reason);
             } else if let Some(manifest) = output.convert(object) {
                 output.add(object, manifest);
+                printed.push(object);
             }
         }
     }
+
+    let cluster = search.reader.cluster;
+    if flags.volumes || !volumes.is_empty() {
+        let live = LiveVolumes::read(cluster, registry, &volumes).await;
+        let live = live.context("cannot read the current PVs and PVCs")?;
+        for volume in &volumes {
+            live.add(volume, &mut output);
+        }
+    }
+    if !flags.volumes {
+        let checks = async {
+            let live = LiveVolumes::read(cluster, registry, &[]).await?;
+            live.warn(&others, &mut output);
+            warn_about_conflicts(cluster, registry, &printed, &mut output).await
+        };
+        // An archive or a snapshot is readable without a cluster.
+        if let Err(error) = checks.await {
+            let error = error_chain(&error);
+            eprintln!(
+                "  {:<15}cannot read the current PVs and objects: {error}",
+                "check"
+            );
+        }
+    }
     output.print()
+}
+
+/// Warns about current objects that would defeat the manifests of the same names.
+async fn warn_about_conflicts(
+    cluster: &Cluster,
+    registry: &Registry,
+    printed: &[&Object<'_>],
+    output: &mut Output,
+) -> anyhow::Result<()> {
+    for old in printed {
+        let pair = cluster.get(old.pair.key.clone(), 0).await?;
+        let Some(live) = pair.as_ref().and_then(|pair| registry.object(pair)) else {
+            continue;
+        };
+
+        let old_volume = registry.volume_key(old);
+        if live.is_terminating() {
+            output.warn(old, STILL_TERMINATING);
+        } else if old_volume.is_some() && registry.volume_key(&live) != old_volume {
+            output.warn(old, RECREATED_CLAIM);
+        }
+    }
+    Ok(())
 }
 
 /// Prints values verbatim, each after its key if there are several.

@@ -84,7 +84,7 @@ is_missing() { [[ $(kubectl get "$@" 2>&1) == *NotFound* ]]; }
 # There is no kubelet to terminate the Pods.
 remove_terminating_pods() {
     kubectl -n "$1" get pods -o jsonpath='{range .items[?(@.metadata.deletionTimestamp)]}{.metadata.name}{"\n"}{end}' |
-        xargs --no-run-if-empty kubectl -n "$1" delete pod --grace-period=0 --force
+        xargs --no-run-if-empty "$bin/kubectl" -n "$1" delete pod --grace-period=0 --force
 }
 namespace_is_gone() { remove_terminating_pods "$1" && is_missing namespace "$1"; }
 volume_is() { output_is "$2" kubectl get pv "$1" -o jsonpath='{.status.phase} {.spec.persistentVolumeReclaimPolicy}'; }
@@ -184,6 +184,15 @@ restore_a_namespace() {
     # Repeating the steps must do no harm.
     guide_step 5 >/dev/null
     guide_step 6 >/dev/null
+
+    # A deletion that waits for its controller can still reach the PVCs.
+    kubectl -n shop patch parcel app --type=merge -p '{"metadata": {"finalizers": ["shop.example/stuck"]}}'
+    kubectl -n shop delete parcel app --wait=false
+    guide_step 7
+    volume_is uploads "Bound Retain"
+    kubectl -n shop patch parcel app --type=merge -p '{"metadata": {"finalizers": null}}'
+    guide_step 5 >/dev/null
+
     guide_step 7
     volume_is uploads "Bound Delete"
     volume_is unclaimed "Released Retain"

@@ -380,3 +380,69 @@ async fn a_named_object_goes_back_by_exactly_one_edit() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_would_defeat_a_restore_is_reported() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        let parcel = "example.com/parcels/shop/parcel";
+        setup.store_claim("old", "disk").await;
+        setup.store(parcel, json!({})).await;
+        let selection = format!("prefix=/registry/ --at={}", setup.revision().await);
+        let notes = || setup.show(&selection, 0).1;
+
+        // The PVC has been restored already.
+        setup.remove(PVC).await;
+        setup.store_claim("new", "disk").await;
+        assert!(!notes().contains("check"), "{}", notes());
+
+        setup.store_claim("new", "empty").await;
+        assert_contains(&notes(), "shop/data: a new PVC with this name");
+
+        setup.store(parcel, terminating(json!({}))).await;
+        assert_contains(&notes(), "shop/parcel: the cluster is still deleting it");
+
+        let finished = json!({"status": {"phase": "Completed"}});
+        setup.store("example.com/restores/shop/old", finished).await;
+        let large = json!({"data": {"file": "x".repeat(300_000)}});
+        let revision = setup.store("configmaps/shop/large", large).await;
+        let (_, notes) = setup.show(&format!("prefix=/registry/ --at={revision}"), 3);
+        assert_contains(&notes, "shop/old: printed without its status");
+        assert_contains(&notes, "shop/large: too large");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recreated_or_edited_object_is_not_mistaken_for_the_old_one() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        setup.store_claim("old", "disk").await;
+        let deletion = setup.remove(PVC).await;
+        setup.store_claim("new", "").await;
+        let managers = json!([{"manager": "kube-controller-manager"}]);
+        let metadata = json!({"uid": "new", "managedFields": managers});
+        let bound = json!({"metadata": metadata, "spec": {"volumeName": "empty"}});
+        setup.store(PVC, bound).await;
+        let good = setup
+            .store("configmaps/shop/a", json!({"data": "good"}))
+            .await;
+        setup
+            .store("configmaps/shop/a", json!({"data": "bad"}))
+            .await;
+
+        let (manifests, notes) = setup.show("pvc/data -n shop", 0);
+        assert_eq!(manifests[0]["spec"]["volumeName"], "disk");
+        assert_contains(&notes, &format!("revision {deletion}"));
+
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("now.db").display().to_string();
+        setup.ctl(&["snapshot", "save", &file]);
+
+        let (_, notes) = setup.show(&format!("pvc/data -n shop --from={file}"), 1);
+        assert_contains(&notes, &format!("--at={} selects", deletion - 1));
+        let (_, notes) = setup.show(&format!("cm/a -n shop --from={file}"), 0);
+        assert_contains(&notes, &format!("--at={good} selects the version before"));
+    })
+    .await;
+}
