@@ -33,9 +33,11 @@ const IS_SNAPSHOT: Reason = Reason::omit(
 );
 const TERMINATING: Reason =
     Reason::omit("already being deleted at the restore point; use an earlier --at");
-const ENCRYPTED: Reason = Reason::omit("encrypted; use point-in-time recovery (`export`)");
-const UNREADABLE: Reason =
-    Reason::omit("in an unknown format or version; use point-in-time recovery (`export`)");
+const ENCRYPTED: Reason =
+    Reason::omit("encrypted; use point-in-time recovery, from an archive or an earlier backup");
+const UNREADABLE: Reason = Reason::omit(
+    "in an unknown format or version; use point-in-time recovery, from an archive or an earlier backup",
+);
 
 const HAD_STATUS: &str = "printed without its status, so its operator starts over: remove it if it is a finished restore, migration or pipeline run";
 const TOO_LARGE: &str = "too large for the annotation of kubectl apply; use --server-side";

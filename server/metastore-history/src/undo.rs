@@ -89,7 +89,8 @@ fn refusal(reason: &str) -> anyhow::Error {
     anyhow!(
         "{reason}, and `undo` restores only other keys. Apply the manifests that \
          `metastore-history show` prints with kubectl, or use point-in-time recovery \
-         (`metastore-history export`). Follow the undo guide, whose first step protects your disks"
+         (`metastore-history export`). Follow docs/guides/undo.md, whose first step \
+         protects your disks"
     )
 }
 

@@ -270,7 +270,7 @@ print_the_whole_cluster() {
     metastore-history show prefix=/registry/ --at="$(etcdctl get / -w json | jq .header.revision)" \
         --show-secrets --jobs >"$work/all.json" 2>"$work/notes" || status=$?
 
-    output_is "  omit        1  podtemplates default/sealed: encrypted; use point-in-time recovery (\`export\`)" \
+    output_is "  omit        1  podtemplates default/sealed: encrypted; use point-in-time recovery, from an archive or an earlier backup" \
         grep -E '^  omit|without some fields' "$work/notes"
     [ "$status" = 3 ]
     kubectl apply --dry-run=server -f "$work/all.json" 2>&1 | { ! grep -vE '^Warning|\(server dry run\)$'; }

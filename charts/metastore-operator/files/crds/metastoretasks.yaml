@@ -282,7 +282,7 @@ spec:
                     default: false
                     description: |-
                       Also changes and deletes keys to match the restore point exactly. By default, only missing
-                      keys are written.
+                      keys are written, and those that the incident edited.
                     type: boolean
                   expiresAt:
                     description: |-

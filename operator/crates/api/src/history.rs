@@ -118,7 +118,7 @@ pub struct UndoTask {
     #[serde(default)]
     pub with_leases: bool,
     /// Also changes and deletes keys to match the restore point exactly. By default, only missing
-    /// keys are written.
+    /// keys are written, and those that the incident edited.
     #[serde(default)]
     pub exact: bool,
     /// Only reports the plan in `status.undo`, without writing any keys.

@@ -15,7 +15,7 @@ pub(crate) struct Options {
     /// before the last deletion or edit.
     #[arg(long)]
     at: Option<String>,
-    /// Do not mask the contents of Secrets.
+    /// Also print Secrets, with their contents.
     #[arg(long)]
     show_secrets: bool,
     /// Further flags for `metastore-history show`. `-- --help` lists them.

@@ -148,7 +148,9 @@ fn clean_service(object: &Object, manifest: &mut Value) -> Option<&'static str> 
         let pointer = format!("/f:spec/f:ports/{key}/f:nodePort");
         if !port["nodePort"].is_null() && !was_requested(object, &pointer) {
             remove(port, "", &["nodePort"]);
-            warning = Some("gets new node ports if it is created again");
+            warning = Some(
+                "gets new node ports if it is created again, and a new cluster IP unless it names one",
+            );
         }
     }
     warning
