@@ -642,12 +642,17 @@ async fn a_sidecar_does_not_block_the_test_restore_job() {
 #[tokio::test]
 async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
     let harness = Harness::new(Server::default()).await;
+    let mut source = harness.get("metastoreclusters/c");
+    source["metadata"]["name"] = json!("source");
+    source["status"] = json!({"clusterID": "1"});
+    harness.insert("metastoreclusters/source", source);
+
     let schedule = json!({
         "apiVersion": "metastore.io/v1alpha1",
         "kind": "MetaStoreBackupSchedule",
         "metadata": {"name": "nightly", "namespace": "n", "uid": "s"},
         "spec": {
-            "clusterRef": {"name": "lost"}, "schedule": "0 3 * * *", "retention": {"keepLast": 1},
+            "clusterRef": {"name": "source"}, "schedule": "0 3 * * *", "retention": {"keepLast": 1},
             "storeRef": {"name": "backups"},
         },
     });
@@ -659,11 +664,13 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
             "type": "Complete", "status": "True", "reason": "AsExpected", "message": "",
             "lastTransitionTime": finished_at,
         });
-        let mut backup = backup_object(name, "lost");
+        let mut backup = backup_object(name, "source");
         backup["metadata"]["labels"] = json!({(names::SCHEDULE_LABEL): "nightly"});
         backup["spec"]["verify"] = json!(false);
-        backup["status"] =
-            json!({"phase": "Succeeded", "finishedAt": finished_at, "conditions": [complete]});
+        backup["status"] = json!({
+            "phase": "Succeeded", "clusterID": "1", "finishedAt": finished_at,
+            "conditions": [complete],
+        });
         harness.insert(&format!("metastorebackups/{name}"), backup);
     }
 
