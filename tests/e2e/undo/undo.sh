@@ -1,5 +1,5 @@
-# Sourced by ../control-plane/scenario.sh. Causes accidents, and recovers from each with the commands
-# of docs/guides/undo.md. A disk is a directory with a file.
+# Sourced by ../control-plane/scenario.sh. Causes accidents, and recovers from each with the
+# commands of docs/guides/undo.md. A disk is a directory with a file.
 # shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with ../control-plane/scenario.sh.
 
 disks=$work/disks
@@ -89,7 +89,7 @@ remove_terminating_pods() {
 namespace_is_gone() { remove_terminating_pods "$1" && is_missing namespace "$1"; }
 volume_is() { output_is "$2" kubectl get pv "$1" -o jsonpath='{.status.phase} {.spec.persistentVolumeReclaimPolicy}'; }
 
-# has_its_files NAMESPACE: whether each Pod of `database` is scheduled, and would mount its own disk.
+# has_its_files NAMESPACE: whether each Pod of `database` is scheduled, and would mount its disk.
 has_its_files() {
     local number claim volume
     for number in 0 1; do
