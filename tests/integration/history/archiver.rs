@@ -591,14 +591,11 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
 async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
-        let first = setup.start_synced_archiver(&[]).await;
+        // An archiver's own interval decides how long its heartbeat is valid. With a short one, a
+        // busy machine would make it look stopped.
+        let first = setup.start_synced_archiver(&["--interval=500ms"]).await;
         let other = Member::start(server_under_test()).await;
-        // The second archiver gets a longer interval, so that it does not mistake a slow first
-        // archiver for a stopped one.
-        let second = setup.start_archiver(
-            "other",
-            &["--endpoints", &other.endpoint(), "--interval=500ms"],
-        );
+        let second = setup.start_archiver("other", &["--endpoints", &other.endpoint()]);
         second.wait_for_log("give each cluster its own --to").await;
         setup.put_and_archive("a", "").await;
         assert!(setup.files("000002").is_empty());
