@@ -98,7 +98,11 @@ fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
             .contains(&event.verb.as_str());
         if let Ok(time) = event.stage_timestamp.parse::<jiff::Timestamp>()
             && is_write
-            && !event.request_uri.contains("dryRun=")
+            && !event
+                .request_uri
+                .split(['?', '&'])
+                .skip(1)
+                .any(|pair| pair.starts_with("dryRun="))
             && (200..300).contains(&event.response_status.code)
         {
             let AuditObject {

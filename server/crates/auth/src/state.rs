@@ -201,9 +201,8 @@ fn decode_name(name: &[u8], key: &Bytes) -> Result<String, EngineError> {
         .map_err(|_| corrupt_row(key))
 }
 
+/// Omits the name: a client chose it, and the message is classified by its text, and is public.
 fn corrupt_row(key: &Bytes) -> EngineError {
-    EngineError::Corrupt(format!(
-        "auth row {:?} is corrupt",
-        String::from_utf8_lossy(key)
-    ))
+    let kind = key.split(|byte| *byte == b'/').next().unwrap_or_default();
+    EngineError::Corrupt(format!("an auth row ({}) is corrupt", kind.escape_ascii()))
 }

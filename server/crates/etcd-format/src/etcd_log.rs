@@ -28,6 +28,8 @@ const SNAPSHOT: i64 = 5;
 const SECTOR_BYTES: usize = 512;
 /// Maximum record size, far above etcd's request limit.
 const RECORD_BYTES_MAX: u64 = 1 << 30;
+/// A record of this size may hold only the state, which etcd does not always sync.
+const STATE_BYTES_MAX: usize = 64;
 /// etcd preallocates this much for each file.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
@@ -457,6 +459,49 @@ impl LogFile {
         Ok(Some(bytes))
     }
 
+    /// Whether a crash explains why `record`, which has just been read, is invalid.
+    ///
+    /// An unwritten sector is all zeros, but so may be a client's value. etcd ends each write of
+    /// entries with its state, and syncs. So a record after that proves that the entry was synced.
+    fn is_torn(&mut self, record: &[u8]) -> Result<bool, FileError> {
+        if !has_zeroed_sector(record, self.offset) {
+            return Ok(false);
+        }
+        if record.len() <= STATE_BYTES_MAX {
+            return Ok(true);
+        }
+
+        let start = self.offset;
+        self.offset += record.len() as u64;
+        let is_synced = self.has_record_after_state();
+        self.offset = start;
+        Ok(!is_synced?)
+    }
+
+    /// Follows the lengths of the remaining records, so that no value is taken for one.
+    fn has_record_after_state(&mut self) -> Result<bool, FileError> {
+        let mut is_after_state = false;
+        while let Some(field) = self.read(8)? {
+            let (length, padding) =
+                split_length(u64::from_le_bytes(field.try_into().expect("eight bytes")));
+            if length == 0 || length > RECORD_BYTES_MAX {
+                break;
+            }
+            if is_after_state {
+                return Ok(true);
+            }
+
+            self.offset += 8;
+            let Some(bytes) = self.read(length + padding)? else {
+                break;
+            };
+            self.offset += length + padding;
+            is_after_state = Record::decode(&bytes[..length as usize])
+                .is_ok_and(|record| record.kind == Some(STATE));
+        }
+        Ok(false)
+    }
+
     /// The next record; `None` at the end of the file.
     fn next(&mut self, is_last_file: bool) -> Result<Option<Record>, FileError> {
         if self.offset == self.file_bytes {
@@ -471,11 +516,7 @@ impl LogFile {
             return Ok(None);
         }
 
-        let length = length_field & 0x00ff_ffff_ffff_ffff;
-        let padding = match length_field >> 63 {
-            1 => (length_field >> 56) & 0x7,
-            _ => 0,
-        };
+        let (length, padding) = split_length(length_field);
         if length > RECORD_BYTES_MAX {
             return Err(self.damaged("the length of a record is above the maximum"));
         }
@@ -485,8 +526,8 @@ impl LogFile {
             self.offset -= 8;
             return self.torn_tail_or_error(true, is_last_file, "a record is truncated");
         };
-        let is_torn = has_zeroed_sector(&bytes, self.offset);
         let Ok(record) = Record::decode(&bytes[..length as usize]) else {
+            let is_torn = self.is_torn(&bytes)?;
             return self.torn_tail_or_error(is_torn, is_last_file, "a record cannot be decoded");
         };
 
@@ -500,6 +541,7 @@ impl LogFile {
             let data = record.data.as_deref().unwrap_or_default();
             self.checksum = crc32c::crc32c_append(self.checksum, data);
             if stored != self.checksum {
+                let is_torn = self.is_torn(&bytes)?;
                 return self.torn_tail_or_error(is_torn, is_last_file, "a checksum is wrong");
             }
         }
@@ -509,7 +551,17 @@ impl LogFile {
     }
 }
 
-/// Whether a sector of the record is all zeros, meaning that it was not written before the crash.
+/// Splits a record's length field into the bytes of the record and of its padding.
+fn split_length(field: u64) -> (u64, u64) {
+    let padding = if field >> 63 == 1 {
+        (field >> 56) & 0x7
+    } else {
+        0
+    };
+    (field & 0x00ff_ffff_ffff_ffff, padding)
+}
+
+/// Whether a sector of the record is all zeros, as if it was not written before a crash.
 fn has_zeroed_sector(bytes: &[u8], offset: u64) -> bool {
     let mut rest = bytes;
     let mut sector_remaining = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;

@@ -235,6 +235,41 @@ mod log {
     }
 
     #[test]
+    fn zeros_in_a_value_do_not_make_damage_look_like_a_torn_write() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let new = NewEtcdLog {
+            member_id: 7,
+            cluster_id: 9,
+            members: vec![(7, [&b"MARK"[..], &[0; 2048]].concat())],
+            v2_store: Vec::new(),
+        };
+        let (log, snapshots) = (directory.path().join("wal"), directory.path());
+        std::fs::create_dir(&log).expect("the directory is writable");
+        new.write(&log, snapshots)
+            .expect("the directory is writable");
+
+        let file = log.join("0000000000000000-0000000000000000.wal");
+        let mut bytes = std::fs::read(&file).expect("the file is accessible");
+        bytes.truncate(8192);
+        let mark = bytes
+            .windows(4)
+            .position(|part| part == b"MARK")
+            .expect("the value");
+        bytes[mark] ^= 1;
+        std::fs::write(&file, &bytes).expect("the file is accessible");
+        let error = EtcdLog::read(&log, 0, |_| true).expect_err("later writes follow");
+        assert!(error.to_string().contains("a checksum is wrong"), "{error}");
+
+        bytes[mark..].fill(0);
+        std::fs::write(&file, &bytes).expect("the file is accessible");
+        assert!(
+            EtcdLog::read(&log, 0, |_| true)
+                .expect("a torn write")
+                .has_torn_tail
+        );
+    }
+
+    #[test]
     fn corruption_is_rejected_and_a_torn_tail_is_reported() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let (log, file) = write(directory.path());

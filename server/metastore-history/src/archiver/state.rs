@@ -75,8 +75,15 @@ impl Archiver {
             .call(&rpc::STATUS, &StatusRequest::default())
             .await?;
         let alarm = format!("alarm:{}", AlarmType::Corrupt.as_str_name());
+        // Other errors may quote a key.
+        let is_alarm = |error: &String| {
+            error
+                .split(' ')
+                .find(|field| !field.starts_with("memberID:"))
+                == Some(&alarm)
+        };
         ensure!(
-            !status.errors.iter().any(|error| error.contains(&alarm)),
+            !status.errors.iter().any(is_alarm),
             "the cluster has a CORRUPT alarm, so its data is stale or inconsistent; after a live \
              migration, point --endpoints at the new cluster"
         );
