@@ -634,8 +634,9 @@ impl Applier {
     ) -> Result<PutResponse, EngineError> {
         let before = self.metadata(&put.key)?;
         let live = before.filter(|metadata| !metadata.tombstone);
+        let needs_previous = put.prev_kv && self.needs_response;
         let previous_pair = match live {
-            Some(live) if put.prev_kv || put.ignore_value => Some(self.pair_at(live.revision)?),
+            Some(live) if needs_previous || put.ignore_value => Some(self.pair_at(live.revision)?),
             _ => None,
         };
         let old_value = match &previous_pair {
@@ -700,7 +701,7 @@ impl Applier {
         self.record_change(write, key, row, pair, event, previous_pair.as_ref(), live)?;
         Ok(PutResponse {
             header: header(write.main()),
-            prev_kv: previous_pair.filter(|_| put.prev_kv),
+            prev_kv: previous_pair.filter(|_| needs_previous),
         })
     }
 

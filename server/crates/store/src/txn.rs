@@ -191,7 +191,15 @@ impl CompareState for Applier {
         visit: &mut dyn FnMut(LiveKey) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let direction = Direction::Forward;
-        scan_live(&self.overlay, range, direction, i64::MAX, needed, 0, visit)
+        scan_live(
+            &self.overlay,
+            range,
+            direction,
+            i64::MAX,
+            needed,
+            compared_keys(needed),
+            visit,
+        )
     }
 }
 
@@ -219,8 +227,22 @@ impl<V: View> CompareState for StateAt<'_, V> {
         visit: &mut dyn FnMut(LiveKey) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let direction = Direction::Forward;
-        scan_live(self.view, range, direction, self.revision, needed, 0, visit)
+        scan_live(
+            self.view,
+            range,
+            direction,
+            self.revision,
+            needed,
+            compared_keys(needed),
+            visit,
+        )
     }
+}
+
+/// How many keys of a compared range to read at once, or 0 for the default. A tiny request can
+/// compare large values, and every member evaluates it.
+fn compared_keys(needed: NeededData) -> usize {
+    if needed == NeededData::Pair { 16 } else { 0 }
 }
 
 /// The branch of the next transaction on the path.
