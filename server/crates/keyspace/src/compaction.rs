@@ -15,6 +15,8 @@ use tokio::sync::watch;
 /// Each batch of deletions (`--compaction-batch-limit`), and the sleep after it, is split into this
 /// many steps. A put waits for at most one step.
 const STEPS_PER_BATCH: usize = 10;
+/// The delay after a step has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How many recent compaction hashes are retained; etcd's `hashStorageMaxSize`.
 const HASHES_MAX: usize = 10;
 /// Above this store size, compactions are not hashed, because hashing scans the whole store. A scan
@@ -122,14 +124,15 @@ impl Compaction {
 
     /// Runs the compaction thread. Deletes batches of `batch_revisions`
     /// (`--compaction-batch-limit`) and sleeps for `sleep_interval`
-    /// (`--compaction-sleep-interval`) between them.
+    /// (`--compaction-sleep-interval`) between them. A step that fails is passed to `on_error`,
+    /// and retried: history that has not been deleted does no harm.
     pub fn run(
         &self,
         reader: impl Fn() -> Arc<Reader>,
         update_size: impl Fn(),
         batch_revisions: usize,
         sleep_interval: Duration,
-        on_fatal_error: impl Fn(String),
+        on_error: impl Fn(EngineError),
     ) {
         let step_revisions = batch_revisions.div_ceil(STEPS_PER_BATCH);
         let sleep_interval = sleep_interval / STEPS_PER_BATCH as u32;
@@ -151,8 +154,11 @@ impl Compaction {
                 let has_more = match hash_result.and_then(|()| delete()) {
                     Ok(has_more) => has_more,
                     Err(error) => {
-                        on_fatal_error(format!("compaction failed: {error}"));
-                        return;
+                        on_error(error);
+                        if !self.wait(Some(RETRY_DELAY)) {
+                            return;
+                        }
+                        continue;
                     }
                 };
 

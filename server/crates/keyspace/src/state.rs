@@ -127,7 +127,7 @@ impl State {
         &self,
         batch_revisions: usize,
         sleep_interval: Duration,
-        on_fatal_error: impl Fn(String),
+        on_error: impl Fn(EngineError),
     ) {
         let (reader, update_size) = (|| self.reader(), || self.update_size());
         self.compaction.run(
@@ -135,7 +135,7 @@ impl State {
             update_size,
             batch_revisions,
             sleep_interval,
-            on_fatal_error,
+            on_error,
         );
     }
 

@@ -1,6 +1,7 @@
 //! A member's background tasks.
 
 use std::io;
+use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -17,11 +18,9 @@ use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{Bootstrap, CutoverStep, MemberPublish};
 use metastore_proto::{RequestError, Term};
 use metastore_raft_client::peer_health;
-use metastore_store::EngineError;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{METRICS, process};
 use metastore_telemetry::recent::event;
-use metastore_watch::Hub;
 
 use crate::cluster::{changes, versions};
 use crate::{Member, corruption, defragment, durability, recent, scrub};
@@ -85,27 +84,46 @@ pub fn start_threads(
     member: &Arc<Member>,
     on_fatal_error: impl Fn(String) + Clone + Send + 'static,
 ) -> io::Result<()> {
-    for (name, run) in [
-        ("watch", Hub::run as fn(&Hub) -> Result<(), EngineError>),
-        ("watch-catch-up", Hub::run_catch_up),
-    ] {
-        let hub = member.keyspace.hub().clone();
-        let (on_fatal_error, health) = (on_fatal_error.clone(), Arc::clone(&member.health));
-        let thread = thread::Builder::new().name(name.to_owned());
-        thread.spawn(move || {
-            if let Err(error) = run(&hub) {
-                health.report_if_corruption(&error);
+    // Watchers would wait forever for a thread that has ended.
+    let spawn_watch_thread = |name: &str, run: fn(&Member) -> Result<(), String>| {
+        let (member, on_fatal_error) = (Arc::clone(member), on_fatal_error.clone());
+        thread::Builder::new().name(name.to_owned()).spawn(move || {
+            let result = panic::catch_unwind(AssertUnwindSafe(|| run(&member)));
+            if let Err(error) = result.unwrap_or_else(|_| Err("its thread panicked".to_owned())) {
                 on_fatal_error(format!("watch failed: {error}"));
             }
-        })?;
-    }
-    let state = Arc::clone(member.keyspace.state());
+        })
+    };
+    spawn_watch_thread("watch", |member| {
+        member
+            .keyspace
+            .hub()
+            .run()
+            .map_err(|error| error.to_string())
+    })?;
+    spawn_watch_thread("watch-catch-up", |member| {
+        while let Err(error) = member.keyspace.hub().run_catch_up() {
+            member.health.report_if_corruption(&error);
+            tracing::warn!(%error, "cannot read the history; ending the watch streams that need it");
+        }
+        Ok(())
+    })?;
+
+    let (state, health) = (
+        Arc::clone(member.keyspace.state()),
+        Arc::clone(&member.health),
+    );
     let (batch_revisions, sleep_interval) = (
         member.options.compaction_batch_revisions,
         member.options.compaction_sleep_interval,
     );
     let thread = thread::Builder::new().name("compaction".to_owned());
-    thread.spawn(move || state.run_compaction(batch_revisions, sleep_interval, on_fatal_error))?;
+    thread.spawn(move || {
+        state.run_compaction(batch_revisions, sleep_interval, |error| {
+            health.report_if_corruption(&error);
+            tracing::error!(%error, "cannot delete compacted revisions; will retry");
+        });
+    })?;
     Ok(())
 }
 

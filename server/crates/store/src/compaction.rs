@@ -34,7 +34,8 @@ pub(crate) fn collect_step(
 ) -> Result<bool, EngineError> {
     let mut garbage = shared.garbage.lock();
     let finished_revision = shared.finished_compact_revision.load(Ordering::Acquire);
-    let window = match &mut garbage.window {
+    // After an error, the window is scanned from its start again, as after a crash.
+    let mut window = match garbage.window.take() {
         Some(window) => window,
         None => {
             let to = shared.compact_revision().min(revision_max);
@@ -42,16 +43,16 @@ pub(crate) fn collect_step(
                 return Ok(shared.compact_revision() > finished_revision);
             }
             let sizes = RecentSizes::new(garbage.sizes_bytes_max);
-            garbage.window.insert(CompactionWindow {
+            CompactionWindow {
                 from: finished_revision,
                 to,
                 next: Revision::new(finished_revision.max(0), 0),
                 sizes,
-            })
+            }
         }
     };
 
-    let batch = scan_window(shared, window, batch_revisions.max(1))?;
+    let batch = scan_window(shared, &mut window, batch_revisions.max(1))?;
     let is_last = batch.next.is_none();
     let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + batch.bytes;
     let progress = GcProgress {
@@ -78,9 +79,8 @@ pub(crate) fn collect_step(
     }
 
     match batch.next {
-        Some(next) => window.next = next,
+        Some(next) => garbage.window = Some(CompactionWindow { next, ..window }),
         None => {
-            garbage.window = None;
             shared
                 .finished_compact_revision
                 .store(progress.finished_revision, Ordering::Release);

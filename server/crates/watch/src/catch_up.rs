@@ -132,7 +132,10 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
                 finish(&mut core, &mut plan);
                 return Ok(true);
             }
-            Err(HistoryError::Engine(error)) => return Err(error),
+            Err(HistoryError::Engine(error)) => {
+                finish_failed(&mut core, &plan);
+                return Err(error);
+            }
         }
     }
 }
@@ -405,6 +408,22 @@ fn finish_compacted(core: &mut Core, plan: &CatchUpPlan) {
         }
         if planned.next < compact_revision {
             core.cancel_compacted(planned.watcher, compact_revision);
+        } else {
+            core.enqueue(planned.watcher, planned.next);
+        }
+    }
+}
+
+/// Handles a plan whose next batch is unreadable. The watchers that need its start lose their
+/// streams, so that their clients resume, perhaps on another member. The others get another turn.
+fn finish_failed(core: &mut Core, plan: &CatchUpPlan) {
+    for planned in &plan.watchers {
+        if !still_reading(core, planned) {
+            continue;
+        }
+        if planned.next <= plan.next {
+            let stream = core.watchers[planned.watcher].stream;
+            core.end_stream(stream);
         } else {
             core.enqueue(planned.watcher, planned.next);
         }

@@ -470,6 +470,14 @@ impl Core {
         }
     }
 
+    /// Ends a stream after the responses that are already queued.
+    pub(crate) fn end_stream(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get(&id) {
+            stream.queue.close(&mut self.wakers);
+        }
+        self.remove_stream(id);
+    }
+
     pub(crate) fn close(&mut self) {
         self.closed = true;
         for stream in self.streams.values() {
@@ -524,7 +532,16 @@ impl Core {
                     core.send_requested_progress();
                     return Ok(true);
                 }
-                load_result?;
+                if load_result.is_err() {
+                    // These watchers try again when they catch up, and fail by themselves.
+                    let unread = core.missing_previous(&mut revision);
+                    core.unsync_where(|selector| {
+                        selector.prev_kv
+                            && unread
+                                .iter()
+                                .any(|event| selector.range.contains(&event.key))
+                    });
+                }
 
                 // Check again, for the watchers that became synced in the meantime.
                 pending.push_front(revision);

@@ -10,7 +10,7 @@ pub enum HistoryError {
     /// The start revision has been compacted. Cancel the watcher.
     #[error("required revision has been compacted")]
     Compacted,
-    /// The engine failed. The member must stop.
+    /// The engine failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
 }
@@ -40,7 +40,7 @@ pub trait History: Send + Sync + 'static {
     /// The key-value pair written at `previous`, or `None` if it was compacted or is a tombstone.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails. The member must stop.
+    /// [`EngineError`] if the engine fails.
     fn previous_key_value(
         &self,
         previous: Revision,
@@ -49,7 +49,7 @@ pub trait History: Send + Sync + 'static {
     /// Like [`Self::previous_key_value`], for several revisions in one multi-get.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails. The member must stop.
+    /// [`EngineError`] if the engine fails.
     fn previous_key_values(
         &self,
         previous: &[Revision],

@@ -109,7 +109,8 @@ impl Hub {
     /// dedicated threads.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails. The hub is closed, and the member must stop.
+    /// [`EngineError`] if the engine fails. The streams of the affected watchers have ended, so
+    /// call this again to serve the others.
     pub fn run_catch_up(&self) -> Result<(), EngineError> {
         loop {
             {
@@ -122,7 +123,8 @@ impl Hub {
                 }
                 signal.has_work = false;
             }
-            while self.catch_up_step().inspect_err(|_| self.close())? {
+            let resume = |_: &EngineError| self.shared.catch_up.lock().has_work = true;
+            while self.catch_up_step().inspect_err(resume)? {
                 if self.shared.catch_up.lock().closed {
                     return Ok(());
                 }
@@ -143,7 +145,7 @@ impl Hub {
     /// watcher is behind.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails. The member must stop.
+    /// [`EngineError`] if the engine fails. The streams of the affected watchers have ended.
     pub fn catch_up_step(&self) -> Result<bool, EngineError> {
         let drained_streams = std::mem::take(&mut self.shared.catch_up.lock().drained_streams);
         if !drained_streams.is_empty() {

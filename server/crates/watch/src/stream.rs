@@ -115,8 +115,8 @@ impl Stream {
         self.control.accepts_requests()
     }
 
-    /// Polls for the next response, or `None` once the hub is closed. Poll only when the response
-    /// can be sent: that backpressure is what bounds a slow client's memory.
+    /// Polls for the next response, or `None` once the hub is closed or cannot read the history that
+    /// the stream needs. Poll only when the response can be sent: that backpressure is what bounds a slow client's memory.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
         match self.control.queue.take_next(&mut self.buffer, context) {
             Poll::Ready(Some((output, drained))) => {
