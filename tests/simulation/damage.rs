@@ -12,14 +12,16 @@ use metastore_consensus::ConsensusStatus;
 use metastore_data_directory::health::CorruptionKind;
 use metastore_data_directory::repair_rule::Obstacle;
 use metastore_member::scrub::ScrubRate;
+use metastore_proto::etcdserverpb::PutRequest;
 use metastore_raft_log::Disk;
+use metastore_raft_log::simulation::forge_records;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use crate::member::{Crash, Member};
 use crate::{
     Event, FAULTS_END, IDEAL, PROGRESS_WRITES, RANDOM_FAULTS, SETTLING_TICKS, Simulation,
-    SimulationPlan,
+    SimulationPlan, clients,
 };
 
 /// How many times one member may be damaged per run. More would exceed the server's limit on
@@ -128,6 +130,15 @@ impl Member {
             .collect()
     }
 
+    /// How far the newest segment is synced.
+    fn synced_log_bytes(&self) -> u64 {
+        let end = self
+            .disk
+            .content(&self.log_directory().join("end"))
+            .unwrap();
+        u64::from_le_bytes(end[8..16].try_into().unwrap())
+    }
+
     fn remove_log_files(&self, files: &[PathBuf]) {
         files
             .iter()
@@ -174,11 +185,7 @@ impl Member {
                 let (used_bytes, mut bytes) = read_segment(newest);
                 // A recycled segment ends with stale data, so read the synced length from the `end`
                 // file.
-                let end = self
-                    .disk
-                    .content(&self.log_directory().join("end"))
-                    .unwrap();
-                let synced_bytes = u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize;
+                let synced_bytes = self.synced_log_bytes() as usize;
                 let from = synced_bytes
                     .min(used_bytes)
                     .saturating_sub(1 + random_bits % (4 * BLOCK_BYTES));
@@ -295,6 +302,23 @@ impl Simulation {
         self.log_event(format!("damage {id}: {damage:?}"));
         self.member(id).damage(damage, random_bits);
         self.invariants.files_damaged(id, self.tick);
+    }
+
+    /// Flips a bit in the log of a running member, and starts a scrub.
+    fn damage_running_log(&mut self, id: u64) {
+        let random_bits = self.random.random::<u32>();
+        self.log_event(format!("damage the log of {id} while it runs"));
+        let member = self.member(id);
+        let is_segment =
+            |path: &PathBuf| path.extension().is_some_and(|extension| extension == "seg");
+        let newest = member.log_files().into_iter().rfind(is_segment).unwrap();
+
+        let offset = u64::from(random_bits) % member.synced_log_bytes();
+        member.disk.flip_bit(&newest, offset, random_bits as u8);
+        member.was_damaged = true;
+        drop(self.spawn_on(id, |member| {
+            Box::pin(async move { member.scrub(ScrubRate::Urgent).await })
+        }));
     }
 
     /// Makes a few reads fail on any number of members, without damaging their files.
@@ -584,5 +608,75 @@ pub(crate) fn corrupt_leader_snapshot(seed: u64) -> Result<String, String> {
     );
     simulation.handle_event(Event::Start { member: lagging });
     simulation.step_for(SETTLING_TICKS)?;
+    simulation.stop_and_check()
+}
+
+/// Values that look like records end up in recycled segments, and all members restart. The client
+/// even knows where the log of a member ends.
+pub(crate) fn hostile_values(seed: u64) -> Result<String, String> {
+    let mut simulation = Simulation::new(seed, IDEAL);
+    for _ in 0..5 {
+        let leader = simulation.wait_for_leader()?;
+        simulation.shared.pause.store(true, Ordering::Relaxed);
+        for _ in 0..10 {
+            simulation.step_for(20)?;
+            let end = simulation.members[&leader].synced_log_bytes();
+            // The lease does not exist, so the put only reaches the logs.
+            let put = PutRequest {
+                key: "hostile".into(),
+                value: forge_records(end + 48..end + 200, 0).into(),
+                lease: -1,
+                ..PutRequest::default()
+            };
+            let proposed = simulation.spawn_on(leader, |member| {
+                Box::pin(async move { drop(member.keyspace.propose(put, &clients::root()).await) })
+            });
+            simulation.wait_for(proposed)?;
+        }
+        simulation.shared.pause.store(false, Ordering::Relaxed);
+        simulation.purge_log(leader)?;
+
+        for member in 1..=3 {
+            simulation.member(member).crash(Crash::Killed);
+            simulation.handle_event(Event::Start { member });
+        }
+        simulation.step_for(20)?;
+        if let Some(problem) = simulation
+            .members
+            .values()
+            .find_map(|member| member.health.problem())
+        {
+            return Err(format!(
+                "a value has made an intact log look damaged: {problem}"
+            ));
+        }
+    }
+    simulation.wait_for_writes(PROGRESS_WRITES)?;
+    simulation.stop_and_check()
+}
+
+/// The logs of all members are damaged while they run. None of them may stop for that.
+pub(crate) fn all_running_logs_are_damaged(seed: u64) -> Result<String, String> {
+    let mut simulation = Simulation::new(seed, IDEAL);
+    simulation.wait_for_writes(PROGRESS_WRITES)?;
+    for id in 1..=3 {
+        simulation.damage_running_log(id);
+    }
+
+    simulation.step_until("all logs are purged", |sim| {
+        (1..=3).all(|id| sim.members[&id].health.totals().repairs == 1)
+    })?;
+    if let Some(id) = (1..=3).find(|id| simulation.members[id].started_at > 0) {
+        return Err(format!("member {id} has restarted"));
+    }
+
+    for member in 1..=3 {
+        simulation.handle_event(Event::Crash {
+            member,
+            kind: Crash::PowerLost,
+        });
+    }
+    simulation.step_until("all members have started", |sim| sim.events.is_empty())?;
+    simulation.wait_for_writes(PROGRESS_WRITES)?;
     simulation.stop_and_check()
 }

@@ -1166,6 +1166,8 @@ fn run_scenario(seed: u64) -> Result<String, String> {
             damage::follower_loses_write_to_storage_fault(seed, seed / 45 + offset)
         }
         2 if seed % 5 == 2 => damage::corrupt_leader_snapshot(seed),
+        2 if seed % 5 == 3 => damage::all_running_logs_are_damaged(seed),
+        2 => damage::hostile_values(seed),
         _ => Simulation::new(seed, RANDOM_FAULTS).run(),
     }
 }
@@ -1427,6 +1429,20 @@ fn a_member_that_lost_a_write_does_not_vote_for_a_candidate_that_lacks_the_write
         ];
         damage::follower_loses_committed_write(seed, damages[seed as usize % damages.len()])
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_value_that_looks_like_records_stops_no_member() {
+    check([metastore_tests::seed()], damage::hostile_values);
+}
+
+#[test]
+fn members_that_all_find_their_logs_damaged_keep_running() {
+    check(
+        [metastore_tests::seed()],
+        damage::all_running_logs_are_damaged,
+    );
 }
 
 #[test]

@@ -109,8 +109,8 @@ pub(crate) type Request = Box<dyn FnOnce(Arc<Server>) -> BoxFuture<'static, ()> 
 /// How clients reach a member; `None` while it is down.
 pub(crate) type Endpoint = Arc<Mutex<Option<mpsc::UnboundedSender<Request>>>>;
 
-/// The log and the state machine of a process that has started consensus.
-type Opened = Arc<Mutex<Option<(RaftLog, Arc<StateMachine>)>>>;
+/// The state machine of a process that has started consensus.
+type Opened = Arc<Mutex<Option<Arc<StateMachine>>>>;
 
 /// How a member crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -287,10 +287,7 @@ impl Member {
 
         let opened = self.opened.lock().take();
         let storage = self.storage.as_ref().expect("the member has started");
-        let parts = opened
-            .as_ref()
-            .map(|(log, state_machine)| (log, &**state_machine));
-        let restarts = repair::prepare_restart(storage, parts, restart);
+        let restarts = repair::prepare_restart(storage, opened.as_deref(), restart);
         drop(opened);
         self.crash(Crash::Killed);
         restarts
@@ -521,7 +518,7 @@ impl Process {
         )
         .await
         .map_err(|error| error.to_string())?;
-        *self.opened.lock() = Some((log, state_machine.clone()));
+        *self.opened.lock() = Some(state_machine.clone());
         let (_stop, stopping) = watch::channel(false);
         let member = assemble::member(&config, &identity, state_machine, consensus, stopping);
         peer_service.serve(&member);

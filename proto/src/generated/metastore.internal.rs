@@ -3,7 +3,7 @@
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
     /// The member that is waiting for the result, and the request id that it assigned. Neither affects
-    /// the state machine.
+    /// the keyspace. A process starts its ids at a random number.
     #[prost(uint64, tag = "1")]
     pub origin_member: u64,
     #[prost(uint64, tag = "2")]

@@ -426,9 +426,6 @@ pub enum Channel {
     Snapshot = 3,
     /// CallRequest and CallResponse for application RPCs.
     Application = 4,
-    /// Like SNAPSHOT, but the member that connects is the receiver. SnapshotStart has no vote, and
-    /// empty frames before it are keepalives.
-    SnapshotFetch = 5,
 }
 impl Channel {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -442,7 +439,6 @@ impl Channel {
             Self::Control => "CONTROL",
             Self::Snapshot => "SNAPSHOT",
             Self::Application => "APPLICATION",
-            Self::SnapshotFetch => "SNAPSHOT_FETCH",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -453,7 +449,6 @@ impl Channel {
             "CONTROL" => Some(Self::Control),
             "SNAPSHOT" => Some(Self::Snapshot),
             "APPLICATION" => Some(Self::Application),
-            "SNAPSHOT_FETCH" => Some(Self::SnapshotFetch),
             _ => None,
         }
     }

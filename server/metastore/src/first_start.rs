@@ -458,13 +458,17 @@ pub async fn find_leaders(
     dialer: &PeerDialer,
     cluster_id: u64,
     peers: Vec<SeedMember>,
+    timeout: Duration,
 ) -> Vec<RepairSource> {
     let cluster_id = &format!("{cluster_id:x}");
     let reports = peers
         .iter()
         .flat_map(|peer| &peer.peer_urls)
         .map(|url| async move {
-            let (_, headers, body) = fetch(dialer, url, REPAIR_SOURCE_PATH).await.ok()?;
+            let request = Request::get(REPAIR_SOURCE_PATH);
+            let (_, headers, body) = send(dialer, url, request, timeout.max(PEER_TIMEOUT))
+                .await
+                .ok()?;
             headers
                 .get(CLUSTER_ID_HEADER)
                 .filter(|id| *id == cluster_id)?;
@@ -521,7 +525,7 @@ async fn fetch_member_lists(
 
 async fn fetch_members(dialer: &PeerDialer, peer_url: &str) -> Result<PeerMemberList, BoxError> {
     let request = Request::get(MEMBERS_PATH).header(LINEARIZABLE_HEADER, "true");
-    let (_, headers, body) = send(dialer, peer_url, request).await?;
+    let (_, headers, body) = send(dialer, peer_url, request, PEER_TIMEOUT).await?;
     let cluster_id = headers
         .get(CLUSTER_ID_HEADER)
         .and_then(|value| value.to_str().ok())
@@ -543,13 +547,14 @@ async fn fetch(
     peer_url: &str,
     path: &str,
 ) -> Result<(StatusCode, HeaderMap, Bytes), BoxError> {
-    send(dialer, peer_url, Request::get(path)).await
+    send(dialer, peer_url, Request::get(path), PEER_TIMEOUT).await
 }
 
 async fn send(
     dialer: &PeerDialer,
     peer_url: &str,
     request: http::request::Builder,
+    timeout: Duration,
 ) -> Result<(StatusCode, HeaderMap, Bytes), BoxError> {
     let url = ListenUrl::parse(peer_url)?;
     let host = if url.is_unix() {
@@ -576,7 +581,7 @@ async fn send(
         Ok::<_, BoxError>((parts.status, parts.headers, body))
     };
 
-    tokio::time::timeout(PEER_TIMEOUT, exchange)
+    tokio::time::timeout(timeout, exchange)
         .await
-        .map_err(|_| format!("no response within {PEER_TIMEOUT:?}"))?
+        .map_err(|_| format!("no response within {timeout:?}"))?
 }

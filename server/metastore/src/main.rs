@@ -96,13 +96,15 @@ fn main() -> ExitCode {
 fn restart() -> io::Error {
     log::flush();
     let mut arguments = std::env::args_os();
-    match std::env::current_exe() {
-        Ok(path) => Command::new(path)
-            .arg0(arguments.next().unwrap_or_default())
-            .args(arguments)
-            .exec(),
-        Err(error) => error,
-    }
+    let name = arguments.next().unwrap_or_default();
+
+    // Once the binary has been replaced on disk, its path ends with " (deleted)". Until then, use
+    // that path: it gives the process the name by which `pkill` and `ps` find it.
+    let path = std::env::current_exe()
+        .ok()
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| "/proc/self/exe".into());
+    Command::new(path).arg0(name).args(arguments).exec()
 }
 
 /// Makes mimalloc return freed memory immediately (unless `MIMALLOC_PURGE_DELAY` is set).

@@ -121,8 +121,15 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     };
     let engines = assemble::open_engines(&config, &health)?;
 
-    let find_leaders =
-        || first_start::find_leaders(&sockets.dialer, identity.cluster_id, health.peers());
+    let timeout = repair::repair_source_timeout(config.election_timeout);
+    let find_leaders = || {
+        first_start::find_leaders(
+            &sockets.dialer,
+            identity.cluster_id,
+            health.peers(),
+            timeout,
+        )
+    };
     tokio::select! {
         biased;
         repaired = repair::repair_before_start(&storage, &engines, config.election_timeout, find_leaders) => repaired?,
@@ -133,7 +140,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let handle_failure = |error| restart_for_storage(&storage, None, Restart::Failed, error);
     let data =
         MemberData::open(&config, &storage, engines, identity, tokens).map_err(handle_failure)?;
-    let (log, state_machine) = (data.log.clone(), Arc::clone(&data.state_machine));
+    let state_machine = Arc::clone(&data.state_machine);
     mark_directory(&config, &directory);
     let running = join(&config, data, &health, sockets)
         .await
@@ -183,7 +190,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     stop(&config, &running.member, &running.stop, is_graceful).await;
     outcome.map_err(|error| match error {
         RunError::Removed => error,
-        _ => restart_for_storage(&storage, Some((&log, &*state_machine)), restart, error),
+        _ => restart_for_storage(&storage, Some(&state_machine), restart, error),
     })
 }
 
@@ -222,11 +229,11 @@ fn start_mirror(member: &Member, source: &Source, directory: PathBuf) -> Option<
 /// Turns a failure into a restart, if a failed read or a repair caused it.
 fn restart_for_storage(
     storage: &Storage,
-    opened: Option<(&RaftLog, &StateMachine)>,
+    state_machine: Option<&StateMachine>,
     restart: Restart,
     error: RunError,
 ) -> RunError {
-    if !repair::prepare_restart(storage, opened, restart) {
+    if !repair::prepare_restart(storage, state_machine, restart) {
         return error;
     }
     tracing::error!(%error, "the storage is unusable");

@@ -10,12 +10,11 @@ use metastore_raft_log::repair::QUARANTINE_PREFIX;
 use tempfile::TempDir;
 
 /// Name prefixes of large files and directories that opening a data directory does not need.
-const SKIPPED: [&str; 8] = [
+const SKIPPED: [&str; 7] = [
     QUARANTINE_PREFIX,
     "etcd-",
     "incoming",
     "lost+found",
-    "replacement",
     "reserve",
     "spare",
     "unfinished-",

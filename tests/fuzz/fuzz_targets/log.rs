@@ -1,7 +1,7 @@
 //! The Raft log (WAL). The input holds records of the form `kind ‖ step ‖ length ‖ content`, which
 //! are written into a real segment. The low seven bits of `step` advance the sequence number of the
 //! group commit, and the high bit corrupts the checksum. A log that opens must be readable and
-//! appendable.
+//! appendable. Records that lack the salt, which is all that a client can forge, must be ignored.
 #![no_main]
 
 use std::path::Path;
@@ -15,9 +15,10 @@ const IDENTITY: LogIdentity = LogIdentity {
     cluster_id: 1,
     member_id: MemberId(2),
 };
-/// Must match `segment.rs`.
-const SEGMENT_HEADER_BYTES: usize = 8192;
-const RECORD_HEADER_BYTES: usize = 24;
+/// Must match `segment.rs` and `record.rs`.
+const SEGMENT_HEADER_BYTES: usize = 128;
+const SALT_OFFSET: usize = 72;
+const RECORD_HEADER_BYTES: usize = 32;
 
 fn open(disk: &SimulatedDisk) -> Option<RaftLog> {
     let options = LogOptions {
@@ -39,15 +40,22 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let path = Path::new(DIRECTORY).join("0000000000000001.seg");
     drop(open(&disk).expect("an empty disk"));
     let mut segment = disk.content(&path).expect("the first segment");
-    // The first byte selects what to overwrite: the records, or the state in the segment header.
+    // The first byte selects whether the records follow a gap, and whether a client forged them.
     let (selector, records) = input.split_first().unwrap_or((&0, &[]));
-    let start = if *selector % 2 == 0 {
-        SEGMENT_HEADER_BYTES
+    let start = SEGMENT_HEADER_BYTES + if selector & 1 == 0 { 8192 } else { 0 };
+    let is_forged = selector & 2 != 0;
+    let salt = if is_forged {
+        u64::from(selector >> 2).to_le_bytes()
     } else {
-        128
+        *segment[SALT_OFFSET..].first_chunk().expect("a header")
     };
-    write_records(&mut segment, start, records);
+    write_records(&mut segment, start, salt, records);
     disk.write_file(&path, segment);
+
+    if is_forged {
+        let log = open(&disk).expect("the log is intact");
+        assert_eq!(log.state(), Default::default());
+    }
     let Some(log) = open(&disk) else {
         return;
     };
@@ -88,7 +96,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     }
 });
 
-fn write_records(segment: &mut [u8], start: usize, mut input: &[u8]) {
+fn write_records(segment: &mut [u8], start: usize, salt: [u8; 8], mut input: &[u8]) {
     let mut offset = start;
     let mut group = 1_u64;
     let mut group_start = start;
@@ -109,9 +117,9 @@ fn write_records(segment: &mut [u8], start: usize, mut input: &[u8]) {
         record[8] = *kind;
         record[12..16].copy_from_slice(&(group_start as u32).to_le_bytes());
         record[16..24].copy_from_slice(&group.to_le_bytes());
-        record[24..24 + length].copy_from_slice(content);
-        // The checksum is seeded with the segment's sequence number.
-        let checksum = crc32c::crc32c_append(1, &record[4..]);
+        record[24..32].copy_from_slice(&salt);
+        record[32..32 + length].copy_from_slice(content);
+        let checksum = crc32c::crc32c_append(offset as u32, &record[4..]);
         let checksum = if step & 0x80 == 0 {
             checksum
         } else {

@@ -5,7 +5,7 @@ use std::fs;
 use metastore_tests::eventually;
 
 use super::*;
-use crate::support::KillOnDrop;
+use crate::support::{KillOnDrop, ensure};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A test key in age-keygen's format.
@@ -75,6 +75,9 @@ impl Fixtures {
             self.wait_for_archive(&member, has_archive).await;
             let revision = self.run_workload(&member, round);
             self.wait_for_archive(&member, has_archive).await;
+            if has_archive && round == 2 {
+                self.wait_for_archived_users(&member).await;
+            }
             self.metastorectl(&member, &format!("compaction {revision}"));
 
             if round == 1 {
@@ -180,6 +183,23 @@ impl Fixtures {
             run("member add learner --learner --peer-urls=http://127.0.0.1:3");
         }
         revision
+    }
+
+    /// Users and roles are only in the snapshots, which follow an auth change after a while.
+    async fn wait_for_archived_users(&self, member: &Member) {
+        let revision = &self.read(member, "auth status")["authRevision"];
+        let part = format!("_auth-{revision}-on-");
+        eventually("the archive has the users", STEP_TIMEOUT, || async {
+            let mut files = fs::read_dir(self.path("history/000001/snapshots"))
+                .unwrap()
+                .flatten();
+            let is_current = |name: &str| name.contains(&part) && name.ends_with(".age");
+            ensure(
+                files.any(|file| is_current(&file.file_name().to_string_lossy())),
+                &part,
+            )
+        })
+        .await;
     }
 
     fn start_archiver(&self, member: &Member, merge_interval: &str) -> KillOnDrop {

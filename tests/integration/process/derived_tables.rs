@@ -6,7 +6,7 @@ use std::time::Duration;
 use metastore_store::Engine;
 use metastore_store::engine::{RowParts, WriteBatch};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
-use metastore_tests::{Binary, Cluster, Member, binaries, eventually};
+use metastore_tests::{Binary, Cluster, Member, binaries, eventually, http};
 
 use super::with_test_timeout;
 use crate::support::{ensure, wait_for_log, wait_for_value};
@@ -84,20 +84,79 @@ async fn a_wrong_value_with_a_valid_checksum_is_detected_and_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_a_repair_source_stops_serving_a_wrong_value() {
+async fn a_wrong_row_on_all_members_stops_none_of_them() {
     with_test_timeout(async {
-        let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        cluster.members[0].client().put(KEY, VALUE).await.unwrap();
+        for member in &mut cluster.members {
+            change_served_value(member).await;
+            member.restart().await;
+        }
+
+        // The other two still report intact storage when the first finds its wrong row.
+        assert!(scrub(&cluster.members[0]).is_some());
+        wait_for_log(&cluster.members[0], &["postponing the storage repair"]).await;
+        for member in &cluster.members {
+            assert!(scrub(member).is_some());
+        }
+
+        for member in &cluster.members {
+            wait_for_log(member, &["confirmed storage corruption", PROBLEM]).await;
+            assert!(!member.log().contains("restarting"));
+            assert_eq!(member.metric("metastore_storage_corrupt"), 1.0);
+        }
+        assert_all_serve(&cluster).await;
+
+        cluster.members.iter_mut().for_each(Member::kill);
+        cluster.restart_all().await;
+        assert_all_serve(&cluster).await;
+
+        // Writing the key again replaces its row.
+        cluster.members[0].client().put(KEY, "new").await.unwrap();
+        for member in &cluster.members {
+            wait_for_value(&member.client(), KEY, "new", TIMEOUT).await;
+            assert_eq!(scrub(member), None);
+            assert_eq!(member.metric("metastore_storage_corrupt"), 0.0);
+        }
+    })
+    .await;
+}
+
+async fn assert_all_serve(cluster: &Cluster) {
+    for member in &cluster.members {
+        eventually("the member is in service", TIMEOUT, || async {
+            let put = member.client().put("other", "value").await;
+            let statuses =
+                ["/readyz", "/health"].map(|path| http::get(&member.address(), path).status);
+            ensure(
+                put.is_ok() && statuses == [200; 2],
+                format!("{put:?}, {statuses:?}"),
+            )
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_member_is_ready_only_while_no_intact_one_responds() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put(KEY, VALUE).await.unwrap();
         change_served_value(&mut cluster.members[0]).await;
         cluster.members[0].restart().await;
-        cluster.members[1].kill();
+        cluster.members[2].kill();
 
-        let member = &cluster.members[0];
-        assert!(scrub(member).is_some());
-        wait_for_log(member, &["keeping all files", PROBLEM]).await;
-        let client = member.client();
-        let read = tokio::time::timeout(Duration::from_secs(1), client.get_serializable(KEY)).await;
-        assert!(!matches!(read, Ok(Ok(_))), "{read:?}");
+        let address = cluster.members[0].address();
+        let has_status = async |expected| {
+            let status = http::get(&address, "/readyz/data_corruption").status;
+            ensure(status == expected, status)
+        };
+        assert!(scrub(&cluster.members[0]).is_some());
+        wait_for_log(&cluster.members[0], &["form an up-to-date quorum"]).await;
+        eventually("the member is not ready", TIMEOUT, || has_status(503)).await;
+
+        cluster.members[1].kill();
+        eventually("the check passes", TIMEOUT, || has_status(200)).await;
     })
     .await;
 }

@@ -466,3 +466,68 @@ async fn the_advice_for_a_repeated_copy_restores_all_keys() {
     })
     .await;
 }
+
+/// The same job usually runs on the machines of all members.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn housekeeping_stops_no_member() {
+    with_test_timeout(async {
+        for engine in ["--engine=rocksdb", "--engine=memory"] {
+            let flags = [
+                engine,
+                "--snapshot-count=10",
+                "--snapshot-catchup-entries=1",
+            ];
+            let mut member = MemberBuilder::new(Binary::MetaStore)
+                .flags(&flags)
+                .start()
+                .await;
+            let snapshots = member.data_dir().join("member/snapshot");
+
+            shell(&member, "find . -empty -delete");
+            put_keys(&member, 0..15).await;
+            eventually("a snapshot is built", TIMEOUT, || async {
+                let is_finished =
+                    |marker: &PathBuf| !marker.to_string_lossy().contains("unfinished");
+                ensure(
+                    files(&snapshots, "COMPLETE").iter().any(is_finished),
+                    "none",
+                )
+            })
+            .await;
+
+            member.terminate().await;
+            shell(&member, "find . -type d -exec touch {}/.nobackup ';'");
+            shell(&member, "rm member/snapshot/*/COMPLETE");
+            member.restart().await;
+            assert_has_keys(&member, 15).await;
+            assert_eq!(member.metric("metastore_storage_corruptions_total"), 0.0);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_cannot_be_built_is_retried() {
+    with_test_timeout(async {
+        let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
+        let mut member = MemberBuilder::new(Binary::MetaStore)
+            .flags(&flags)
+            .start()
+            .await;
+        shell(&member, "rmdir member/snapshot && touch member/snapshot");
+        put_keys(&member, 0..15).await;
+        wait_for_log(&member, &["cannot build a snapshot"]).await;
+        put_keys(&member, 15..20).await;
+
+        shell(&member, "rm member/snapshot");
+        let snapshots = member.data_dir().join("member/snapshot");
+        eventually("a snapshot is built", TIMEOUT, || async {
+            ensure(!files(&snapshots, "COMPLETE").is_empty(), "none")
+        })
+        .await;
+        member.kill();
+        member.restart().await;
+        assert_has_keys(&member, 20).await;
+    })
+    .await;
+}

@@ -144,7 +144,8 @@ fn corrupt_cold_value(directory: &Path) {
 
 fn zero_cold_value(directory: &Path) {
     for (path, offset) in find_cold_value(directory) {
-        edit(&path, |bytes| bytes[offset..offset + BLOCK_BYTES].fill(0));
+        let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+        file.write_all_at(&[0; BLOCK_BYTES], offset as u64).unwrap();
     }
 }
 
@@ -515,7 +516,7 @@ async fn a_member_with_the_memory_engine_heals() {
             }),
             // The vote is the first record after the segment header.
             ("flipped bit in the vote", true, |dir| {
-                flip_bit(&newest_segment(dir), 128 + 24)
+                flip_bit(&newest_segment(dir), 128 + 32)
             }),
             (
                 "zeroed block in the log, later entries follow",
@@ -816,7 +817,7 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
             errors.starts_with(CORRUPT) && errors.contains("restore a snapshot"),
             "{errors}"
         );
-        assert_eq!(readyz(&member), 503);
+        assert_eq!(readyz(&member), 200, "no other member can serve instead");
         assert_eq!(member.metric("metastore_storage_corrupt"), 1.0);
         assert!(member.client().get("key39").await.unwrap().0.is_some());
         let output = scrub(&member);
@@ -852,7 +853,7 @@ async fn a_single_member_repairs_what_its_own_files_can_replace() {
         assert_heals(&member, "applied entries purged").await;
 
         member.terminate().await;
-        flip_bit(&newest_segment(&directory), 8);
+        truncate(&newest_segment(&directory));
         let files_before = files(&directory.join("raft"), "");
         member.respawn();
         assert_exits_with(&mut member, "restore a snapshot, or salvage").await;
@@ -895,6 +896,10 @@ async fn members_that_are_all_damaged_keep_serving() {
 
         for member in &cluster.members {
             assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
+            assert_eq!(
+                http::get(&member.address(), "/readyz/data_corruption").status,
+                200
+            );
             assert!(
                 member
                     .client()
@@ -905,6 +910,53 @@ async fn members_that_are_all_damaged_keep_serving() {
                     .is_some()
             );
         }
+    })
+    .await;
+}
+
+/// A watcher that fails over must not take one member after another with it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unreadable_history_ends_only_the_watches_that_need_it() {
+    with_test_timeout(async {
+        let member = corrupt_member().await;
+        let client = member.client();
+        let watch = |key: &'static str, start_revision| {
+            let create = pb::WatchCreateRequest {
+                key: key.into(),
+                start_revision,
+                ..Default::default()
+            };
+            crate::support::start_watch(&client, create)
+        };
+
+        let mut unaffected = watch("key39", 0).await;
+        let failure = watch(COLD_KEY, 1).await.message().await.unwrap_err();
+        assert_eq!(failure.code(), Code::Unavailable);
+
+        let revision = client.put("key39", "new").await.unwrap();
+        for stream in [&mut unaffected, &mut watch("key39", revision).await] {
+            assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 1);
+        }
+        assert!(!member.log().contains("restarting"));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unreadable_history_fails_a_compaction_but_not_the_member() {
+    with_test_timeout(async {
+        let member = corrupt_member().await;
+        let client = member.client();
+        let revision = client.put("key39", "new").await.unwrap();
+        let request = pb::CompactionRequest {
+            revision,
+            physical: false,
+        };
+        client.kv.clone().compact(request).await.unwrap();
+
+        wait_for_log(&member, &["cannot delete compacted revisions"]).await;
+        client.put("after", "it").await.unwrap();
+        assert!(!member.log().contains("restarting"));
     })
     .await;
 }
@@ -945,10 +997,12 @@ async fn a_running_member_repairs_its_log_while_another_is_down() {
         let leader = cluster.leader().await;
         cluster.members[(leader + 1) % 3].kill();
         let member = &cluster.members[(leader + 2) % 3];
-        corrupt_cold_value(&member.data_dir().join("member/raft"));
+        zero_cold_value(&member.data_dir().join("member/raft"));
         assert!(!scrub(member).status.success());
         wait_for_log(member, &["finished storage repair"]).await;
         assert_heals(member, "one member is down").await;
+        assert!(!member.log().contains("restarting"));
+        assert!(scrub(member).status.success());
     })
     .await;
 }

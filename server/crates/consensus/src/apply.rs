@@ -54,6 +54,8 @@ const INLINE_ENTRIES_MAX: usize = 8;
 /// Maximum virtual time for a simulated snapshot install. It exceeds the simulation's election
 /// timeout.
 const SIMULATED_INSTALL_MAX: Duration = Duration::from_millis(400);
+/// The minimum delay after a snapshot could not be built.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Reports the first fatal error to the application.
 pub(crate) struct FatalReporter {
@@ -636,8 +638,10 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
-        Some(self.get_snapshot_builder().await)
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        let mut builder = self.get_snapshot_builder().await;
+        builder.is_required = force;
+        Some(builder)
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -646,6 +650,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
             state_machine: self.state_machine.clone(),
             counters: self.counters.clone(),
             building_snapshot: self.building_snapshot.clone(),
+            is_required: true,
         }
     }
 
@@ -707,6 +712,8 @@ pub struct SnapshotBuilder {
     state_machine: Arc<dyn StateMachine>,
     counters: Arc<Counters>,
     building_snapshot: Arc<AtomicBool>,
+    /// False for a snapshot that only serves to purge the log.
+    is_required: bool,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -716,10 +723,25 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let state_machine = self.state_machine.clone();
         let files =
             run_blocking(move || state_machine.build_snapshot().map_err(io::Error::other)).await;
-        self.counters
-            .snapshots_built
-            .fetch_add(1, Ordering::Relaxed);
-        to_openraft_snapshot(files?)
+        match files {
+            Ok(files) => {
+                self.counters
+                    .snapshots_built
+                    .fetch_add(1, Ordering::Relaxed);
+                to_openraft_snapshot(files)
+            }
+            Err(error) if self.is_required => Err(error),
+            // An error would stop openraft, and all members build their snapshots at about the same
+            // time. It ignores a snapshot without a position instead.
+            Err(error) => {
+                tracing::error!(%error, "cannot build a snapshot; keeping the log, and will retry");
+                tokio::time::sleep(SNAPSHOT_RETRY_DELAY).await;
+                to_openraft_snapshot(SnapshotFiles {
+                    applied: AppliedState::default(),
+                    directory: Path::new("").into(),
+                })
+            }
+        }
     }
 }
 

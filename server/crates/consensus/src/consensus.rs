@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -40,9 +40,9 @@ use crate::raft_types::{
 };
 use crate::read_index::ReadIndexRounds;
 use crate::recovery::RecoveryGate;
-use crate::state_machine::{AppliedState, LogPosition, StateMachine};
+use crate::state_machine::{LogPosition, StateMachine};
 use crate::status::{ConsensusStatus, PeerProgress, ReadIndex};
-use crate::transport::{Connector, Listener, Peers, snapshot};
+use crate::transport::{Connector, Listener, Peers};
 
 /// A handle to a member's Raft node. It can be cloned and used from any runtime.
 ///
@@ -563,6 +563,16 @@ impl Consensus {
         self.inner.log.abandon_lost_segments()
     }
 
+    /// Replaces all present files of the log with a snapshot, once their entries are applied.
+    pub fn abandon_all_segments(&self) {
+        self.inner.log.abandon_all_segments();
+    }
+
+    /// Whether abandoned files of the log have not been replaced yet.
+    pub fn has_abandoned_segments(&self) -> bool {
+        self.inner.log.has_abandoned_segments()
+    }
+
     /// The end of the durable log, if this member is a leader that has committed in its term. That
     /// log has every entry that was committed up to this term, even if the quorum is lost by now.
     pub async fn leader_log_end(&self) -> Option<LogPosition> {
@@ -737,21 +747,6 @@ impl Consensus {
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         self.inner.peers.call(to.0, method, body, timeout).await
-    }
-
-    /// Fetches a new snapshot from another member into the empty `directory`, and returns its
-    /// announced state. The snapshot is neither verified nor installed.
-    ///
-    /// # Errors
-    /// `StorageFull` if it has more than `bytes_max` bytes, or another I/O error. The directory may
-    /// then hold partial files. Safe to retry with an empty one.
-    pub async fn fetch_snapshot(
-        &self,
-        from: MemberId,
-        directory: &Path,
-        bytes_max: u64,
-    ) -> io::Result<AppliedState> {
-        snapshot::fetch(&self.inner.peers.link(from.0), directory, bytes_max).await
     }
 
     /// Stops the core, the transport and the apply thread, and closes the log. Does not transfer

@@ -41,6 +41,12 @@ pub trait EntryLog: Send + Sync + 'static {
     fn abandon_lost_segments(&self) -> Option<PathBuf> {
         None
     }
+    /// See [`RaftLog::abandon_all_segments`].
+    fn abandon_all_segments(&self) {}
+    /// See [`RaftLog::has_abandoned_segments`].
+    fn has_abandoned_segments(&self) -> bool {
+        false
+    }
     /// Whether reading this entry needs disk I/O.
     fn is_only_on_disk(&self, _index: LogIndex) -> bool {
         false
@@ -100,6 +106,14 @@ impl EntryLog for RaftLog {
 
     fn abandon_lost_segments(&self) -> Option<PathBuf> {
         self.abandon_lost_segments()
+    }
+
+    fn abandon_all_segments(&self) {
+        self.abandon_all_segments();
+    }
+
+    fn has_abandoned_segments(&self) -> bool {
+        self.has_abandoned_segments()
     }
 
     fn is_only_on_disk(&self, index: LogIndex) -> bool {

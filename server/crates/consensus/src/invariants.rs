@@ -270,6 +270,14 @@ impl EntryLog for Invariants {
         self.log.abandon_lost_segments()
     }
 
+    fn abandon_all_segments(&self) {
+        self.log.abandon_all_segments();
+    }
+
+    fn has_abandoned_segments(&self) -> bool {
+        self.log.has_abandoned_segments()
+    }
+
     fn is_only_on_disk(&self, index: LogIndex) -> bool {
         self.log.is_only_on_disk(index)
     }

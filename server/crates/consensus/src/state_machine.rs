@@ -77,6 +77,9 @@ pub trait StateMachine: Send + Sync + 'static {
     ) -> Result<(), StateMachineError>;
 
     /// Builds a durable snapshot of the current state. Called on a blocking thread.
+    ///
+    /// # Errors
+    /// A [`StateMachineError`] is fatal only if the log has been purged beyond the latest snapshot.
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError>;
 
     /// Roughly how many bytes building a snapshot would write; 0 if snapshots are incremental. Must

@@ -11,17 +11,15 @@ use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use crate::engines::{CurrentGeneration, EngineKind};
 use crate::metadata_file;
 
-/// Lists the store's generations, the snapshots and the replacement in `root`, which is
+/// Lists the store's generations and the snapshots in `root`, which is
 /// `<data-dir>/member` or one of its [`quarantines`].
 ///
 /// # Errors
 /// An I/O error if a directory exists but cannot be listed.
 pub fn list(root: &Path) -> io::Result<Vec<PathBuf>> {
-    let replacement = subdirectories(root, |name| name == crate::replacement::DIRECTORY_NAME)?;
     Ok([
         numbered(&root.join("store"))?,
         numbered(&root.join("snapshot"))?,
-        replacement,
     ]
     .concat())
 }

@@ -21,7 +21,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use metastore_consensus::state_machine::{AppliedState, LogPosition, SnapshotFiles};
+use metastore_consensus::state_machine::{AppliedState, SnapshotFiles};
+use metastore_raft_log::{Disk, RealDisk};
 use metastore_store::MemoryEngine;
 use metastore_store::engine::{Engine, EngineError, SharedEngine, Table};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
@@ -32,8 +33,9 @@ use crate::applied_position::{self, APPLIED_KEY, decode_row};
 use crate::health::Health;
 use crate::metadata_file;
 
-/// Marks a complete snapshot. A directory without it is left over from a crash.
-pub(crate) const COMPLETE_MARKER: &str = "COMPLETE";
+/// Marks a complete snapshot. It is the first file to go when a snapshot is removed.
+const COMPLETE_MARKER: &str = "COMPLETE";
+const UNFINISHED_PREFIX: &str = "unfinished-";
 
 /// How often to check whether a replaced engine or snapshot is still in use.
 const UNUSED_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -77,7 +79,7 @@ impl EngineKind {
 /// ```
 pub struct EngineDirectory {
     kind: EngineKind,
-    pub(crate) root: PathBuf,
+    root: PathBuf,
     rocksdb: RocksDbOptions,
     /// Gives unfinished snapshots unique names, since one may be built while another is being
     /// installed.
@@ -91,14 +93,21 @@ pub(crate) struct CurrentGeneration {
     pub generation: u64,
 }
 
-pub(crate) fn io_error(context: String) -> impl FnOnce(io::Error) -> EngineError {
+fn io_error(context: String) -> impl FnOnce(io::Error) -> EngineError {
     move |source| EngineError::Io { context, source }
 }
 
-pub(crate) fn sync_directory(path: &Path) -> Result<(), EngineError> {
+fn sync_directory(path: &Path) -> Result<(), EngineError> {
     fs::File::open(path)
         .and_then(|directory| directory.sync_all())
         .map_err(io_error(format!("sync directory {}", path.display())))
+}
+
+/// Creates a directory durably, unless it exists.
+fn create_directory(path: &Path) -> Result<(), EngineError> {
+    RealDisk
+        .create_directory(path)
+        .map_err(io_error(format!("create {}", path.display())))
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
@@ -115,7 +124,7 @@ fn target_exists(error: &io::Error) -> bool {
     )
 }
 
-pub(crate) fn remove_directory(path: &Path) -> Result<(), EngineError> {
+fn remove_directory(path: &Path) -> Result<(), EngineError> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(EngineError::Io {
             context: format!("remove {}", path.display()),
@@ -129,8 +138,7 @@ impl EngineDirectory {
     /// Creates any missing engine directories under `root` (`<data-dir>/member`).
     pub fn new(kind: EngineKind, root: &Path) -> Result<Self, EngineError> {
         for name in ["store", "snapshot"] {
-            let path = root.join(name);
-            fs::create_dir_all(&path).map_err(io_error(format!("create {}", path.display())))?;
+            create_directory(&root.join(name))?;
         }
         sync_directory(root)?;
         Ok(Self {
@@ -256,7 +264,7 @@ impl EngineDirectory {
         if !engine.is_persistent() {
             return Ok(());
         }
-        let checkpoint = self.unfinished_directory();
+        let checkpoint = self.unfinished_directory()?;
         let verified = (engine.checkpoint(&checkpoint, Table::Meta, APPLIED_KEY))
             .and_then(|_| self.verify(&checkpoint, throttle))
             .map_err(|error| self.with_live_paths(error, &checkpoint));
@@ -277,9 +285,18 @@ impl EngineDirectory {
         }
     }
 
-    fn unfinished_directory(&self) -> PathBuf {
+    /// The directory of the snapshots. A clean-up job may have deleted it while it was empty.
+    fn snapshots(&self) -> Result<PathBuf, EngineError> {
+        let path = self.root.join("snapshot");
+        create_directory(&path)?;
+        Ok(path)
+    }
+
+    fn unfinished_directory(&self) -> Result<PathBuf, EngineError> {
         let number = self.next_snapshot_number.fetch_add(1, Ordering::Relaxed);
-        self.root.join(format!("snapshot/unfinished-{number}"))
+        Ok(self
+            .snapshots()?
+            .join(format!("{UNFINISHED_PREFIX}{number}")))
     }
 
     /// Rejects data written with a different `--engine`. Without this check, the error would be
@@ -333,27 +350,27 @@ impl EngineDirectory {
         }
     }
 
-    /// Returns the newest complete snapshot and deletes all others. Call this only at startup.
+    /// Returns the newest complete snapshot and deletes our other ones. Call this only at startup.
     ///
     /// # Errors
     /// [`EngineError::Io`] if the disk fails, [`EngineError::Corrupt`] if both a snapshot and its
     /// marker are damaged, or [`EngineError::Storage`] if a snapshot belongs to the other
     /// engine. Do not start the member.
     pub fn newest_snapshot(&self) -> Result<Option<SnapshotFiles>, EngineError> {
-        let root = self.root.join("snapshot");
-        let mut newest: Option<SnapshotFiles> = None;
-        for entry in fs::read_dir(&root)
-            .map_err(io_error(format!("list {}", root.display())))?
-            .flatten()
-        {
-            let directory = entry.path();
-            let marker = directory.join(COMPLETE_MARKER);
-            let name = entry.file_name();
-            let has_index = name
-                .to_str()
-                .is_some_and(|name| name.parse::<u64>().is_ok());
-            if !has_index || !marker.exists() {
+        let root = self.snapshots()?;
+        let entries = fs::read_dir(&root).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let (mut newest, mut unmarked) = (None::<SnapshotFiles>, Vec::new());
+        for entry in entries.map_err(io_error(format!("list {}", root.display())))? {
+            let (directory, name) = (entry.path(), entry.file_name());
+            let name = name.to_string_lossy();
+            if name.starts_with(UNFINISHED_PREFIX) && directory.is_dir() {
                 remove_directory(&directory)?;
+            }
+            if name.parse::<u64>().is_err() || !directory.is_dir() {
+                continue;
+            }
+            if !directory.join(COMPLETE_MARKER).exists() {
+                unmarked.push(directory);
                 continue;
             }
 
@@ -375,6 +392,19 @@ impl EngineDirectory {
             }
         }
 
+        // Without a successor, this is no half-removed snapshot, and may be the only copy of the
+        // data.
+        let has_successor = newest.is_some();
+        for directory in unmarked {
+            if has_successor {
+                remove_directory(&directory)?;
+                continue;
+            }
+            match self.read_marker(&directory) {
+                Ok(_) => return self.newest_snapshot(),
+                Err(error) => tracing::warn!(%error, "ignoring an incomplete snapshot"),
+            }
+        }
         Ok(newest)
     }
 
@@ -386,12 +416,17 @@ impl EngineDirectory {
     /// valid.
     pub fn build_snapshot(&self, engine: &dyn Engine) -> Result<SnapshotFiles, EngineError> {
         let started = Instant::now();
-        let unfinished = self.unfinished_directory();
-        let applied_row = engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY)?;
+        let unfinished = self.unfinished_directory()?;
+        let applied_row = engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY);
         METRICS
             .snapshot_flush
             .observe(started.elapsed().as_secs_f64());
-        let snapshot = self.complete_snapshot(&unfinished, decode_row(applied_row)?)?;
+
+        let snapshot = applied_row
+            .and_then(decode_row)
+            .and_then(|applied| self.complete_snapshot(&unfinished, applied))
+            // Failed attempts must not fill the disk. Report the original error.
+            .inspect_err(|_| drop(remove_directory(&unfinished)))?;
         METRICS
             .snapshot_save
             .observe(started.elapsed().as_secs_f64());
@@ -399,21 +434,17 @@ impl EngineDirectory {
     }
 
     /// Makes sure that an intact snapshot has everything that `engine` has applied, so that the log
-    /// can be purged. Returns the snapshot's position.
+    /// can be purged.
     ///
     /// # Errors
     /// [`EngineError::Corrupt`] if the store is damaged. The previous snapshot stays valid.
-    pub fn build_verified_snapshot(
-        &self,
-        engine: &dyn Engine,
-    ) -> Result<Option<LogPosition>, EngineError> {
-        let unfinished = self.unfinished_directory();
+    pub fn build_verified_snapshot(&self, engine: &dyn Engine) -> Result<(), EngineError> {
+        let unfinished = self.unfinished_directory()?;
         let snapshot = (engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY))
             .and_then(|_| self.verify(&unfinished, &mut |_| {}))
             .and_then(|applied| self.complete_snapshot(&unfinished, applied));
         let removed = remove_directory(&unfinished);
-        let position = snapshot?.applied.position;
-        removed.map(|()| position)
+        snapshot.and(removed)
     }
 
     /// Marks the snapshot in `directory` as complete and moves it into place.
@@ -423,7 +454,7 @@ impl EngineDirectory {
         applied: AppliedState,
     ) -> Result<SnapshotFiles, EngineError> {
         write_marker(directory, &applied)?;
-        let snapshots = self.root.join("snapshot");
+        let snapshots = self.snapshots()?;
         let mut index = applied.position.map_or(0, |position| position.index.0);
         let target = loop {
             let target = snapshots.join(index.to_string());
@@ -531,12 +562,12 @@ fn encode_marker(applied: &AppliedState) -> Vec<u8> {
 }
 
 /// Returns `None` if the marker is damaged.
-pub(crate) fn decode_marker(bytes: &[u8]) -> Option<AppliedState> {
+fn decode_marker(bytes: &[u8]) -> Option<AppliedState> {
     let applied = applied_position::decode(bytes.to_vec().into()).ok()?;
     (encode_marker(&applied) == bytes).then_some(applied)
 }
 
-pub(crate) fn write_marker(directory: &Path, applied: &AppliedState) -> Result<(), EngineError> {
+fn write_marker(directory: &Path, applied: &AppliedState) -> Result<(), EngineError> {
     let marker = directory.join(COMPLETE_MARKER);
     metadata_file::replace(&marker, &encode_marker(applied))
         .map_err(io_error(format!("write {}", marker.display())))

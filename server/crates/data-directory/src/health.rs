@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::SeedMember;
 use crate::metadata_file;
-pub use crate::repair_rule::CorruptionKind;
-use crate::repair_rule::{LogCondition, Observation, Obstacle, Replacement, Situation, State};
+pub use crate::repair_rule::{CorruptionKind, Restart};
+use crate::repair_rule::{LogCondition, Observation, Obstacle, Situation, Stage, State};
 
 const FILE_NAME: &str = "health.json";
 
@@ -41,21 +41,7 @@ pub struct Corruption {
     /// Why the previous process restarted. Without it, the member first tries to run.
     restart: Option<Restart>,
     /// Whether a process that started after the detection has failed too.
-    pub(crate) has_failed_after_restart: bool,
-    /// Whether the tables that serve reads disagree with the records.
-    pub(crate) is_inconsistent: bool,
-}
-
-impl Corruption {
-    /// Whether the store is known to hold wrong values that no checksum keeps from being served.
-    pub fn has_wrong_values(&self) -> bool {
-        self.kind == CorruptionKind::Hash || self.is_inconsistent && self.state == State::Damaged
-    }
-
-    /// Whether the disk reported an error, rather than returning wrong data.
-    pub fn is_io_error(&self) -> bool {
-        is_io_error(&self.reason)
-    }
+    has_failed_after_restart: bool,
 }
 
 /// RocksDB reports `EIO` only as text.
@@ -63,23 +49,11 @@ fn is_io_error(reason: &str) -> bool {
     reason.contains("Input/output error")
 }
 
-/// Why a process restarts because of its storage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Restart {
-    /// It could not start or continue.
-    Failed,
-    /// It could have continued, but a repair is possible.
-    ForRepair,
-}
-
 /// The steps of a repair. Each is persisted before it starts, and is idempotent, so it can be rerun
 /// after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RepairStep {
-    /// Quarantine only the store, and put the [replacement](crate::replacement) in its place.
-    SwitchStore,
     Quarantine,
     CreateLog,
     /// [`Recovery::Unconfirmed`].
@@ -138,7 +112,6 @@ pub struct Health {
     /// What was last persisted. Locked while the file is being written.
     stored: Mutex<HealthRecord>,
     is_scrub_requested: AtomicBool,
-    is_fetching: AtomicBool,
     /// The kind of the latest repair that this process has finished.
     repaired: Mutex<Option<CorruptionKind>>,
     /// The corruption that an earlier process recorded.
@@ -196,7 +169,6 @@ impl Health {
             record: Mutex::new(record),
             stored: Mutex::new(stored.unwrap_or_default()),
             is_scrub_requested: AtomicBool::new(false),
-            is_fetching: AtomicBool::new(false),
             repaired: Mutex::default(),
         })
     }
@@ -252,11 +224,7 @@ impl Health {
                     number: record.totals.detections,
                     restart: None,
                     has_failed_after_restart: false,
-                    is_inconsistent: false,
                 });
-            }
-            if let Some(known) = &mut record.corruption {
-                known.is_inconsistent |= reason.contains(metastore_store::INCONSISTENT);
             }
         });
         if is_new {
@@ -283,11 +251,6 @@ impl Health {
     /// The kind of corruption that is being repaired, or that this process has repaired.
     pub fn kind_of_latest_repair(&self) -> Option<CorruptionKind> {
         self.kind_under_repair().or_else(|| *self.repaired.lock())
-    }
-
-    /// Records whether the member is trying to fetch a replacement for its store.
-    pub fn set_fetching(&self, is_fetching: bool) {
-        self.is_fetching.store(is_fetching, Ordering::Relaxed);
     }
 
     /// Counts a corrupt snapshot. No repair is needed, because the member builds a new snapshot.
@@ -318,25 +281,44 @@ impl Health {
         }
     }
 
-    /// The situation of a stopped member that has not yet looked for a replacement.
-    pub fn situation(&self, kind: CorruptionKind, log: LogCondition) -> Situation {
+    /// What this record knows about `corruption`. The caller adds the other facts.
+    pub fn situation(&self, corruption: &Corruption, stage: Stage) -> Situation {
         let record = self.record.lock();
         Situation {
-            kind,
-            log,
-            has_wrong_values: record
-                .corruption
-                .as_ref()
-                .is_some_and(Corruption::has_wrong_values),
-            is_running: false,
-            is_needed: false,
+            state: corruption.state,
+            kind: corruption.kind,
+            is_io_error: is_io_error(&corruption.reason),
+            has_failed_after_restart: corruption.has_failed_after_restart,
             has_peers: !record.peers.is_empty(),
             is_rate_limited: record.is_rate_limited(),
+            stage,
+            log: LogCondition::Unknown,
             lacks_space: false,
             lacks_local_copy: false,
-            replacement: Replacement::Unavailable,
-            leader: None,
+            others: None,
+            waited: None,
         }
+    }
+
+    /// Whether the member has started too many repairs recently.
+    pub fn is_rate_limited(&self) -> bool {
+        self.record.lock().is_rate_limited()
+    }
+
+    /// Records that the damaged part of the log has been purged.
+    ///
+    /// # Errors
+    /// An I/O error if the record cannot be written. The next scrub then finds the log intact.
+    pub fn record_purged_log(&self) -> io::Result<()> {
+        self.update(|record| {
+            record.count_repair();
+            record
+                .corruption
+                .take_if(|corruption| corruption.kind == CorruptionKind::Log);
+        })?;
+        tracing::info!("finished storage repair; a snapshot replaces the damaged entries");
+        event(Level::Info, "Storage repaired".to_owned());
+        Ok(())
     }
 
     /// Records that a verification of `suspected` ended in the latest failed read.
@@ -502,8 +484,6 @@ impl Health {
                  then restore a snapshot, or salvage the data as docs/operations/self-healing.md describes"
             } else if *state != State::Damaged {
                 "a read has failed, and the member is verifying its files"
-            } else if self.is_fetching.load(Ordering::Relaxed) {
-                "the member is fetching a new store from the leader; its log shows any failures"
             } else if record.is_rate_limited() {
                 Obstacle::FailingDisk.advice()
             } else {

@@ -4,12 +4,12 @@
 //! <data-dir>/member/identity.json   member and cluster IDs        identity, ids
 //! <data-dir>/member/health.json     corruption and repairs        health
 //! <data-dir>/member/damaged-<n>/    quarantined files             repair
-//! <data-dir>/member/replacement/    replaces a damaged store      replacement
 //! <data-dir>/member/raft/           the Raft log                  layout
 //! <data-dir>/member/store/          the engine's generations      engines
 //! <data-dir>/member/snapshot/       snapshots for followers       engines
 //! <data-dir>/member/marker-<time>   detects mixed-in files        marker
 //! rows of the engine                applied index, member list    applied_position, members
+//!                                   the terms so far              term_history
 //! ```
 //!
 //! The last column names the modules. A generation is a numbered directory with one RocksDB
@@ -29,4 +29,4 @@ pub mod members;
 mod metadata_file;
 pub mod repair;
 pub mod repair_rule;
-pub mod replacement;
+pub mod term_history;

@@ -1,8 +1,8 @@
 //! The file operations of a repair. They run while consensus is stopped, and only when
 //! [`crate::repair_rule`] calls for them.
 //!
-//! Without a [`replacement`], the log is quarantined with a damaged store, because a leader only
-//! sends a snapshot to a member that lacks entries.
+//! The log is quarantined with a damaged store, because a leader only sends a snapshot to a member
+//! that lacks entries.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -14,17 +14,14 @@ use metastore_raft_log::{
     Disk, LogError, LogIdentity, LogOptions, LogState, RaftLog, RealDisk, Tail,
 };
 use metastore_store::EngineError;
-use metastore_store::engine::{Engine, Table};
+use metastore_store::engine::Table;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::recent::event;
 
 use crate::applied_position::{APPLIED_KEY, decode_row};
 use crate::engines::EngineDirectory;
 use crate::health::{Corruption, Health, HealthRecord, Repair, RepairStep};
-use crate::repair_rule::{
-    Action, CorruptionKind, LogCondition, Replacement, Situation, State, decide,
-};
-use crate::replacement;
+use crate::repair_rule::{CorruptionKind, LogCondition, State};
 
 /// Why a member's storage cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -91,14 +88,13 @@ enum LogFiles {
     Unreadable(String),
 }
 
-/// Confirmed damage that the member's own files cannot repair.
-pub struct PendingRepair {
-    /// The facts for [`decide`]. The caller adds the leader.
-    pub situation: Situation,
-    /// The damage.
-    pub corruption: Corruption,
+/// What is left of the log of a damaged member.
+pub struct ExaminedLog {
+    /// What the member knows about the entries that it has acknowledged.
+    pub condition: LogCondition,
     /// The state of the log, if it is intact.
-    log: Option<LogState>,
+    state: Option<LogState>,
+    is_missing: bool,
 }
 
 impl Storage {
@@ -148,13 +144,6 @@ impl Storage {
             }
         };
 
-        // Beside a damaged store, the replacement may be the last intact copy of the data.
-        if self.health.is_store_corrupt() {
-            replacement::remove_unfinished(&self.member_directory)?;
-        } else {
-            replacement::remove(&self.member_directory)?;
-        }
-
         // A full disk must not prevent startup.
         self.health
             .update_best_effort(|record| record.has_dedicated_wal_dir = self.has_dedicated_wal_dir);
@@ -167,8 +156,6 @@ impl Storage {
     }
 
     fn inspect_log(&self) -> Result<LogFiles, RepairError> {
-        self.finish_store_switch()?;
-
         let record = self.health.record();
         let path = self.log_directory.display();
         let is_being_replaced = record.repair.is_some_and(|repair| {
@@ -210,164 +197,66 @@ impl Storage {
         }
     }
 
-    /// Repairs confirmed damage as far as that needs no leader. Returns `None` if the member should
-    /// now try to run. Unless the previous process has restarted for this (`is_requested`), the
-    /// only possible repair is a switch to the replacement.
+    /// Opens the log to find out its condition. Returns `None` if `corruption` was in the log, and
+    /// is gone.
     ///
     /// # Errors
-    /// A log, engine or I/O error. No data is lost, and the next start tries again.
-    pub fn repair_locally(
-        &self,
-        engines: &EngineDirectory,
-        corruption: Corruption,
-        is_requested: bool,
-    ) -> Result<Option<PendingRepair>, RepairError> {
-        let Corruption {
-            kind,
+    /// A log or I/O error. No data is lost, and the next start tries again.
+    pub fn examine_log(&self, corruption: &Corruption) -> Result<Option<ExaminedLog>, RepairError> {
+        let files = self.inspect_log()?;
+        let (condition, state) = match &files {
+            LogFiles::Intact(_) if corruption.kind == CorruptionKind::Log => {
+                self.health.record_passed_verification(Some(corruption));
+                return Ok(None);
+            }
+            LogFiles::Intact(log) => (
+                self.health.log_condition(log.state().last),
+                Some(log.state()),
+            ),
+            LogFiles::LostTail(..) | LogFiles::Missing(_) => (LogCondition::Incomplete, None),
+            LogFiles::Unreadable(_) => (LogCondition::Unknown, None),
+        };
+        let is_missing = matches!(files, LogFiles::Missing(_));
+        Ok(Some(ExaminedLog {
+            condition,
             state,
-            reason,
-            ..
-        } = corruption.clone();
-        let replacement = engines.replacement()?;
-
-        let (mut log, mut is_missing) = (None, false);
-        let condition = match self.inspect_log()? {
-            LogFiles::Intact(_) if kind == CorruptionKind::Log => {
-                self.health.record_passed_verification(Some(&corruption));
-                return Ok(None);
-            }
-            LogFiles::Intact(intact) => self.health.log_condition(log.insert(intact.state()).last),
-            LogFiles::LostTail(..) => LogCondition::Incomplete,
-            LogFiles::Missing(_) => {
-                is_missing = true;
-                LogCondition::Incomplete
-            }
-            LogFiles::Unreadable(_) => LogCondition::Unknown,
-        };
-
-        let mut situation = self.health.situation(kind, condition);
-        if replacement
-            .zip(log.as_ref())
-            .is_some_and(|(new, log)| new.position >= log.purged)
-        {
-            situation.replacement = Replacement::Verified;
-        }
-
-        // A switch to a replacement loses nothing, and must not outlast the liveness probe.
-        let action = decide(state, &situation);
-        if action != Action::SwitchStore {
-            if !is_requested {
-                return Ok(None);
-            }
-            // RocksDB repeats a background error until it is reopened, so verify in this process.
-            let needs_verification =
-                !corruption.has_failed_after_restart || corruption.is_inconsistent;
-            if kind == CorruptionKind::Store && needs_verification && is_intact(engines)? {
-                self.health.record_passed_verification(Some(&corruption));
-                return Ok(None);
-            }
-        }
-
-        let is_repaired = match action {
-            Action::SwitchStore => {
-                self.begin_store_switch(condition, reason)?;
-                true
-            }
-            Action::PurgeLog => self.purge_unreadable_log(engines, &reason)?,
-            Action::RebuildStore => self.rebuild_store(engines, log.as_ref(), &reason)?,
-            Action::RefillLog => {
-                let step = if is_missing {
-                    RepairStep::CreateLog
-                } else {
-                    RepairStep::AwaitConfirmation
-                };
-                self.record_lost_entries(reason, step)?;
-                true
-            }
-            Action::Run
-            | Action::Verify
-            | Action::Stop
-            | Action::FetchStore
-            | Action::Replace
-            | Action::Wait(_) => false,
-        };
-        situation.lacks_local_copy = true;
-        Ok((!is_repaired).then_some(PendingRepair {
-            situation,
-            corruption,
-            log,
+            is_missing,
         }))
     }
 
-    /// Verifies a suspect log after consensus has stopped, and purges any damage. Unlike the next
-    /// process, this one still has the vote, the newest entries and the unflushed writes in memory.
+    /// Returns whether the store opens and passes its verification, so that `corruption` is gone.
+    ///
+    /// # Errors
+    /// An engine error other than corruption.
+    pub fn reopen_store(
+        &self,
+        engines: &EngineDirectory,
+        corruption: &Corruption,
+    ) -> Result<bool, RepairError> {
+        let verified = engines
+            .open()
+            .and_then(|engine| engines.verify_live(&*engine, &mut |_| {}));
+        match verified {
+            Err(error) if error.is_corruption() => return Ok(false),
+            result => result?,
+        }
+        self.health.record_passed_verification(Some(corruption));
+        Ok(true)
+    }
+
+    /// Replaces the damaged part of the log with a snapshot. Returns false if the store has not
+    /// applied all of that part, or is damaged too.
     ///
     /// # Errors
     /// A log, engine or I/O error. No data is lost, and the next start tries again.
-    pub fn repair_open_log(
-        &self,
-        log: &RaftLog,
-        engines: &EngineDirectory,
-        engine: &dyn Engine,
-    ) -> Result<(), RepairError> {
-        let suspected = self.health.corruption();
-        if suspected
-            .as_ref()
-            .is_none_or(|suspected| suspected.kind != CorruptionKind::Log)
-        {
-            return Ok(());
-        }
-        log.close();
-        match log.verify(&mut |_| {}) {
-            Err(error) if error.is_corruption() => {
-                self.health
-                    .report(CorruptionKind::Log, &error.full_message());
-                self.health.record_failed_verification(suspected.as_ref());
-            }
-            result => return Ok(result?),
-        }
-
-        let condition = self.health.log_condition(log.state().last);
-        let situation = self.health.situation(CorruptionKind::Log, condition);
-        if let Some(Corruption { state, reason, .. }) = self.health.corruption()
-            && decide(state, &situation) == Action::PurgeLog
-            && let Some(position) = engines.build_verified_snapshot(engine)?
-        {
-            self.purge_log(&log.close_with_tail(position)?, &reason)?;
-        }
-        Ok(())
-    }
-
-    /// Returns whether a snapshot of the store covers the damaged part of the log.
-    fn purge_unreadable_log(
-        &self,
-        engines: &EngineDirectory,
-        reason: &str,
-    ) -> Result<bool, RepairError> {
-        let purge = || {
-            let engine = engines.open()?;
-            let applied = decode_row(engine.get_row(Table::Meta, APPLIED_KEY)?)?.position;
-            let Some(applied) = applied else {
-                return Ok(false);
-            };
-            let disk = Arc::clone(&self.disk);
-            let Some(tail) = Tail::read(disk, &self.log_directory, self.log_identity, applied)?
-            else {
-                return Ok(false);
-            };
-
-            engines.build_verified_snapshot(&*engine)?;
-            self.purge_log(&tail, reason)?;
-            Ok(true)
+    pub fn purge_log(&self, engines: &EngineDirectory, reason: &str) -> Result<bool, RepairError> {
+        let tail = match self.cover_damage(engines) {
+            Ok(Some(tail)) => tail,
+            Ok(None) => return Ok(false),
+            Err(RepairError::Engine(error)) if error.is_corruption() => return Ok(false),
+            Err(error) => return Err(error),
         };
-        match purge() {
-            Err(RepairError::Engine(error)) if error.is_corruption() => Ok(false),
-            result => result,
-        }
-    }
 
-    /// Replaces the log with `tail`. A verified snapshot must cover the entries before it.
-    fn purge_log(&self, tail: &Tail, reason: &str) -> Result<(), RepairError> {
         tracing::warn!(
             reason,
             "starting storage repair; purging the applied part of the log"
@@ -384,15 +273,37 @@ impl Storage {
             self.log_identity,
         )?;
         if !needs_vote {
-            self.health.update(|record| {
-                record.count_repair();
-                record
-                    .corruption
-                    .take_if(|corruption| corruption.kind == CorruptionKind::Log);
-            })?;
-            tracing::info!("finished storage repair; a snapshot replaces the damaged entries");
+            self.health.record_purged_log()?;
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Builds a verified snapshot, if the log is intact after it. Returns that part of the log.
+    fn cover_damage(&self, engines: &EngineDirectory) -> Result<Option<Tail>, RepairError> {
+        let engine = engines.open()?;
+        let Some(applied) = decode_row(engine.get_row(Table::Meta, APPLIED_KEY)?)?.position else {
+            return Ok(None);
+        };
+
+        let disk = Arc::clone(&self.disk);
+        let tail = Tail::read(disk, &self.log_directory, self.log_identity, applied)?;
+        if tail.is_some() {
+            engines.build_verified_snapshot(&*engine)?;
+        }
+        Ok(tail)
+    }
+
+    /// Commits to receiving the lost part of the log from a leader.
+    ///
+    /// # Errors
+    /// An I/O error if the repair cannot be recorded. Nothing has changed.
+    pub fn begin_refill(&self, log: &ExaminedLog, reason: &str) -> io::Result<()> {
+        let step = if log.is_missing {
+            RepairStep::CreateLog
+        } else {
+            RepairStep::AwaitConfirmation
+        };
+        self.record_lost_entries(reason.to_owned(), step)
     }
 
     /// Records that log entries or the vote were lost, so that the member does not vote. Must
@@ -425,54 +336,13 @@ impl Storage {
         })
     }
 
-    /// Commits to [`Action::SwitchStore`]. [`Storage::open`] then moves the files.
-    fn begin_store_switch(&self, log: LogCondition, reason: String) -> io::Result<()> {
-        let LogCondition::EndsAt(last) = log else {
-            unreachable!("only a member that knows its log switches its store")
-        };
-        let acknowledged = last.map(|last| (last.term.0, last.index.0));
-
-        self.health.update(|record| {
-            record.count_repair();
-            record.corruption = None;
-            let (kind, step) = (CorruptionKind::Store, RepairStep::SwitchStore);
-            record.repair = Some(Repair {
-                kind,
-                reason,
-                step,
-                vote: None,
-                acknowledged,
-            });
-        })
-    }
-
-    /// Carries out a recorded [`Action::SwitchStore`]. Idempotent.
-    fn finish_store_switch(&self) -> io::Result<()> {
-        let repair = self.health.record().repair;
-        let Some(repair) = repair.filter(|repair| repair.step == RepairStep::SwitchStore) else {
-            return Ok(());
-        };
-
-        // Moving the replacement is the last step.
-        if replacement::exists(&self.member_directory)? {
-            log_repair_start(&repair.reason, &self.quarantine_name());
-            self.quarantine_store(&["snapshot", "store"])?;
-            replacement::move_into_place(&self.member_directory)?;
-        }
-        let repair = Repair {
-            step: RepairStep::CatchUp,
-            ..repair
-        };
-        self.health.update(|record| record.repair = Some(repair))
-    }
-
-    /// Commits to [`Action::Replace`]. [`Storage::open`] then moves the files.
+    /// Commits to replacing the damaged files. [`Storage::open`] then moves the files.
     ///
     /// # Errors
     /// An I/O error if the repair cannot be recorded. Nothing has changed.
-    pub fn begin_replacement(&self, pending: PendingRepair) -> io::Result<()> {
-        let Corruption { kind, reason, .. } = pending.corruption;
-        let (vote, last) = match (pending.situation.log, pending.log) {
+    pub fn begin_replacement(&self, log: ExaminedLog, corruption: Corruption) -> io::Result<()> {
+        let Corruption { kind, reason, .. } = corruption;
+        let (vote, last) = match (log.condition, log.state) {
             (LogCondition::EndsAt(last), Some(log)) => {
                 (Some(log.vote.unwrap_or_default().to_vec()), last)
             }
@@ -546,10 +416,14 @@ impl Storage {
     }
 
     /// Quarantines a single member's store, if its own snapshot and `log` can replace the store.
-    fn rebuild_store(
+    /// Returns whether they can.
+    ///
+    /// # Errors
+    /// An I/O error. No data is lost, and the next start tries again.
+    pub fn rebuild_store(
         &self,
         engines: &EngineDirectory,
-        log: Option<&LogState>,
+        log: &ExaminedLog,
         reason: &str,
     ) -> Result<bool, RepairError> {
         let has_intact_snapshot = |purged| {
@@ -562,7 +436,7 @@ impl Storage {
                         && engines.verify(&snapshot.directory, &mut |_| {}).is_ok()
                 })
         };
-        let to_quarantine: &[&str] = match log.map(|log| log.purged) {
+        let to_quarantine: &[&str] = match log.state.as_ref().map(|state| state.purged) {
             Some(None) => &["snapshot", "store"],
             Some(purged) if has_intact_snapshot(purged) => &["store"],
             _ => return Ok(false),
@@ -599,17 +473,6 @@ impl Storage {
             RealDisk.create_directory(&from)?;
         }
         Ok(())
-    }
-}
-
-/// Whether the store opens and passes its verification.
-fn is_intact(engines: &EngineDirectory) -> Result<bool, EngineError> {
-    match engines
-        .open()
-        .and_then(|engine| engines.verify_live(&*engine, &mut |_| {}))
-    {
-        Err(error) if error.is_corruption() => Ok(false),
-        result => result.map(|()| true),
     }
 }
 

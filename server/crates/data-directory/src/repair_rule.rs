@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 /// How many verifications in a row must fail with `EIO` to confirm damage. An outage of a volume
 /// looks like a bad sector, but ends.
 const IO_ERRORS_MAX: u32 = 10;
+/// How long a member that has failed waits for a leader before it tries its own files again.
+const WAIT_ELECTION_TIMEOUTS: u32 = 10;
 
 /// What is corrupt, least severe first. Replacing one kind also fixes the kinds listed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -28,7 +30,7 @@ pub enum CorruptionKind {
     Log,
     /// The store's files, or the tables that it derives from its records.
     Store,
-    /// The store's hash differs from the quorum's, so none of its data may be served.
+    /// The store's hash differs from the quorum's, which is therefore known to have better data.
     Hash,
 }
 
@@ -133,6 +135,24 @@ pub struct RepairSource {
     pub up_to_date: Vec<u64>,
 }
 
+impl RepairSource {
+    /// What this report means for a `member` that has stopped.
+    pub fn for_stopped(&self, member: u64) -> Others {
+        // Of two voters, the leader has no quorum while the other one is stopped.
+        let is_confirmed = self.leader.has_quorum || self.voters.len() == 2;
+        Others {
+            leader: Some(self.leader),
+            can_spare: is_confirmed && can_spare(member, &self.voters, &self.up_to_date),
+        }
+    }
+}
+
+/// Whether a damaged `member` can count on another `voter` that responds. Damaged members take
+/// turns, lowest ID first. Until its turn, each keeps its log and votes.
+pub const fn is_available(member: u64, voter: u64, is_intact: bool) -> bool {
+    is_intact || voter > member
+}
+
 /// Whether the `available` voters form a quorum without `member`. Of two voters, the other one is
 /// enough, because waiting would never help.
 pub fn can_spare(member: u64, voters: &[u64], available: &[u64]) -> bool {
@@ -141,67 +161,100 @@ pub fn can_spare(member: u64, voters: &[u64], available: &[u64]) -> bool {
     others.filter(|id| available.contains(id)).count() >= needed
 }
 
-/// A snapshot of the leader's store, which a member fetches while it keeps using its own.
+/// What a damaged member has learned from the other voters.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Others {
+    /// The leader, if one with intact storage has responded.
+    pub leader: Option<Leader>,
+    /// See [`can_spare`].
+    pub can_spare: bool,
+}
+
+/// Why a process restarts because of its storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Restart {
+    /// It could not start or continue.
+    Failed,
+    /// It could have continued, but a repair is possible.
+    ForRepair,
+}
+
+/// Where the member's process is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replacement {
-    /// The member can fetch one, but has not yet.
-    Missing,
-    /// The member does not run, or has no space for a second store.
-    Unavailable,
-    /// The member has received and verified one.
-    Verified,
+pub enum Stage {
+    /// It takes part in Raft.
+    Running,
+    /// It was started from outside, and has not tried its files yet.
+    Started,
+    /// It has restarted itself, and has not opened its files yet.
+    Restarted(Restart),
 }
 
 /// The facts that decide a repair.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation {
+    /// Whether the damage is confirmed.
+    pub state: State,
     /// What is corrupt.
     pub kind: CorruptionKind,
-    /// The condition of the log.
-    pub log: LogCondition,
-    /// Whether reads can return wrong values, because these have valid checksums.
-    pub has_wrong_values: bool,
-    /// Whether the member still takes part in Raft.
-    pub is_running: bool,
-    /// Whether the member can still run, and the others [cannot spare it](can_spare).
-    pub is_needed: bool,
+    /// Whether the disk reported an error, rather than returning wrong data.
+    pub is_io_error: bool,
+    /// Whether a process that started after the detection has failed on the files too.
+    pub has_failed_after_restart: bool,
     /// Whether the cluster has other voters.
     pub has_peers: bool,
     /// Whether the member has started too many repairs recently.
     pub is_rate_limited: bool,
-    /// Whether a running member's disks have too little space for a snapshot and a new log.
+    /// Where the process is.
+    pub stage: Stage,
+    /// The condition of the log.
+    pub log: LogCondition,
+    /// Whether a running member's disks have too little space for a snapshot and a new segment.
     pub lacks_space: bool,
     /// Set once the member has found that its own files cannot replace the damaged ones.
     pub lacks_local_copy: bool,
-    /// Whether the member has a replacement for its store.
-    pub replacement: Replacement,
-    /// The leader, if another member has reported one.
-    pub leader: Option<Leader>,
+    /// `None` until the other voters have been asked.
+    pub others: Option<Others>,
+    /// For how many election timeouts a stopped member has had no prospect of a repair.
+    pub waited: Option<u32>,
 }
 
-/// What a member does next. A running member restarts to carry out a repair.
+impl Situation {
+    /// Records that a stopped member has waited for `obstacle`, and for `election_timeouts` in all.
+    pub fn record_wait(&mut self, obstacle: Obstacle, election_timeouts: u32) {
+        if obstacle != Obstacle::UnverifiedLeader || self.waited.is_some() {
+            self.waited = Some(election_timeouts);
+        }
+        self.others = None;
+    }
+}
+
+/// What a member does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing is wrong.
+    /// Run with the files as they are.
     Run,
-    /// Read the files again.
+    /// Read the files again: with a scrub if the member runs, and otherwise by starting.
     Verify,
-    /// Stop serving, whether or not a repair is possible.
-    Stop,
+    /// Open the store in this process, and verify it.
+    ReopenStore,
+    /// Find out [`Situation::others`].
+    AskOthers,
+    /// Stop serving, and restart for the repair.
+    Restart,
     /// Build a snapshot and purge the log up to it, if that removes the damage.
     PurgeLog,
     /// Rebuild the store from the member's own snapshot and log, if they are intact.
     RebuildStore,
     /// Keep what is left of the log, and receive the lost entries from a leader.
     RefillLog,
-    /// Keep running, and fetch a [`Replacement`] from the leader.
-    FetchStore,
-    /// Quarantine the store, and continue with the replacement and the member's own log.
-    SwitchStore,
     /// Quarantine the damaged files, and receive the data from the leader.
     Replace,
-    /// Keep all files, and try again later.
+    /// Keep all files, and try again later. A running member keeps serving.
     Wait(Obstacle),
+    /// Keep all files, and exit. Only the administrator can help.
+    Exit(Obstacle),
 }
 
 /// Why a member cannot repair its storage now.
@@ -230,7 +283,10 @@ impl Obstacle {
                  snapshot, or salvage the data as docs/operations/self-healing.md describes"
             }
             Self::FailingDisk => FAILING_DISK_ADVICE,
-            Self::NoLeader => "the repair begins when a member with intact storage is the leader",
+            Self::NoLeader => {
+                "the repair begins when a member with intact storage is the leader; if there is \
+                 none, salvage the data as docs/operations/self-healing.md describes"
+            }
             Self::UnverifiedLeader => "the repair begins when the leader has verified its storage",
             Self::Needed => "the repair begins when the other voters form an up-to-date quorum",
             Self::NoSpace => "the repair begins when the disk has space for a snapshot",
@@ -238,61 +294,80 @@ impl Obstacle {
     }
 }
 
-/// Chooses the least destructive action that repairs the storage.
-pub fn decide(state: State, situation: &Situation) -> Action {
+/// Chooses the least destructive action that repairs the storage. A running member stops only if
+/// the others can do without it, so a fault that all members share stops none of them.
+pub fn decide(situation: &Situation) -> Action {
+    match (situation.state, situation.stage) {
+        (State::Intact, _) => Action::Run,
+        (_, Stage::Started) if situation.kind != CorruptionKind::Hash => Action::Run,
+        (State::Suspect(_), _) => Action::Verify,
+        (State::Damaged, Stage::Running) => while_running(situation),
+        (State::Damaged, Stage::Started | Stage::Restarted(_)) => while_stopped(situation),
+    }
+}
+
+fn while_running(situation: &Situation) -> Action {
+    let has_diverged = situation.kind == CorruptionKind::Hash;
+    if situation.is_rate_limited && !has_diverged {
+        return Action::Wait(Obstacle::FailingDisk);
+    }
+
+    match (situation.kind, situation.others) {
+        (CorruptionKind::Log, _) if situation.lacks_space => Action::Wait(Obstacle::NoSpace),
+        (CorruptionKind::Log, _) => Action::PurgeLog,
+        // A single member serves what it can read, and might not start again.
+        _ if !situation.has_peers => Action::Wait(Obstacle::NoPeers),
+        (_, None) => Action::AskOthers,
+        (_, Some(others)) if !others.can_spare => Action::Wait(Obstacle::Needed),
+        (CorruptionKind::Hash, _) => Action::Restart,
+        (CorruptionKind::Store, Some(others)) => {
+            check_leader(others, situation.log).map_or_else(Action::Wait, |()| Action::Restart)
+        }
+    }
+}
+
+fn while_stopped(situation: &Situation) -> Action {
     let Situation {
         kind,
         log,
-        is_running,
         has_peers,
         lacks_local_copy,
         ..
     } = *situation;
-    match state {
-        State::Intact => return Action::Run,
-        State::Suspect(_) => return Action::Verify,
-        State::Damaged => {}
+    let is_voluntary = situation.stage == Stage::Restarted(Restart::ForRepair);
+    let waited = situation.waited.filter(|_| kind != CorruptionKind::Hash);
+    if waited.is_some_and(|waited| is_voluntary || waited >= WAIT_ELECTION_TIMEOUTS) {
+        return Action::Run;
     }
 
-    let can_keep_log = kind == CorruptionKind::Store && matches!(log, LogCondition::EndsAt(_));
-    let replacement = if can_keep_log {
-        situation.replacement
-    } else {
-        Replacement::Unavailable
-    };
-    match (kind, log) {
-        _ if situation.has_wrong_values && is_running => Action::Stop,
+    match (kind, log, situation.others) {
+        // RocksDB repeats a background error until it is reopened.
+        (CorruptionKind::Store, ..) if !situation.has_failed_after_restart => Action::ReopenStore,
         _ if situation.is_rate_limited => Action::Wait(Obstacle::FailingDisk),
-        (CorruptionKind::Log, LogCondition::Incomplete) if has_peers => Action::RefillLog,
-        (CorruptionKind::Log, LogCondition::EndsAt(_) | LogCondition::Unknown)
-            if !lacks_local_copy =>
-        {
-            if situation.lacks_space {
-                Action::Wait(Obstacle::NoSpace)
-            } else {
-                Action::PurgeLog
-            }
-        }
-        // A running member first checks that the others can do without it during its restart.
-        _ if replacement == Replacement::Verified && !is_running => Action::SwitchStore,
-        // A running single member serves what it can read, and might not start again.
-        (CorruptionKind::Store, LogCondition::EndsAt(_))
-            if !has_peers && !is_running && !lacks_local_copy =>
-        {
+        (CorruptionKind::Log, LogCondition::Incomplete, _) if has_peers => Action::RefillLog,
+        (CorruptionKind::Log, LogCondition::Unknown, _) if !lacks_local_copy => Action::PurgeLog,
+        (CorruptionKind::Store, LogCondition::EndsAt(_), _) if !has_peers && !lacks_local_copy => {
             Action::RebuildStore
         }
-        _ if !has_peers => Action::Wait(Obstacle::NoPeers),
-        _ if situation.is_needed && !situation.has_wrong_values => Action::Wait(Obstacle::Needed),
-        _ => match situation.leader.map(|leader| leader.check_replaces(log)) {
-            Some(Ok(())) => match replacement {
-                Replacement::Missing => Action::FetchStore,
-                Replacement::Verified => Action::SwitchStore,
-                Replacement::Unavailable => Action::Replace,
-            },
-            Some(Err(obstacle)) => Action::Wait(obstacle),
-            None => Action::Wait(Obstacle::NoLeader),
+        // The volume may come back.
+        _ if !has_peers && situation.is_io_error => Action::Wait(Obstacle::NoPeers),
+        _ if !has_peers => Action::Exit(Obstacle::NoPeers),
+        (.., None) => Action::AskOthers,
+        (.., Some(others)) => match check_leader(others, log) {
+            Err(obstacle) => Action::Wait(obstacle),
+            // Another member may have stopped since this one decided to restart.
+            Ok(()) if is_voluntary && kind == CorruptionKind::Store && !others.can_spare => {
+                Action::Wait(Obstacle::Needed)
+            }
+            // The outage that left the cluster without a leader may be over for this member too.
+            Ok(()) if waited.is_some() => Action::Run,
+            Ok(()) => Action::Replace,
         },
     }
+}
+
+fn check_leader(others: Others, log: LogCondition) -> Result<(), Obstacle> {
+    others.leader.ok_or(Obstacle::NoLeader)?.check_replaces(log)
 }
 
 #[cfg(test)]
@@ -300,8 +375,7 @@ mod tests {
     use metastore_proto::{LogIndex, Term};
 
     use super::Action::{
-        FetchStore, PurgeLog, RebuildStore, RefillLog, Replace, Run, Stop, SwitchStore, Verify,
-        Wait,
+        AskOthers, Exit, PurgeLog, RebuildStore, RefillLog, ReopenStore, Replace, Run, Verify, Wait,
     };
     use super::CorruptionKind::{Hash, Log, Store};
     use super::LogCondition::{EndsAt, Incomplete, Unknown};
@@ -319,20 +393,43 @@ mod tests {
         last: (5, 100),
         is_verified: true,
     };
-    /// A stopped member with a damaged store, in a cluster without a leader.
+    const LED: Option<Others> = Some(Others {
+        leader: Some(LEADER),
+        can_spare: true,
+    });
+    const NEEDED: Option<Others> = Some(Others {
+        leader: Some(LEADER),
+        can_spare: false,
+    });
+    /// A member that has failed twice on its store, in a cluster without a leader.
     const BASE: Situation = Situation {
+        state: Damaged,
         kind: Store,
-        log: LOG,
-        has_wrong_values: false,
-        is_running: false,
-        is_needed: false,
+        is_io_error: false,
+        has_failed_after_restart: true,
         has_peers: true,
         is_rate_limited: false,
+        stage: Stage::Restarted(Restart::Failed),
+        log: LOG,
         lacks_space: false,
         lacks_local_copy: false,
-        replacement: Replacement::Unavailable,
-        leader: None,
+        others: Some(Others {
+            leader: None,
+            can_spare: false,
+        }),
+        waited: None,
     };
+
+    /// A change to a situation, and the action that it leads to.
+    type Case = (fn(&mut Situation), Action);
+
+    fn assert_cases(base: Situation, cases: &[Case]) {
+        for (change, action) in cases {
+            let mut situation = base;
+            change(&mut situation);
+            assert_eq!(decide(&situation), *action, "{situation:?}");
+        }
+    }
 
     #[test]
     fn only_a_repeated_failure_confirms_damage() {
@@ -363,13 +460,22 @@ mod tests {
     #[test]
     fn unconfirmed_damage_is_never_repaired() {
         for kind in [Log, Store] {
-            let situation = Situation {
-                kind,
-                leader: Some(LEADER),
-                ..BASE
-            };
-            assert_eq!(decide(Intact, &situation), Run);
-            assert_eq!(decide(Suspect(0), &situation), Verify);
+            assert_cases(
+                Situation {
+                    kind,
+                    others: LED,
+                    ..BASE
+                },
+                &[
+                    (|it| it.state = Intact, Run),
+                    (|it| it.state = Suspect(0), Verify),
+                    (
+                        |it| (it.state, it.stage) = (Suspect(0), Stage::Running),
+                        Verify,
+                    ),
+                    (|it| it.stage = Stage::Started, Run),
+                ],
+            );
         }
     }
 
@@ -424,219 +530,124 @@ mod tests {
                 let situation = Situation {
                     kind,
                     log,
-                    leader,
+                    others: Some(Others {
+                        leader,
+                        can_spare: true,
+                    }),
                     lacks_local_copy: true,
                     ..BASE
                 };
-                assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
+                assert_eq!(decide(&situation), action, "{situation:?}");
             }
         }
     }
 
     #[test]
-    fn the_least_destructive_repair_is_chosen() {
-        let led = Situation {
-            leader: Some(LEADER),
-            ..BASE
-        };
-        let single = Situation {
-            has_peers: false,
-            ..BASE
-        };
-
-        for (situation, action) in [
-            (
-                Situation {
-                    kind: Log,
-                    is_running: true,
-                    ..BASE
-                },
-                PurgeLog,
-            ),
-            (
-                Situation {
-                    kind: Log,
-                    is_running: true,
-                    lacks_space: true,
-                    ..led
-                },
-                Wait(NoSpace),
-            ),
-            (
-                Situation {
-                    kind: Log,
-                    log: Unknown,
-                    ..led
-                },
-                PurgeLog,
-            ),
-            (
-                Situation {
-                    kind: Log,
-                    log: Unknown,
-                    ..single
-                },
-                PurgeLog,
-            ),
-            (
-                Situation {
-                    kind: Log,
-                    log: Incomplete,
-                    ..BASE
-                },
-                RefillLog,
-            ),
-            (
-                Situation {
-                    kind: Log,
-                    log: Incomplete,
-                    ..single
-                },
-                Wait(NoPeers),
-            ),
-            (
-                Situation {
-                    kind: Log,
-                    lacks_local_copy: true,
-                    ..single
-                },
-                Wait(NoPeers),
-            ),
-            (
-                Situation {
-                    log: Incomplete,
-                    ..BASE
-                },
-                Wait(NoLeader),
-            ),
-            (
-                Situation {
-                    is_needed: true,
-                    ..led
-                },
-                Wait(Needed),
-            ),
-            (
-                Situation {
-                    is_needed: true,
-                    has_wrong_values: true,
-                    ..led
-                },
-                Replace,
-            ),
-            (
-                Situation {
-                    is_needed: true,
-                    kind: Log,
-                    ..led
-                },
-                PurgeLog,
-            ),
-            (single, RebuildStore),
-            (
-                Situation {
-                    is_running: true,
-                    ..single
-                },
-                Wait(NoPeers),
-            ),
-            (
-                Situation {
-                    lacks_local_copy: true,
-                    ..single
-                },
-                Wait(NoPeers),
-            ),
-            (
-                Situation {
-                    log: Unknown,
-                    ..single
-                },
-                Wait(NoPeers),
-            ),
-            (
-                Situation {
-                    kind: Hash,
-                    ..single
-                },
-                Wait(NoPeers),
-            ),
-            (
-                Situation {
-                    is_rate_limited: true,
-                    ..led
-                },
-                Wait(FailingDisk),
-            ),
-        ] {
-            assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
-        }
+    fn a_stopped_member_chooses_the_least_destructive_repair() {
+        assert_cases(
+            Situation {
+                others: LED,
+                ..BASE
+            },
+            &[
+                (|it| it.has_failed_after_restart = false, ReopenStore),
+                (|it| (it.kind, it.log) = (Log, Unknown), PurgeLog),
+                (|it| (it.kind, it.log) = (Log, Incomplete), RefillLog),
+                (|it| it.others = None, AskOthers),
+                (|it| it.others = NEEDED, Replace),
+                (|it| it.is_rate_limited = true, Wait(FailingDisk)),
+            ],
+        );
+        assert_cases(
+            Situation {
+                has_peers: false,
+                ..BASE
+            },
+            &[
+                (|_| {}, RebuildStore),
+                (|it| (it.kind, it.log) = (Log, Unknown), PurgeLog),
+                (|it| (it.kind, it.log) = (Log, Incomplete), Exit(NoPeers)),
+                (|it| it.lacks_local_copy = true, Exit(NoPeers)),
+                (|it| it.log = Unknown, Exit(NoPeers)),
+                (|it| it.kind = Hash, Exit(NoPeers)),
+                (
+                    |it| (it.lacks_local_copy, it.is_io_error) = (true, true),
+                    Wait(NoPeers),
+                ),
+            ],
+        );
     }
 
     #[test]
-    fn a_running_member_gets_its_replacement_before_it_gives_up_its_store() {
-        let running = Situation {
-            is_running: true,
-            leader: Some(LEADER),
-            ..BASE
-        };
-        let missing = Situation {
-            replacement: Replacement::Missing,
-            ..running
-        };
-        let verified = Situation {
-            replacement: Replacement::Verified,
-            ..running
-        };
-        let stopped = Situation {
-            is_running: false,
-            leader: None,
-            ..verified
-        };
+    fn a_stopped_member_tries_its_files_again_unless_it_has_diverged() {
+        assert_cases(
+            BASE,
+            &[
+                (|it| it.waited = Some(9), Wait(NoLeader)),
+                (|it| it.waited = Some(10), Run),
+                (|it| (it.waited, it.others) = (Some(0), LED), Run),
+                (|it| it.record_wait(UnverifiedLeader, 100), AskOthers),
+                (|it| it.record_wait(NoLeader, 100), Run),
+            ],
+        );
+        assert_cases(
+            Situation {
+                stage: Stage::Restarted(Restart::ForRepair),
+                ..BASE
+            },
+            &[
+                (|it| it.others = LED, Replace),
+                (|it| it.others = NEEDED, Wait(Needed)),
+                (|it| it.waited = Some(0), Run),
+            ],
+        );
+        assert_cases(
+            Situation {
+                kind: Hash,
+                waited: Some(100),
+                ..BASE
+            },
+            &[
+                (|_| {}, Wait(NoLeader)),
+                (|it| it.stage = Stage::Started, Wait(NoLeader)),
+                (|it| it.others = LED, Replace),
+            ],
+        );
+    }
 
-        for (situation, action) in [
-            (missing, FetchStore),
-            (
-                Situation {
-                    leader: None,
-                    ..missing
-                },
-                Wait(NoLeader),
-            ),
-            (
-                Situation {
-                    log: Unknown,
-                    ..missing
-                },
-                Replace,
-            ),
-            (running, Replace),
-            (verified, SwitchStore),
-            (
-                Situation {
-                    is_needed: true,
-                    ..verified
-                },
-                Wait(Needed),
-            ),
-            (stopped, SwitchStore),
-            (
-                Situation {
-                    log: Incomplete,
-                    ..stopped
-                },
-                Wait(NoLeader),
-            ),
-            (
-                Situation {
-                    kind: Hash,
-                    ..stopped
-                },
-                Wait(NoLeader),
-            ),
-        ] {
-            assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
-        }
+    #[test]
+    fn a_running_member_stops_only_if_the_others_can_do_without_it() {
+        const NO_LEADER: Option<Others> = Some(Others {
+            leader: None,
+            can_spare: true,
+        });
+        assert_cases(
+            Situation {
+                stage: Stage::Running,
+                others: LED,
+                ..BASE
+            },
+            &[
+                (|_| {}, Action::Restart),
+                (|it| it.others = None, AskOthers),
+                (|it| it.others = NEEDED, Wait(Needed)),
+                (|it| it.others = NO_LEADER, Wait(NoLeader)),
+                (|it| it.has_peers = false, Wait(NoPeers)),
+                (|it| it.is_rate_limited = true, Wait(FailingDisk)),
+                (|it| it.kind = Log, PurgeLog),
+                (|it| (it.kind, it.has_peers) = (Log, false), PurgeLog),
+                (|it| (it.kind, it.lacks_space) = (Log, true), Wait(NoSpace)),
+                (|it| (it.kind, it.others) = (Hash, NEEDED), Wait(Needed)),
+                (
+                    |it| (it.kind, it.others) = (Hash, NO_LEADER),
+                    Action::Restart,
+                ),
+                (
+                    |it| (it.kind, it.is_rate_limited) = (Hash, true),
+                    Action::Restart,
+                ),
+            ],
+        );
     }
 
     #[test]
@@ -653,32 +664,6 @@ mod tests {
         ] {
             let actual = can_spare(1, voters, available);
             assert_eq!(actual, expected, "{available:?} of {voters:?}");
-        }
-    }
-
-    #[test]
-    fn wrong_values_are_not_served_even_if_no_repair_is_possible() {
-        let wrong = Situation {
-            has_wrong_values: true,
-            is_running: true,
-            ..BASE
-        };
-        for situation in [
-            wrong,
-            Situation {
-                kind: Hash,
-                ..wrong
-            },
-            Situation {
-                has_peers: false,
-                ..wrong
-            },
-            Situation {
-                is_rate_limited: true,
-                ..wrong
-            },
-        ] {
-            assert_eq!(decide(Damaged, &situation), Stop, "{situation:?}");
         }
     }
 }

@@ -56,7 +56,7 @@ async fn check_log_files(member: &Member) {
     flush(member).await;
 }
 
-async fn flush(member: &Member) {
+pub(crate) async fn flush(member: &Member) {
     let engine = member.keyspace.reader().engine();
     if let Ok(Err(error)) = spawn_blocking(move || engine.flush()).await {
         tracing::warn!(%error, "cannot flush the store");

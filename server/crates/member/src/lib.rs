@@ -140,12 +140,16 @@ pub struct Member {
 /// text.
 pub const NEWER_COMMAND: &str = "a newer version wrote this command";
 
+/// The way back after a committed entry has stopped a member. The error passes through Raft as
+/// text.
+pub const CANNOT_APPLY_ADVICE: &str = "If the other members run, replace this one. If all of them fail \
+    at this entry, keep their data directories, run `metastoreutl recover` on all of them, and \
+    restore the snapshot that it writes";
+
 /// Why this member cannot accept a command.
 #[derive(Debug, thiserror::Error)]
 enum CommandError {
-    #[error(
-        "the command is damaged ({0}): replace this member, or restore a snapshot; keep its data directory until then"
-    )]
+    #[error("the command is damaged ({0}). {CANNOT_APPLY_ADVICE}")]
     Damaged(prost::DecodeError),
     #[error(
         "{NEWER_COMMAND}, with fields that version {} does not support: start this member with the \

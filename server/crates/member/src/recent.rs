@@ -25,8 +25,6 @@ use crate::Member;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The number of samples that a member retains, which covers 15 minutes.
 const SAMPLES_MAX: usize = 181;
-/// Timeout for fetching a peer's samples. On timeout, `/recent.json` has no samples for that peer.
-const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Unix time, requests per second, p50 and p99 request latency, p99 log sync latency, bytes in use,
 /// watchers, CPU cores in use, revision. Latencies are in seconds, or NaN (`null` in JSON) without
@@ -199,7 +197,8 @@ impl Member {
             let request = Bytes::copy_from_slice(&seconds.to_be_bytes());
             let consensus = &self.replication.consensus;
             let call = PeerCall::RecentMetricsAndEvents as u32;
-            let response = consensus.call_peer(record.id(), call, request, PEER_TIMEOUT);
+            let timeout = self.replication.election_timeout();
+            let response = consensus.call_peer(record.id(), call, request, timeout);
             // A member that does not respond is reported without figures.
             response
                 .await

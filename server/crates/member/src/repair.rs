@@ -6,44 +6,42 @@
 //!
 //! A member that fails to start or continue because of a read also enters at `prepare_restart`.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use metastore_consensus::StorageHealth;
-use metastore_consensus::state_machine::StateMachine as _;
 use metastore_data_directory::engines::EngineDirectory;
-use metastore_data_directory::health::{Corruption, CorruptionKind, Restart};
+use metastore_data_directory::health::{CorruptionKind, Restart};
 use metastore_data_directory::identity::SeedMember;
-use metastore_data_directory::repair::{PendingRepair, RepairError, Storage};
+use metastore_data_directory::repair::{RepairError, Storage};
 use metastore_data_directory::repair_rule::{
-    Action, Leader, Obstacle, RepairSource, Replacement, Situation, State, can_spare, decide,
+    Action, Leader, Obstacle, Others, RepairSource, Situation, Stage, State, can_spare, decide,
+    is_available,
 };
 use metastore_proto::MemberId;
 use metastore_proto::storage_status::is_intact;
 use metastore_raft_client::PeerCall;
-use metastore_raft_log::RaftLog;
 use tokio::time::{Instant, sleep};
 
 use crate::reserve::HEADROOM_BYTES;
 use crate::scrub::ScrubRate;
-use crate::{Member, StateMachine};
+use crate::{Member, StateMachine, durability};
 
 /// How often the storage health record is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay between verifications and between attempts to start a repair, in election timeouts. It
 /// leaves time for the election that follows a failed leadership transfer.
 const RETRY_ELECTION_TIMEOUTS: u32 = 3;
-/// How often that delay doubles while fetching a replacement keeps failing.
-const FETCH_BACKOFF_DOUBLINGS_MAX: u32 = 7;
-/// How long a stopped member waits for a leader before it tries its own files again.
-const WAIT_ELECTION_TIMEOUTS: u32 = 10;
+/// How often a stopped member repeats why it waits, in election timeouts.
+const WARNING_ELECTION_TIMEOUTS: u32 = 10;
 /// How long a leader's scrub vouches for its storage. It spans the damaged member's restart.
 const VERIFIED_ELECTION_TIMEOUTS: u32 = 30;
 /// How long a leader waits for its followers to catch up before it reports them as lagging.
-const CATCH_UP_WAIT: Duration = Duration::from_millis(250);
+const CATCH_UP_ELECTION_TIMEOUTS: u32 = 2;
 
 /// The latest scrub that this member ran because another member needs its data.
 #[derive(Clone, Copy, Default)]
@@ -56,17 +54,13 @@ pub(crate) enum SourceScrub {
 }
 
 /// Resolves when the member should restart to repair itself. Meanwhile, it verifies suspect
-/// storage, transfers its leadership if the store fails that verification, and fetches a
-/// replacement for the store.
+/// storage, purges a damaged log, and transfers its leadership if the store is damaged.
 pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     let replication = &member.replication;
+    let retry_delay = RETRY_ELECTION_TIMEOUTS * replication.election_timeout();
     // Damage that an earlier process confirmed may be gone, for example if a volume has returned.
     let mut is_inherited = member.health.state() == State::Damaged;
-    let (mut logged, mut replacement) = (None, Replacement::Missing);
-    // An earlier process may have left a replacement that it could not use.
-    let mut has_old_replacement = !matches!(member.state_machine.engines().replacement(), Ok(None));
-    // When to fetch again, and how many attempts have failed.
-    let (mut fetch_at, mut failures) = (Instant::now(), 0);
+    let mut logged = None;
     while replication.sleep(POLL_INTERVAL).await {
         member.record_peers();
         if std::mem::take(&mut is_inherited) || matches!(member.health.state(), State::Suspect(_)) {
@@ -74,11 +68,6 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             let _ = member.scrub(ScrubRate::Urgent).await;
         }
         let Some(corruption) = member.health.corruption() else {
-            if has_old_replacement || replacement == Replacement::Verified {
-                member.remove_replacement().await;
-            }
-            (replacement, has_old_replacement) = (Replacement::Missing, false);
-            (fetch_at, failures) = (Instant::now(), 0);
             continue;
         };
 
@@ -87,78 +76,58 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             member.transfer_to_intact_voter().await;
         }
 
-        // Even asking the leader makes it scrub.
-        if Instant::now() < fetch_at && !corruption.has_wrong_values() {
-            continue;
-        }
-
-        let log = member
-            .health
-            .log_condition(replication.consensus.log_state().last);
         let mut situation = Situation {
-            is_running: true,
+            log: member
+                .health
+                .log_condition(replication.consensus.log_state().last),
             lacks_space: member.lacks_space_for_purge(),
-            replacement,
-            ..member.health.situation(kind, log)
+            ..member.health.situation(&corruption, Stage::Running)
         };
-        if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
-            member.look_for_replacement(&mut situation).await;
+        if decide(&situation) == Action::AskOthers {
+            situation.others = Some(member.ask_others().await);
         }
         // Meanwhile, a scrub may have passed, or a snapshot may have replaced the store.
-        if state == State::Damaged && member.health.state() != State::Damaged {
+        if member.health.state() != state {
             continue;
         }
 
-        let action = decide(state, &situation);
-        member.health.set_fetching(action == Action::FetchStore);
+        let action = decide(&situation);
         if let Action::Wait(obstacle) = action
             && logged.replace(obstacle) != Some(obstacle)
         {
             tracing::warn!(advice = obstacle.advice(), "postponing the storage repair");
         }
-
-        let retry_delay = RETRY_ELECTION_TIMEOUTS * replication.election_timeout();
-        let delay = match action {
-            Action::Wait(Obstacle::UnverifiedLeader) => POLL_INTERVAL,
-            Action::FetchStore => {
-                replacement = member.fetch_replacement().await;
-                if replacement == Replacement::Missing {
-                    fetch_at = Instant::now() + retry_delay * (1 << failures);
-                    failures = FETCH_BACKOFF_DOUBLINGS_MAX.min(failures + 1);
-                }
-                Duration::ZERO
-            }
-            Action::Run | Action::Verify | Action::Wait(_) => retry_delay,
-            Action::Stop
-            | Action::PurgeLog
-            | Action::RebuildStore
-            | Action::RefillLog
-            | Action::SwitchStore
-            | Action::Replace => return,
-        };
-        replication.sleep(delay).await;
+        match action {
+            Action::Restart => return,
+            Action::PurgeLog => member.purge_log(&corruption.reason).await,
+            Action::Wait(Obstacle::UnverifiedLeader) => {}
+            _ => drop(replication.sleep(retry_delay).await),
+        }
     }
     std::future::pending().await
 }
 
-/// Returns whether a process that has stopped must restart. `opened` is given if consensus has run.
+/// Returns whether a process that has stopped must restart. `state_machine` is given if consensus
+/// has run.
 pub fn prepare_restart(
     storage: &Storage,
-    opened: Option<(&RaftLog, &StateMachine)>,
+    state_machine: Option<&StateMachine>,
     restart: Restart,
 ) -> bool {
-    if let Some((log, state_machine)) = opened {
-        let engine = state_machine.keyspace().reader().engine();
-        if let Err(error) = storage.repair_open_log(log, state_machine.engines(), &*engine) {
-            tracing::warn!(%error, "cannot purge the damaged log before the restart");
-        }
+    // The next process can purge only the damaged entries that it finds applied.
+    let corruption = storage.health.corruption();
+    if corruption.is_some_and(|corruption| corruption.kind == CorruptionKind::Log)
+        && let Some(Err(error)) = state_machine.map(StateMachine::persist)
+    {
+        tracing::warn!(%error, "cannot save the applied entries before the restart");
     }
+
     // The restart would keep --force-new-cluster, and remove the other members again.
     storage.health.record_restart(restart) && !storage.force_new_cluster
 }
 
 /// Repairs what made the previous process restart, or waits for a while if that is not possible.
-/// The member must then try to run. `find_leader` calls [`Member::find_repair_source`] on the
+/// The member must then try to run. `find_leaders` calls [`Member::find_repair_source`] on the
 /// peers.
 ///
 /// # Errors
@@ -168,129 +137,101 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
     storage: &Storage,
     engines: &EngineDirectory,
     election_timeout: Duration,
-    find_leader: impl Fn() -> F,
+    find_leaders: impl Fn() -> F,
 ) -> Result<(), RepairError> {
-    let restart = storage.health.take_restart();
-    let Some(corruption) = storage
-        .health
-        .corruption()
-        .filter(|_| !storage.force_new_cluster)
-    else {
-        return Ok(());
-    };
-    let restart = restart.or(corruption.has_wrong_values().then_some(Restart::Failed));
-    let is_requested = restart.is_some();
-    let restart = match engines.replacement() {
-        Ok(replacement) => restart.or(replacement.map(|_| Restart::ForRepair)),
-        // A member that can run fetches another replacement, and so keeps its log.
-        Err(error) => {
-            tracing::warn!(%error, "discarding an unusable replacement for the damaged store");
-            engines.remove_replacement()?;
-            restart
-                .filter(|restart| *restart != Restart::ForRepair || corruption.has_wrong_values())
-        }
-    };
-    let Some(restart) = restart else {
+    let health = &storage.health;
+    let stage = health
+        .take_restart()
+        .map_or(Stage::Started, Stage::Restarted);
+    let Some(corruption) = health.corruption().filter(|_| !storage.force_new_cluster) else {
         return Ok(());
     };
 
-    // Starting is the verification.
-    if let State::Suspect(io_errors) = corruption.state {
-        let first_delay = election_timeout / 10;
-        sleep(if io_errors == 0 {
-            first_delay
-        } else {
-            RETRY_ELECTION_TIMEOUTS * election_timeout
-        })
-        .await;
-        return Ok(());
+    let mut situation = health.situation(&corruption, stage);
+    match decide(&situation) {
+        Action::Run => return Ok(()),
+        Action::Verify => {
+            sleep(verification_delay(corruption.state, election_timeout)).await;
+            return Ok(());
+        }
+        _ => {}
     }
+    let Some(log) = storage.examine_log(&corruption)? else {
+        return Ok(());
+    };
+    situation.log = log.condition;
 
-    match storage.repair_locally(engines, corruption, is_requested)? {
-        Some(pending) => {
-            replace_from_leader(storage, pending, restart, election_timeout, find_leader).await
+    let reason = corruption.reason.clone();
+    let (mut waiting_since, mut logged) = (None, None);
+    loop {
+        let is_done = match decide(&situation) {
+            Action::Run | Action::Verify | Action::Restart => true,
+            Action::ReopenStore => {
+                situation.has_failed_after_restart = true;
+                storage.reopen_store(engines, &corruption)?
+            }
+            Action::PurgeLog => {
+                situation.lacks_local_copy = true;
+                storage.purge_log(engines, &reason)?
+            }
+            Action::RebuildStore => {
+                situation.lacks_local_copy = true;
+                storage.rebuild_store(engines, &log, &reason)?
+            }
+            Action::RefillLog => return Ok(storage.begin_refill(&log, &reason)?),
+            Action::Replace => return Ok(storage.begin_replacement(log, corruption)?),
+            Action::AskOthers => {
+                let sources = find_leaders().await.into_iter();
+                let newest =
+                    sources.max_by_key(|source| (source.leader.last.0, source.leader.is_verified));
+                let member = storage.log_identity.member_id.0;
+                situation.others = Some(
+                    newest
+                        .map(|source| source.for_stopped(member))
+                        .unwrap_or_default(),
+                );
+                false
+            }
+            Action::Wait(obstacle) => {
+                let since: Instant = *waiting_since.get_or_insert_with(Instant::now);
+                let waited = since.elapsed().div_duration_f64(election_timeout) as u32;
+                let warning = Some((obstacle, waited / WARNING_ELECTION_TIMEOUTS));
+                if std::mem::replace(&mut logged, warning) != warning {
+                    let advice = obstacle.advice();
+                    tracing::warn!(
+                        reason,
+                        advice,
+                        "cannot repair the storage yet; keeping all files"
+                    );
+                }
+
+                sleep(election_timeout / 4).await;
+                situation.record_wait(obstacle, waited);
+                situation.is_rate_limited = health.is_rate_limited();
+                false
+            }
+            Action::Exit(obstacle) => {
+                let advice = obstacle.advice();
+                return Err(RepairError::Unrepairable { reason, advice });
+            }
+        };
+        if is_done {
+            return Ok(());
         }
-        None => Ok(()),
     }
 }
 
-async fn replace_from_leader<F: Future<Output = Vec<RepairSource>>>(
-    storage: &Storage,
-    pending: PendingRepair,
-    restart: Restart,
-    election_timeout: Duration,
-    find_leader: impl Fn() -> F,
-) -> Result<(), RepairError> {
-    let Corruption {
-        kind,
-        state,
-        reason,
-        ..
-    } = pending.corruption.clone();
-    let must_not_run = pending.corruption.has_wrong_values();
-    let can_run = restart == Restart::ForRepair && kind == CorruptionKind::Store;
-    let wait = WAIT_ELECTION_TIMEOUTS * election_timeout;
-    let deadline = Instant::now()
-        + if restart == Restart::Failed {
-            wait
-        } else {
-            Duration::ZERO
-        };
-    let (mut has_waited, mut logged) = (false, None);
-    loop {
-        let mut situation = Situation {
-            is_rate_limited: storage
-                .health
-                .situation(kind, pending.situation.log)
-                .is_rate_limited,
-            ..pending.situation
-        };
-        if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
-            let sources = find_leader().await.into_iter();
-            let newest =
-                sources.max_by_key(|source| (source.leader.last.0, source.leader.is_verified));
-            if let Some(RepairSource {
-                leader,
-                voters,
-                up_to_date,
-            }) = newest
-            {
-                // Another member may have stopped since this one decided to restart.
-                let member = storage.log_identity.member_id.0;
-                // Of two voters, the leader has no quorum while this one is stopped.
-                let is_confirmed = leader.has_quorum || voters.len() == 2;
-                let is_spare = is_confirmed && can_spare(member, &voters, &up_to_date);
-                situation.is_needed = can_run && !is_spare;
-                situation.leader = Some(leader);
-            }
-        }
+/// Timeout for a leader's [`RepairSource`] report, for which it waits for its followers.
+pub fn repair_source_timeout(election_timeout: Duration) -> Duration {
+    2 * (CATCH_UP_ELECTION_TIMEOUTS + 1) * election_timeout
+}
 
-        let obstacle = match decide(state, &situation) {
-            Action::Wait(obstacle) => obstacle,
-            Action::Replace if must_not_run || !has_waited => {
-                return Ok(storage.begin_replacement(pending)?);
-            }
-            // The outage that left the cluster without a leader may be over for this member too.
-            _ => return Ok(()),
-        };
-        let advice = obstacle.advice();
-        if obstacle == Obstacle::NoPeers && !pending.corruption.is_io_error() {
-            return Err(RepairError::Unrepairable { reason, advice });
-        }
-        if logged.is_none_or(|(last, at): (_, Instant)| last != obstacle || at.elapsed() >= wait) {
-            logged = Some((obstacle, Instant::now()));
-            tracing::warn!(
-                reason,
-                advice,
-                "cannot repair the storage yet; keeping all files"
-            );
-        }
-
-        has_waited |= obstacle != Obstacle::UnverifiedLeader;
-        if has_waited && !must_not_run && Instant::now() >= deadline {
-            return Ok(());
-        }
-        sleep(election_timeout / 4).await;
+/// A disk that reports errors gets time to come back.
+fn verification_delay(state: State, election_timeout: Duration) -> Duration {
+    if state == State::Suspect(0) {
+        election_timeout / 10
+    } else {
+        RETRY_ELECTION_TIMEOUTS * election_timeout
     }
 }
 
@@ -337,76 +278,66 @@ impl Member {
                 .is_some_and(|space| space.free < HEADROOM_BYTES)
     }
 
-    /// Fetches a snapshot from the leader, and verifies it.
-    async fn fetch_replacement(&self) -> Replacement {
-        tracing::info!("fetching a replacement for the damaged store from the leader");
-        let Err(error) = self.try_fetch_replacement().await else {
-            return Replacement::Verified;
-        };
-
-        self.remove_replacement().await;
-        tracing::warn!(%error, "cannot fetch a replacement for the damaged store");
-        match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Replacement::Unavailable,
-            _ => Replacement::Missing,
-        }
-    }
-
-    async fn try_fetch_replacement(&self) -> io::Result<()> {
-        let replication = &self.replication;
-        let leader = replication
-            .leader()
-            .filter(|id| *id != replication.member_id);
-        let leader = leader.ok_or_else(|| io::Error::other("no other member is the leader"))?;
-        let free = self.free_store_bytes();
-        let free = free.ok_or_else(|| io::Error::other("cannot read the disk's free space"))?;
-        let bytes_max = free.saturating_sub(HEADROOM_BYTES);
-        if bytes_max == 0 {
-            return Err(io::ErrorKind::StorageFull.into());
+    /// Has a snapshot replace the files of the log, as when one of them is deleted. The scrub that
+    /// confirmed their damage has verified the store.
+    async fn purge_log(&self, reason: &str) {
+        tracing::warn!(
+            reason,
+            "starting storage repair; purging the applied part of the log"
+        );
+        let consensus = &self.replication.consensus;
+        consensus.abandon_all_segments();
+        // The snapshot has to wait until all entries are committed.
+        if self.options.use_os_threads {
+            durability::flush(self).await;
         }
 
-        let state_machine = Arc::clone(&self.state_machine);
-        let directory = state_machine
-            .engines()
-            .unfinished_replacement()
-            .map_err(io::Error::other)?;
-        let must_stop = async {
-            let has_wrong_values = || {
-                self.health
-                    .corruption()
-                    .is_some_and(|it| it.has_wrong_values())
-            };
-            while !has_wrong_values() && !replication.is_leader() {
-                sleep(POLL_INTERVAL).await;
+        while consensus.has_abandoned_segments() {
+            // More severe damage takes over.
+            if self.health.is_store_corrupt() || !self.replication.sleep(POLL_INTERVAL).await {
+                return;
             }
-        };
-        let applied = tokio::select! {
-            fetched = replication.consensus.fetch_snapshot(leader, &directory, bytes_max) => fetched?,
-            () = must_stop => return Err(io::Error::other("the member must first stop or step down")),
-        };
-
-        let verify = move || {
-            state_machine
-                .verify_snapshot(&directory, &applied)
-                .map_err(io::Error::other)?;
-            state_machine
-                .engines()
-                .complete_replacement(&applied)
-                .map_err(io::Error::other)
-        };
-        tokio::task::spawn_blocking(verify).await?
-    }
-
-    async fn remove_replacement(&self) {
-        let state_machine = Arc::clone(&self.state_machine);
-        let remove = move || state_machine.engines().remove_replacement();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
-            tracing::warn!(%error, "cannot remove the unused replacement of the store");
         }
+        if let Err(error) = self.health.record_purged_log() {
+            tracing::warn!(%error, "cannot record the state of the storage");
+        }
+        // A scrub ends at damage in the log, before it has verified the snapshot.
+        self.health.request_scrub();
     }
 
-    /// Whether a member responds, and reports neither corruption nor a repair. Its `/readyz` and
-    /// the operator go by the same report.
+    /// The storage problem because of which clients should use another member, if there is one.
+    /// A damaged member that can run stays in service unless another voter has intact storage.
+    pub async fn reason_to_avoid(&self) -> Option<String> {
+        let problem = self.health.problem()?;
+        if self.health.recovery().is_some() {
+            return Some(problem);
+        }
+
+        let consensus = &self.replication.consensus;
+        let mut others = consensus.voters();
+        others.remove(&self.replication.member_id);
+        let statuses: FuturesUnordered<_> = others
+            .into_iter()
+            .map(|id| self.member_status(id))
+            .collect();
+
+        // A voter that needs a snapshot may never get one, since damaged members send none.
+        let purged = consensus.log_state().purged.map(|purged| purged.index.0);
+        let can_serve = statuses.any(async |status| {
+            status.is_ok_and(|status| {
+                is_intact(&status.errors)
+                    && status.leader != 0
+                    && Some(status.raft_applied_index) > purged
+            })
+        });
+        // Probes often have a timeout of one second.
+        let timeout = self.replication.election_timeout() / 2;
+        let can_serve = tokio::time::timeout(timeout, can_serve).await;
+        (can_serve == Ok(true)).then_some(problem)
+    }
+
+    /// Whether a member responds, and reports neither corruption nor a repair. The operator goes by
+    /// the same report.
     pub async fn is_healthy(&self, member: MemberId) -> bool {
         self.member_status(member)
             .await
@@ -438,7 +369,7 @@ impl Member {
     }
 
     /// Finds out whether the others can spare this running member, and if so, asks the leader.
-    async fn look_for_replacement(self: &Arc<Self>, situation: &mut Situation) {
+    async fn ask_others(self: &Arc<Self>) -> Others {
         let member = self.replication.member_id.0;
         let voters: Vec<_> = self
             .replication
@@ -447,22 +378,24 @@ impl Member {
             .iter()
             .map(|id| id.0)
             .collect();
-        // Damaged members take turns, lowest ID first. Until its turn, each keeps its log and
-        // votes.
         let checks = voters.iter().copied().map(|id| async move {
             let status = self.member_status(MemberId(id)).await.ok()?;
-            (id > member || is_intact(&status.errors)).then_some(id)
+            is_available(member, id, is_intact(&status.errors)).then_some(id)
         });
         let mut available: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
 
         // Asking makes the leader scrub, so do not ask in vain.
+        let mut leader = None;
         if can_spare(member, &voters, &available)
             && let Some(source) = self.find_repair_source().await
         {
             available.retain(|id| source.up_to_date.contains(id));
-            situation.leader = Some(source.leader);
+            leader = Some(source.leader);
         }
-        situation.is_needed = !can_spare(member, &voters, &available);
+        Others {
+            leader,
+            can_spare: can_spare(member, &voters, &available),
+        }
     }
 
     /// Returns the leader's report for a damaged member, or `None` if no intact leader responds.
@@ -477,7 +410,10 @@ impl Member {
         };
 
         // Do not use `call_member`: it needs the member list, which is empty during a repair.
-        let (call, timeout) = (PeerCall::RepairSource as u32, replication.status_timeout());
+        let (call, timeout) = (
+            PeerCall::RepairSource as u32,
+            repair_source_timeout(replication.election_timeout()),
+        );
         let response = replication
             .consensus
             .call_peer(leader, call, Bytes::new(), timeout)
@@ -519,7 +455,7 @@ impl Member {
             replication.consensus.log_state().last,
             replication.election_timeout(),
         );
-        let deadline = Instant::now() + CATCH_UP_WAIT;
+        let deadline = Instant::now() + CATCH_UP_ELECTION_TIMEOUTS * timeout;
         loop {
             let mut peers = replication.consensus.progress();
             peers.retain(|peer| peer.last_contact.is_some_and(|age| age < timeout));
@@ -530,7 +466,7 @@ impl Member {
                     .chain([replication.member_id.0])
                     .collect();
             }
-            sleep(CATCH_UP_WAIT / 10).await;
+            sleep(timeout / 40).await;
         }
     }
 

@@ -3,8 +3,10 @@
 //! Runs only on the apply thread. Keyspace changes, membership changes and the applied position
 //! share one engine batch, so they are atomic with respect to crashes.
 
+use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -16,6 +18,7 @@ use metastore_consensus::state_machine::{
 use metastore_data_directory::applied_position::{self, APPLIED_KEY};
 use metastore_data_directory::engines::EngineDirectory;
 use metastore_data_directory::members::MemberList;
+use metastore_data_directory::term_history::{TERM_HISTORY_KEY, TermHistory};
 use metastore_keyspace::State;
 use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
@@ -27,9 +30,9 @@ use metastore_telemetry::metrics::{self, METRICS};
 use parking_lot::Mutex;
 use prost::Message;
 
-use crate::CommandError;
 use crate::cluster::SharedMemberList;
 use crate::cluster::member_list::is_cluster_request;
+use crate::{CANNOT_APPLY_ADVICE, CommandError};
 
 /// The result of a cluster request: the new member list.
 pub type MemberListResult = Result<Vec<MemberRecord>, EtcdError>;
@@ -39,6 +42,9 @@ pub struct StateMachine {
     member_id: MemberId,
     keyspace: Arc<State>,
     applied: ArcSwap<AppliedState>,
+    /// The entry that is being applied, counted from 1, for the message of a panic.
+    current_entry: AtomicU64,
+    terms: Mutex<TermHistory>,
     engines: EngineDirectory,
     /// The snapshot for followers that need entries already purged from the log.
     snapshot: Mutex<Option<SnapshotFiles>>,
@@ -156,6 +162,8 @@ impl StateMachine {
         Ok(Self {
             member_id,
             applied: ArcSwap::from_pointee(applied_position::read(&reader)?),
+            current_entry: AtomicU64::new(0),
+            terms: Mutex::new(TermHistory::read(&*reader.engine())?),
             engines,
             snapshot: Mutex::new(snapshot),
             member_list: Arc::new(SharedMemberList::new(MemberList::load(&reader)?)),
@@ -207,6 +215,7 @@ impl StateMachine {
         let mut responders = Vec::with_capacity(entries.len());
         let mut results = Vec::new();
         let mut started = Instant::now();
+        let (mut terms, mut has_new_term) = (self.terms.lock(), false);
 
         for entry in entries {
             let position = entry.position;
@@ -219,6 +228,9 @@ impl StateMachine {
                 state.position
             );
             state.position = Some(position);
+            self.current_entry
+                .store(position.index.0 + 1, Ordering::Relaxed);
+            has_new_term |= terms.record(position, entry.command());
             responders.extend(entry.responder);
 
             match entry.payload {
@@ -260,6 +272,12 @@ impl StateMachine {
             Bytes::from_static(APPLIED_KEY),
             applied_position::encode(&state),
         );
+        if has_new_term {
+            let key = Bytes::from_static(TERM_HISTORY_KEY);
+            batch.applier().put_row(Table::Meta, key, terms.to_row());
+        }
+        drop(terms);
+
         let written_batch = batch.commit()?;
         self.applied.store(Arc::new(state));
         written_batch.publish();
@@ -283,6 +301,16 @@ impl StateMachine {
     /// The store and snapshot subdirectories of the data directory.
     pub(crate) const fn engines(&self) -> &EngineDirectory {
         &self.engines
+    }
+
+    /// Makes the applied entries survive a restart without the log.
+    pub(crate) fn persist(&self) -> Result<(), EngineError> {
+        let engine = self.engine();
+        if engine.is_persistent() {
+            engine.flush()
+        } else {
+            self.engines.build_verified_snapshot(&*engine)
+        }
     }
 
     fn build(&self) -> Result<SnapshotFiles, EngineError> {
@@ -316,6 +344,7 @@ impl StateMachine {
         self.keyspace.replace(engine)?;
         let reader = self.keyspace.reader();
         self.member_list.replace(MemberList::load(&reader)?);
+        *self.terms.lock() = TermHistory::read(&*reader.engine())?;
         self.applied
             .store(Arc::new(applied_position::read(&reader)?));
 
@@ -352,8 +381,20 @@ impl state_machine::StateMachine for StateMachine {
         entries: Vec<CommittedEntry>,
         memberships: Vec<Bytes>,
     ) -> Result<(), StateMachineError> {
-        self.apply_all(entries, memberships)
-            .map_err(|error| self.report_error(&error))
+        let first = entries
+            .first()
+            .map_or(0, |entry| entry.position.index.0 + 1);
+        self.current_entry.store(first, Ordering::Relaxed);
+
+        // After a panic, the state in memory is half updated. So this only adds the way back.
+        let apply = AssertUnwindSafe(|| self.apply_all(entries, memberships));
+        let Ok(result) = panic::catch_unwind(apply) else {
+            let index = self.current_entry.load(Ordering::Relaxed);
+            return Err(StateMachineError(format!(
+                "applying log entry {index} panicked, which is a bug. {CANNOT_APPLY_ADVICE}"
+            )));
+        };
+        result.map_err(|error| self.report_error(&error))
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError> {

@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::LogError;
 use crate::segment::{
-    FIRST_WRITE_BYTES, LOCK_NAME, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME,
-    segment_name,
+    LOCK_NAME, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME, segment_name,
 };
 use crate::types::LogIdentity;
 
@@ -34,6 +33,11 @@ impl LogDirectory {
 
     pub fn segment_path(&self, sequence: u64) -> PathBuf {
         self.file_path(&segment_name(sequence))
+    }
+
+    /// The salt for a new segment.
+    pub fn new_salt(&self) -> u64 {
+        self.disk.random()
     }
 
     /// Creates the directory if it is missing, and locks it.
@@ -118,15 +122,7 @@ impl LogDirectory {
             .open(&spare)
             .map_err(LogError::io("open", &spare))?;
 
-        let mut head = Vec::with_capacity(FIRST_WRITE_BYTES);
-        head.extend_from_slice(&header.encode());
-        head.extend_from_slice(records);
-        assert!(
-            head.len() <= FIRST_WRITE_BYTES,
-            "the segment header and state records exceed FIRST_WRITE_BYTES"
-        );
-        head.resize(FIRST_WRITE_BYTES, 0);
-
+        let head = [&header.encode()[..], records].concat();
         let path = self.segment_path(header.sequence);
         file.write_at(&head, 0)
             .map_err(LogError::io("write the header of", &spare))?;
@@ -141,6 +137,7 @@ impl LogDirectory {
             path,
             file,
             bytes: header.segment_bytes,
+            salt: header.salt,
         }))
     }
 

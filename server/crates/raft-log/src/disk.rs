@@ -17,6 +17,10 @@ pub trait Disk: Send + Sync {
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
+    /// Opens an existing file without the need to write to it.
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.open(path)
+    }
     /// The length of the file that a path currently names, in bytes.
     fn file_length(&self, path: &Path) -> io::Result<u64> {
         self.open(path)?.length()
@@ -36,6 +40,11 @@ pub trait Disk: Send + Sync {
     /// `WouldBlock` if another process holds the lock. Do not use the directory that the lock
     /// protects.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
+    /// A number that no client can predict, for the salt of a segment. A simulation overrides
+    /// this, so that it can be replayed.
+    fn random(&self) -> u64 {
+        rand::random()
+    }
 }
 
 /// Holds a lock until it is dropped.
@@ -91,6 +100,10 @@ impl Disk for RealDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         Ok(Arc::new(RealFile(file)))
+    }
+
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(RealFile(File::open(path)?)))
     }
 
     fn file_length(&self, path: &Path) -> io::Result<u64> {

@@ -51,7 +51,7 @@ pub enum LogError {
         /// How that was detected.
         reason: &'static str,
     },
-    /// The file was written by a newer version.
+    /// The file was written by another version.
     #[error("raft log: {} has format version {found}, this binary reads version {expected}; start the version that wrote it", path.display())]
     UnsupportedVersion {
         /// The segment file.

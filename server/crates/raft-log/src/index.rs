@@ -71,16 +71,12 @@ impl SparseIndex {
 }
 
 /// Decides which entries get a point.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PointSpacing {
     next_offset: u64,
 }
 
 impl PointSpacing {
-    pub fn new() -> Self {
-        Self { next_offset: 0 }
-    }
-
     /// Forces a point for the next entry, at the start of a segment or after a truncation.
     pub fn force(&mut self) {
         self.next_offset = 0;

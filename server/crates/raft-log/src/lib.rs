@@ -21,6 +21,7 @@
 //!   later write is reported as corruption, not as a torn write. [`RaftLog::has_lost_tail`] reports
 //!   damage to the last write, unless a power failure also lost the `end` file, which records how
 //!   far the log was synced.
+//! * No payload is ever taken for a record, whatever it contains.
 //! * The first I/O error is permanent. A failed `fdatasync` is never retried, because the kernel
 //!   may have dropped the dirty pages.
 //!
@@ -37,6 +38,7 @@ mod disk;
 mod error;
 mod index;
 mod log;
+mod reader;
 pub mod record;
 mod recovery;
 pub mod repair;

@@ -19,8 +19,7 @@ use crate::recovery::{active_segment, recover};
 use crate::repair::verify_segment;
 use crate::segment::{RecordReader, Segment, VOTE_BYTES_MAX};
 use crate::shared::{Failure, Inner, Operation, Request, Shared};
-use crate::synced_end::SyncedEnd;
-use crate::tail::Tail;
+use crate::synced_end::{SegmentEnd, SyncedEnd};
 use crate::types::{
     Completion, LogEntry, LogIdentity, LogIndex, LogOptions, LogPosition, LogState,
     is_valid_next_index, next_index,
@@ -216,7 +215,11 @@ impl RaftLog {
         let Shared {
             inner, directory, ..
         } = &*self.handle.shared;
-        let (mut sequence, mut end) = inner.lock().synced_end;
+        let SegmentEnd {
+            mut sequence,
+            offset: mut end,
+            ..
+        } = inner.lock().synced_end;
         // Newest first, because each header records where the previous segment ends.
         loop {
             let Some(segment) = inner.lock().segments.get(&sequence).cloned() else {
@@ -248,21 +251,40 @@ impl RaftLog {
             .into_iter()
             .rfind(|segment| directory.has_lost(segment))?;
 
+        // A purge may have removed the segment in the meantime.
+        inner.lock().segments.get(&lost.sequence)?;
+        self.abandon(lost.sequence).then(|| lost.path.clone())
+    }
+
+    /// Continues in a new segment, because [`RaftLog::verify`] has found damage. The old segments
+    /// are removed once the log has been purged up to [`RaftLog::purge_index_for_size`].
+    pub fn abandon_all_segments(&self) {
+        let active = active_segment(&self.handle.shared.inner.lock().segments);
+        self.abandon(active.sequence);
+    }
+
+    /// Whether an abandoned segment has not been removed yet.
+    pub fn has_abandoned_segments(&self) -> bool {
+        self.handle.shared.inner.lock().has_abandoned_segments()
+    }
+
+    /// Abandons the segments up to `sequence`. Returns false if that had already been done.
+    fn abandon(&self, sequence: u64) -> bool {
         let is_new = {
-            let mut inner = inner.lock();
-            // A purge may have removed the segment in the meantime.
-            inner.segments.get(&lost.sequence)?;
-            inner.lost_segment.replace(lost.sequence) != Some(lost.sequence)
+            let abandoned = &mut self.handle.shared.inner.lock().abandoned_segment;
+            let before = *abandoned;
+            *abandoned = before.max(Some(sequence));
+            *abandoned != before
         };
 
-        let request = Request::AbandonSegments(lost.sequence);
+        let request = Request::AbandonSegments(sequence);
         self.submit(WriteTiming::Deferred, None, |_, _| Ok((request, 0)));
         self.write_commit_hints();
-        is_new.then(|| lost.path.clone())
+        is_new
     }
 
     /// The index up to which the log must be purged for its files to fit in `max_bytes`, or `None`
-    /// if they already fit. A [lost segment](RaftLog::abandon_lost_segments) never fits.
+    /// if they already fit. An abandoned segment never fits.
     pub fn purge_index_for_size(&self, max_bytes: u64) -> Option<LogIndex> {
         let inner = self.handle.shared.inner.lock();
         let last_index_in = |sequence: u64| {
@@ -280,11 +302,11 @@ impl RaftLog {
         });
         let excess = excess.and_then(|segment| last_index_in(segment.sequence));
 
-        let lost = inner
-            .lost_segment
+        let abandoned = inner
+            .abandoned_segment
             .filter(|sequence| inner.segments.contains_key(sequence));
         let last = inner.state.last.map(|last| last.index);
-        excess.max(lost.and_then(|sequence| last_index_in(sequence).or(last)))
+        excess.max(abandoned.and_then(|sequence| last_index_in(sequence).or(last)))
     }
 
     /// Bytes queued for writing. Callers should apply backpressure well before
@@ -402,7 +424,7 @@ impl RaftLog {
         let mut budget = ReadBudget::new(max_bytes);
         let mut next = from.0;
         while next < to.0 {
-            match self.read_batch(next, to.0, true, &mut budget, &mut entries) {
+            match self.read_batch(next, to.0, &mut budget, &mut entries) {
                 Ok(()) => {}
                 // The log was truncated or purged meanwhile. What we have read is still valid.
                 Err(error) if !error.is_fatal() && !entries.is_empty() => break,
@@ -415,36 +437,6 @@ impl RaftLog {
             next = batch_end;
         }
         Ok(entries)
-    }
-
-    /// Closes the log, and returns its vote and the entries after `after`. They come from memory
-    /// where possible, so this can succeed although files are damaged or were deleted.
-    ///
-    /// # Errors
-    /// A [`LogError`] if one of the entries was purged or cannot be read. Keep the log's files.
-    pub fn close_with_tail(&self, after: LogPosition) -> Result<Tail, LogError> {
-        self.close();
-        let LogState { vote, last, .. } = self.state();
-        let sequence = active_segment(&self.handle.shared.inner.lock().segments).sequence;
-
-        let (first, end) = (after.index.0 + 1, next_index(last).unwrap_or(0));
-        let (mut entries, mut budget) = (Vec::new(), ReadBudget::new(usize::MAX));
-        while first + (entries.len() as u64) < end {
-            self.read_batch(
-                first + entries.len() as u64,
-                end,
-                false,
-                &mut budget,
-                &mut entries,
-            )?;
-        }
-        Ok(Tail {
-            after,
-            entries,
-            vote,
-            may_lack_vote: false,
-            sequence,
-        })
     }
 
     /// Whether this entry is in the log but not in the cache.
@@ -461,13 +453,12 @@ impl RaftLog {
         &self,
         next: u64,
         to: u64,
-        must_be_usable: bool,
         budget: &mut ReadBudget,
         entries: &mut Vec<LogEntry>,
     ) -> Result<(), LogError> {
         let (segment, point, end) = {
             let inner = self.handle.shared.inner.lock();
-            if must_be_usable && let Err(failure) = inner.check_usable() {
+            if let Err(failure) = inner.check_usable() {
                 return Err(LogError::Failed {
                     reason: failure.message,
                 });
@@ -687,11 +678,8 @@ fn open_shared_and_writer(
 
     let lock = directory.lock()?;
     let recovered = recover(&directory, options.segment_bytes)?;
-    let end = (
-        active_segment(&recovered.segments).sequence,
-        recovered.offset,
-    );
-    let synced_end = SyncedEnd::open(&directory, end)?;
+    let end = SegmentEnd::new(&active_segment(&recovered.segments), recovered.offset);
+    let synced_end = SyncedEnd::open(&directory, end, recovered.has_lost_tail)?;
 
     let shared = Arc::new(Shared {
         inner: Mutex::new(Inner {
@@ -699,7 +687,7 @@ fn open_shared_and_writer(
             cache: EntryCache::new(options.cache_bytes),
             index: recovered.index.clone(),
             segments: recovered.segments.clone(),
-            lost_segment: None,
+            abandoned_segment: None,
             synced_end: end,
             queue: Vec::new(),
             last_request_seq: 0,
@@ -711,7 +699,7 @@ fn open_shared_and_writer(
         queued_bytes: AtomicUsize::new(0),
         options,
         directory: directory.clone(),
-        has_lost_tail: synced_end.is_ahead,
+        has_lost_tail: recovered.has_lost_tail,
     });
 
     let writer = Writer::new(

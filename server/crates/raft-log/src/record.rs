@@ -1,18 +1,22 @@
 //! Records: the checksummed unit of the log.
 //!
 //! ```text
-//! offset  0  crc32c       u32   of everything after it, seeded with the segment's sequence number
+//! offset  0  crc32c       u32   of everything after it, seeded with the record's offset
 //!         4  length       u32   of the payload
 //!         8  kind         u8    see [`RecordKind`]
 //!         9  zero         3 bytes
 //!        12  group_start  u32   offset in the segment of the first record of the same group
 //!        16  group        u64   group number, incremented by each sync
-//!        24  payload, then zeros up to a multiple of 8
+//!        24  salt         u64   the segment's
+//!        32  payload, then zeros up to a multiple of 8
 //! ```
 //!
 //! All numbers are little-endian. The checksum comes first so that it can be computed in one pass.
-//! Different seeds give different checksums for the same bytes (a CRC's register update is a
-//! bijection), so stale records in a recycled file never validate.
+//!
+//! Clients choose most bytes of a segment, and a reader has to search these bytes after a torn
+//! write or damage. So each segment has a random *salt*, which never leaves the member's disk.
+//! Bytes without it are not a record, whether they are a value or were left in a recycled file. The
+//! checksum's seed also ties a record to its offset.
 //!
 //! A *group* is the unit of group commit: everything that one sync covers. Group n + 1 is written
 //! only after group n has been synced. So a valid record whose group starts *after* a damaged
@@ -21,7 +25,7 @@
 use crate::types::{LogEntry, LogIndex, LogPosition, Term};
 
 /// The size of a record header.
-pub const RECORD_HEADER_BYTES: usize = 24;
+pub const RECORD_HEADER_BYTES: usize = 32;
 
 /// The size of the index and term that precede an entry's payload.
 pub const ENTRY_PREFIX_BYTES: usize = 16;
@@ -76,11 +80,11 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// Returns `None` if the bytes are not a valid header, for example zeros.
-    pub fn parse(bytes: &[u8]) -> Option<Self> {
+    /// Returns `None` unless the bytes are a header in the segment with this `salt`.
+    pub fn parse(bytes: &[u8], salt: u64) -> Option<Self> {
         let bytes: &[u8; RECORD_HEADER_BYTES] = bytes.first_chunk()?;
         let kind = RecordKind::from_byte(bytes[8])?;
-        if bytes[9..12] != [0; 3] {
+        if bytes[9..12] != [0; 3] || u64_at(bytes, 24) != salt {
             return None;
         }
         Some(Self {
@@ -109,15 +113,22 @@ impl RecordHeader {
     }
 }
 
-/// Verifies the checksum of a record, including its padding.
-pub(crate) fn is_intact(record: &[u8], seed: u32) -> bool {
-    crc32c::crc32c_append(seed, &record[4..]) == u32_at(record, 0)
+/// Verifies the checksum of the record at `offset`, including its padding.
+pub(crate) fn is_intact(record: &[u8], offset: u64) -> bool {
+    checksum(record, offset) == u32_at(record, 0)
+}
+
+/// Segments are below 4 GiB, so each offset is another seed.
+fn checksum(record: &[u8], offset: u64) -> u32 {
+    crc32c::crc32c_append(offset as u32, &record[4..])
 }
 
 /// The header fields that depend on a record's location rather than its content.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordFraming {
-    pub seed: u32,
+    pub salt: u64,
+    /// The offset in the segment at which the buffer will be written.
+    pub buffer_offset: u64,
     pub group: u64,
     pub group_start: u32,
 }
@@ -136,11 +147,12 @@ impl RecordFraming {
         header[8] = kind as u8;
         header[12..16].copy_from_slice(&self.group_start.to_le_bytes());
         header[16..24].copy_from_slice(&self.group.to_le_bytes());
+        header[24..32].copy_from_slice(&self.salt.to_le_bytes());
         buffer.extend_from_slice(&header);
         buffer.extend_from_slice(parts[0]);
         buffer.extend_from_slice(parts[1]);
         buffer.resize(start + size, 0);
-        let crc = crc32c::crc32c_append(self.seed, &buffer[start + 4..]);
+        let crc = checksum(&buffer[start..], self.buffer_offset + start as u64);
         buffer[start..start + 4].copy_from_slice(&crc.to_le_bytes());
     }
 
@@ -203,7 +215,8 @@ mod tests {
     use super::*;
 
     const FRAMING: RecordFraming = RecordFraming {
-        seed: 7,
+        salt: 7,
+        buffer_offset: 4096,
         group: 42,
         group_start: 4096,
     };
@@ -215,13 +228,13 @@ mod tests {
             let mut buffer = Vec::new();
             FRAMING.put(&mut buffer, RecordKind::Vote, [&payload, b"x"]);
             assert_eq!(buffer.len() % 8, 0);
-            let header = RecordHeader::parse(&buffer).unwrap();
+            let header = RecordHeader::parse(&buffer, 7).unwrap();
             assert_eq!(header.kind, RecordKind::Vote);
             assert_eq!(header.group, 42);
             assert_eq!(header.group_start, 4096);
             assert_eq!(header.record_bytes(), buffer.len() as u64);
             assert_eq!(header.payload_bytes as usize, payload.len() + 1);
-            assert!(is_intact(&buffer, 7));
+            assert!(is_intact(&buffer, 4096));
         }
     }
 
@@ -231,23 +244,24 @@ mod tests {
         FRAMING.put(&mut buffer, RecordKind::Vote, [b"hello", b""]);
         for bit in 0..buffer.len() * 8 {
             buffer[bit / 8] ^= 1 << (bit % 8);
-            assert!(!is_intact(&buffer, 7), "bit {bit}");
+            assert!(!is_intact(&buffer, 4096), "bit {bit}");
             buffer[bit / 8] ^= 1 << (bit % 8);
         }
     }
 
     #[test]
-    fn a_record_of_another_segment_never_validates() {
+    fn a_record_is_valid_only_at_its_offset_in_its_segment() {
         let mut buffer = Vec::new();
         FRAMING.put(&mut buffer, RecordKind::Vote, [b"hello", b""]);
-        for seed in (0..100_000).filter(|seed| *seed != 7) {
-            assert!(!is_intact(&buffer, seed));
+        for other in 0..100_000 {
+            assert_eq!(is_intact(&buffer, other), other == 4096);
+            assert_eq!(RecordHeader::parse(&buffer, other).is_some(), other == 7);
         }
     }
 
     #[test]
     fn zeros_are_not_a_record() {
-        assert_eq!(RecordHeader::parse(&[0; 64]), None);
+        assert_eq!(RecordHeader::parse(&[0; 64], 0), None);
     }
 
     #[test]

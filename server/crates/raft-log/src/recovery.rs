@@ -1,12 +1,5 @@
-//! Crash recovery: replays the segments when the log is opened.
-//!
-//! A *group* is the set of records that one sync covers. Segments must be contiguous, and each must
-//! end at the offset recorded in the next one's header. Only the last group of the last segment may
-//! be torn. An invalid record in that segment is classified by the data after it:
-//!
-//! * nothing valid, or only records of a group that starts no later than the invalid record: a torn
-//!   write, which is discarded;
-//! * a valid record of a later group: acknowledged data is damaged, and opening fails.
+//! Crash recovery: replays the records when the log is opened. Fails at any damage, except that the
+//! log may have lost its last write.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,13 +10,14 @@ use bytes::Bytes;
 use crate::directory::LogDirectory;
 use crate::error::LogError;
 use crate::index::{IndexPoint, PointSpacing, SparseIndex};
-use crate::record::{RECORD_HEADER_BYTES, RecordKind, decode_position};
+use crate::reader::{self, Item, SegmentFile};
+use crate::record::{RecordKind, decode_position};
 use crate::repair::QUARANTINE_PREFIX;
 use crate::segment::{
-    HEADER_BYTES, LOCK_NAME, RecordReader, SPARE_NAME, Segment, SegmentHeader,
-    UNFINISHED_SPARE_NAME, parse_segment_name,
+    HEADER_BYTES, LOCK_NAME, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME,
+    parse_segment_name,
 };
-use crate::synced_end::SYNCED_END_NAME;
+use crate::synced_end::{SYNCED_END_NAME, SyncedEnd};
 use crate::types::{LogPosition, LogState, is_valid_next_index, next_index};
 
 /// Why a record with a valid checksum cannot be replayed.
@@ -39,7 +33,7 @@ enum ReplayError {
     BadTruncation(Option<LogPosition>, Option<u64>),
 }
 
-const RECOVERY_CHUNK_BYTES: usize = 1024 * 1024;
+const REWRITE_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Maximum size of the first segment.
 const FIRST_SEGMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -54,6 +48,8 @@ pub(crate) struct Recovered {
     /// Number of the next group.
     pub group: u64,
     pub spare_ready: bool,
+    /// See [`crate::RaftLog::has_lost_tail`].
+    pub has_lost_tail: bool,
 }
 
 /// Opens the segments of a directory, or starts the first one.
@@ -125,9 +121,12 @@ fn check_no_foreign_files(directory: &LogDirectory, names: &[String]) -> Result<
         SYNCED_END_NAME,
         "lost+found",
     ];
-    let is_known = |name: &str| {
-        known_names.contains(&name) || name.starts_with('.') || name.starts_with(QUARANTINE_PREFIX)
-    };
+    // A repair has emptied the directory, so the path is right.
+    if names.iter().any(|name| name.starts_with(QUARANTINE_PREFIX)) {
+        return Ok(());
+    }
+
+    let is_known = |name: &str| known_names.contains(&name) || name.starts_with('.');
     match names.iter().find(|name| !is_known(name)) {
         Some(name) => Err(LogError::Foreign {
             path: directory.file_path(name),
@@ -151,72 +150,61 @@ fn create_log(
         previous_end: 0,
         first_group: 1,
         segment_bytes: segment_bytes.min(FIRST_SEGMENT_BYTES_MAX),
+        salt: directory.new_salt(),
+        previous_salt: 0,
     };
+    let has_lost_tail = SyncedEnd::read(&*directory.disk, &directory.path)?.is_some();
     let segment = directory.start_segment(&header, &[], spare_ready)?;
     Ok(Recovered {
         state: LogState::default(),
         index: SparseIndex::default(),
-        spacing: PointSpacing::new(),
+        spacing: PointSpacing::default(),
         segments: BTreeMap::from([(segment.sequence, segment)]),
         offset: HEADER_BYTES,
         group: 2,
         spare_ready: false,
+        has_lost_tail,
     })
 }
 
 fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovered, LogError> {
-    let mut segment_files = Vec::with_capacity(sequences.len());
+    let mut files = Vec::with_capacity(sequences.len());
     for &sequence in sequences {
         let path = directory.segment_path(sequence);
         let file = directory
             .disk
             .open(&path)
             .map_err(LogError::io("open", &path))?;
-        let header = SegmentHeader::read(&*file, &path, sequence, directory.identity)?;
-        let segment = Arc::new(Segment {
+        files.push(SegmentFile {
             sequence,
             path,
             file,
-            bytes: header.segment_bytes,
         });
-        segment_files.push((segment, header));
     }
+    let synced_end = SyncedEnd::read(&*directory.disk, &directory.path)?;
 
-    let (oldest, oldest_header) = segment_files
-        .first()
-        .expect("there is at least one segment");
-    let mut replay = Replay {
-        next: oldest_header.first_index,
-        ..Replay::default()
-    };
-    for (position, (segment, header)) in segment_files.iter().enumerate() {
-        let successor = segment_files.get(position + 1).map(|(_, header)| header);
-        replay.read_segment(segment, header, successor)?;
-    }
+    let mut replay = Replay::default();
+    let identity = Some(directory.identity);
+    let last_group = reader::read(&files, identity, synced_end, &mut |item| replay.visit(item))?;
+    let state = replay.finish(&files[0].path, files[0].sequence)?;
+    replay.rewrite_last_group(&active_segment(&replay.segments))?;
 
-    let state = replay.finish(&oldest.path, oldest.sequence)?;
-    let Replay {
-        index,
-        spacing,
-        offset,
-        group,
-        ..
-    } = replay;
     Ok(Recovered {
         state,
-        index,
-        spacing,
-        segments: segment_files
-            .into_iter()
-            .map(|(segment, _)| (segment.sequence, segment))
-            .collect(),
-        offset,
-        group: group + 1,
+        index: replay.index,
+        spacing: replay.spacing,
+        segments: replay.segments,
+        offset: replay.offset,
+        // The remains of a torn write stay in the file. Their lower number tells them from later
+        // writes.
+        group: last_group + 1,
         spare_ready: false,
+        has_lost_tail: replay.has_lost_tail,
     })
 }
 
 /// The state built up while replaying records.
+#[derive(Default)]
 struct Replay {
     state: LogState,
     /// The next entry's index. Not derived from `state.last`, because the entry before the oldest
@@ -224,117 +212,59 @@ struct Replay {
     next: Option<u64>,
     index: SparseIndex,
     spacing: PointSpacing,
+    segments: BTreeMap<u64, Arc<Segment>>,
+    /// Where the replayed records end.
     offset: u64,
     group: u64,
     group_start: u64,
-}
-
-impl Default for Replay {
-    fn default() -> Self {
-        Self {
-            state: LogState::default(),
-            next: None,
-            index: SparseIndex::default(),
-            spacing: PointSpacing::new(),
-            offset: 0,
-            group: 0,
-            group_start: 0,
-        }
-    }
+    has_lost_tail: bool,
 }
 
 impl Replay {
-    /// Replays one segment. `successor` is the next segment's header, if any.
-    fn read_segment(
+    fn visit(&mut self, item: Item<'_>) -> Result<(), LogError> {
+        match item {
+            // The log ends at the damage, although more of its last write may be readable.
+            _ if self.has_lost_tail => {}
+            Item::Damage(damage) if damage.is_in_last_write => self.has_lost_tail = true,
+            Item::Damage(damage) => {
+                return Err(LogError::corrupt(damage.path, damage.offset, damage.reason));
+            }
+            Item::Gap => unreachable!("only contiguous segments are read"),
+            Item::Segment(segment, header) => self.begin_segment(segment, header)?,
+            Item::Record {
+                segment,
+                offset,
+                header,
+                payload,
+            } => {
+                self.replay(segment.sequence, header.kind, payload)
+                    .map_err(|error| LogError::corrupt(&segment.path, offset, error.to_string()))?;
+                self.group = header.group;
+                self.group_start = u64::from(header.group_start);
+                self.offset = offset + header.record_bytes();
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_segment(
         &mut self,
-        segment: &Segment,
+        segment: &Arc<Segment>,
         header: &SegmentHeader,
-        successor: Option<&SegmentHeader>,
     ) -> Result<(), LogError> {
+        if self.segments.is_empty() {
+            self.next = header.first_index;
+        }
         if header.first_index != self.next || header.first_group <= self.group {
             let reason = "the segment is not contiguous with the previous segment";
             return Err(LogError::corrupt(&segment.path, 0, reason));
         }
 
+        self.segments.insert(segment.sequence, segment.clone());
         self.group = header.first_group;
         self.group_start = HEADER_BYTES;
         self.offset = HEADER_BYTES;
         self.spacing.force();
-
-        let mut reader = RecordReader::new(segment, RECOVERY_CHUNK_BYTES);
-        let end = successor.map_or(segment.bytes, |successor| successor.previous_end);
-        while self.offset < end {
-            let record = reader
-                .record(self.offset)
-                .map_err(LogError::io("read", &segment.path))?;
-            let Some((header, payload)) = record else {
-                break;
-            };
-            if !header.continues_log(self.offset, self.group, self.group_start) {
-                break;
-            }
-
-            self.group = header.group;
-            self.group_start = u64::from(header.group_start);
-            self.replay(segment.sequence, header.kind, payload)
-                .map_err(|error| {
-                    LogError::corrupt(&segment.path, self.offset, error.to_string())
-                })?;
-            self.offset += header.record_bytes();
-        }
-
-        match successor {
-            Some(_) if self.offset != end => Err(LogError::corrupt(
-                &segment.path,
-                self.offset,
-                format!(
-                    "no valid record, but the next segment's header says that this one ends at offset {end}"
-                ),
-            )),
-            Some(_) => Ok(()),
-            None => self.check_tail(segment, &mut reader),
-        }
-    }
-
-    /// Decides whether the last segment ends in a torn write or in corruption.
-    ///
-    /// The remains of a torn write stay in the file. The next group gets a higher number, and group
-    /// numbers only increase, so the torn records are never mistaken for later writes.
-    fn check_tail(
-        &mut self,
-        segment: &Segment,
-        reader: &mut RecordReader<'_>,
-    ) -> Result<(), LogError> {
-        let valid_end = self.offset;
-        // Each group has at least one record, which bounds the groups per segment. A record whose
-        // group number is outside this range is stale, for example from before the file was
-        // recycled.
-        let groups_max = segment.bytes / RECORD_HEADER_BYTES as u64 + 1;
-        let groups = self.group..=self.group.saturating_add(groups_max);
-
-        let mut torn_end = valid_end;
-        while let Some((offset, header)) = reader
-            .find(torn_end.max(valid_end), &groups)
-            .map_err(LogError::io("read", &segment.path))?
-        {
-            if u64::from(header.group_start) > valid_end {
-                let reason = format!(
-                    "no valid record, but a later write follows at {offset}, so this data had been synced"
-                );
-                return Err(LogError::corrupt(&segment.path, valid_end, reason));
-            }
-            torn_end = offset + header.record_bytes();
-            self.group = self.group.max(header.group);
-        }
-
-        self.rewrite_last_group(segment)?;
-        if torn_end > valid_end {
-            tracing::warn!(
-                segment = %segment.path.display(),
-                offset = valid_end,
-                "raft log: the last write was interrupted; its incomplete part is ignored"
-            );
-        }
         Ok(())
     }
 
@@ -347,7 +277,7 @@ impl Replay {
         let mut bytes = Vec::new();
         let mut offset = self.group_start;
         while offset < self.offset {
-            let length = (self.offset - offset).min(RECOVERY_CHUNK_BYTES as u64);
+            let length = (self.offset - offset).min(REWRITE_CHUNK_BYTES as u64);
             bytes.resize(length as usize, 0);
             segment
                 .file
@@ -445,7 +375,7 @@ impl Replay {
     }
 
     /// Checks that nothing is missing before the oldest segment.
-    fn finish(&mut self, oldest: &Path, oldest_sequence: u64) -> Result<LogState, LogError> {
+    fn finish(&self, oldest: &Path, oldest_sequence: u64) -> Result<LogState, LogError> {
         let first = self.state.first_index();
         let has_gap = match self.state.purged {
             // Nothing was ever purged, so no segment was ever removed.

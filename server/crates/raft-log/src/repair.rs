@@ -4,7 +4,9 @@ use std::path::Path;
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::segment::{HEADER_BYTES, RecordReader, Segment, SegmentHeader, parse_segment_name};
+use crate::segment::{
+    HEADER_BYTES, RecordReader, Segment, SegmentHeader, file_length, parse_segment_name,
+};
 use crate::synced_end::SYNCED_END_NAME;
 use crate::types::LogIdentity;
 
@@ -43,11 +45,6 @@ pub fn quarantine(disk: &dyn Disk, directory: &Path, name: &str) -> Result<(), L
         if parse_segment_name(&file).is_some() || file == SYNCED_END_NAME {
             disk.rename(&path, &target.join(file))
                 .map_err(LogError::io("move", &path))?;
-        } else if file == crate::segment::SPARE_NAME {
-            // The spare (the preallocated next segment) may be a recycled file. Checksums are
-            // seeded with the sequence number, so the old records could become valid again when the
-            // new log restarts the numbering.
-            disk.remove(&path).map_err(LogError::io("remove", &path))?;
         }
     }
     for path in [&target, directory] {
@@ -65,7 +62,13 @@ pub(crate) fn verify_segment(
     throttle: &mut dyn FnMut(usize),
 ) -> Result<SegmentHeader, LogError> {
     segment.file.drop_cache();
-    let header = SegmentHeader::read(&*segment.file, &segment.path, segment.sequence, identity)?;
+    let header = SegmentHeader::read(&*segment.file, &segment.path, segment.sequence)?;
+    header.check_identity(&segment.path, identity)?;
+    let length = file_length(&*segment.file, &segment.path)?;
+    if let Some(reason) = header.truncation(length) {
+        return Err(LogError::corrupt(&segment.path, length, reason));
+    }
+
     let mut reader = RecordReader::new(segment, VERIFY_CHUNK_BYTES);
     let mut offset = HEADER_BYTES;
     while offset < end {

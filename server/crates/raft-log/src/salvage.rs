@@ -1,28 +1,28 @@
-//! Reads whatever is readable in a log directory, for offline recovery. Opens no file for writing.
+//! Collects whatever is readable in a log directory, for a repair or for offline recovery. Opens no
+//! file for writing.
 //!
 //! Unlike [`crate::RaftLog::open`], this continues after damage, and also returns purged entries
 //! that are still on disk.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
+use crate::disk::{Disk, DiskFile, RealDisk};
 use crate::error::LogError;
-use crate::record::{
-    self, ENTRY_PREFIX_BYTES, RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_position,
-};
-use crate::segment::{HEADER_BYTES, SegmentHeader, parse_segment_name};
-use crate::synced_end::{self, SYNCED_END_NAME};
+use crate::reader::{self, Damage, Item, SegmentFile};
+use crate::record::{ENTRY_PREFIX_BYTES, RECORD_HEADER_BYTES, RecordKind, decode_position};
+use crate::segment::parse_segment_name;
+use crate::synced_end::SyncedEnd;
 use crate::types::{LogIdentity, LogIndex, LogPosition, next_index};
 
 /// After a read error, a file is read in blocks of this size, to lose as little as possible.
 const BLOCK_BYTES: usize = 4096;
 /// Damage of this size may hide a truncation and a new entry.
-const REPLACEMENT_BYTES_MIN: usize = 2 * RECORD_HEADER_BYTES + ENTRY_PREFIX_BYTES;
+const REPLACEMENT_BYTES_MIN: u64 = (2 * RECORD_HEADER_BYTES + ENTRY_PREFIX_BYTES) as u64;
 
 /// An entry with a valid checksum. Its payload stays on disk.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct SalvagedEntry {
     pub checksum: u32,
     /// The file that holds the entry.
     pub segment: Arc<Path>,
-    payload_offset: usize,
+    payload_offset: u64,
     payload_bytes: usize,
 }
 
@@ -46,9 +46,13 @@ impl SalvagedEntry {
     /// # Errors
     /// A [`LogError`] if the file has become unreadable or has changed.
     pub fn read(&self) -> Result<Bytes, LogError> {
-        let (mut payload, offset) = (vec![0; self.payload_bytes], self.payload_offset as u64);
-        File::open(&self.segment)
-            .and_then(|file| file.read_exact_at(&mut payload, offset))
+        self.read_from(&RealDisk)
+    }
+
+    pub(crate) fn read_from(&self, disk: &dyn Disk) -> Result<Bytes, LogError> {
+        let (mut payload, offset) = (vec![0; self.payload_bytes], self.payload_offset);
+        disk.open_read_only(&self.segment)
+            .and_then(|file| file.read_at(&mut payload, offset))
             .map_err(LogError::io("read", &self.segment))?;
 
         if crc32c::crc32c(&payload) != self.checksum {
@@ -77,6 +81,14 @@ pub struct SalvagedLog {
     pub has_intact_end: bool,
     /// The last purged entry.
     pub purged: Option<LogPosition>,
+    /// The last readable vote.
+    pub vote: Option<Bytes>,
+    /// Whether damage may hide a later vote.
+    pub may_lack_vote: bool,
+    /// From this index on, `entries` are certainly what the log had, up to its end.
+    pub(crate) intact_from: Option<u64>,
+    /// The sequence number of the last segment.
+    pub(crate) last_sequence: u64,
     /// The entry that the next one follows, or `None` after damage that may have replaced it.
     last: Option<LogPosition>,
     /// The index of the next entry, or `None` after any damage.
@@ -89,58 +101,87 @@ impl SalvagedLog {
     /// # Errors
     /// A [`LogError`] if a file may not be opened, has a newer format, or belongs to another log.
     pub fn read(directory: &Path) -> Result<Option<Self>, LogError> {
-        let segments = list_segments(directory)?;
-        let Some((last_sequence, _)) = segments.last() else {
+        Self::read_from(&RealDisk, directory, None)
+    }
+
+    pub(crate) fn read_from(
+        disk: &dyn Disk,
+        directory: &Path,
+        identity: Option<LogIdentity>,
+    ) -> Result<Option<Self>, LogError> {
+        let (files, is_last_unreadable) = open_segments(disk, directory)?;
+        let Some(last) = files.last() else {
             return Ok(None);
         };
-        let headers = segments.iter().map(|(_, path)| read_header(path));
-        let headers = headers.collect::<Result<Vec<_>, _>>()?;
-        let synced_end = fs::read(directory.join(SYNCED_END_NAME)).ok();
-        let synced_end = synced_end.as_deref().and_then(synced_end::decode);
+        // If this file is unreadable, the log only lacks the proof of its end.
+        let synced_end = SyncedEnd::read(disk, directory);
+        let (is_end_readable, synced_end) = (synced_end.is_ok(), synced_end.ok().flatten());
 
-        let mut log = Self::default();
-        let mut is_contiguous = false;
-        for (number, (sequence, path)) in segments.iter().enumerate() {
-            let header = headers[number];
-            log.check_header(path, header)?;
-            log.last = log.last.filter(|_| is_contiguous);
-            log.next = header.map(|header| header.first_index.unwrap_or(0));
+        let mut log = Self {
+            last_sequence: last.sequence,
+            has_intact_end: true,
+            ..Self::default()
+        };
+        let mut path: Arc<Path> = directory.into();
+        reader::read(&files, identity, synced_end, &mut |item| {
+            log.visit(item, &mut path);
+            Ok(())
+        })?;
 
-            let successor = headers.get(number + 1).copied().flatten();
-            let end = successor.filter(|next| next.sequence == sequence + 1);
-            let end = end.map(|next| next.previous_end as usize);
-            let synced = synced_end.filter(|(segment, _)| segment == sequence);
-            let synced = end
-                .or(synced.map(|(_, offset)| offset as usize))
-                .unwrap_or(0);
-
-            let (mut bytes, is_readable) = read_tolerantly(path)?;
-            let is_whole = is_readable
-                && header.is_none_or(|header| bytes.len() as u64 >= header.segment_bytes);
-            if !is_whole {
-                log.report(
-                    path,
-                    "the file is truncated or partly unreadable".to_owned(),
-                );
-            }
-            bytes.truncate(end.unwrap_or(usize::MAX));
-            let valid_end = log.read_records(path, &bytes, *sequence as u32, synced);
-            if valid_end < synced {
-                log.report(path, format!("offsets {valid_end} to {synced} are damaged"));
-            }
-
-            is_contiguous = end == Some(valid_end);
-            log.has_intact_end =
-                is_whole && synced_end.is_some_and(|end| end <= (*sequence, valid_end as u64));
+        if is_last_unreadable.load(Ordering::Relaxed) {
+            log.report(&last.path, "the file is partly unreadable");
+            log.has_intact_end = false;
         }
-
-        log.has_intact_end &= log.knows_last_entry();
-        if synced_end.is_some_and(|(segment, _)| segment > *last_sequence) {
-            log.damage.push("the newest segment is missing".to_owned());
-        } else if log.damage.is_empty() && log.lacks_entries() {
+        log.intact_from = log
+            .intact_from
+            .filter(|_| log.has_intact_end && is_end_readable);
+        log.has_intact_end &= synced_end.is_some() && log.knows_last_entry();
+        if log.damage.is_empty() && log.lacks_entries() {
             log.damage.push("a segment is missing".to_owned());
         }
         Ok(Some(log))
+    }
+
+    /// `path` is that of the previous record, so that the entries of a segment can share it.
+    fn visit(&mut self, item: Item<'_>, path: &mut Arc<Path>) {
+        match item {
+            Item::Segment(_, header) => {
+                self.identity = Some(header.identity);
+                // Each segment begins by repeating the vote.
+                self.may_lack_vote = false;
+                self.set_next(header.first_index.unwrap_or(0));
+            }
+            Item::Record {
+                segment,
+                offset,
+                header,
+                payload,
+            } => {
+                if **path != *segment.path {
+                    *path = segment.path.as_path().into();
+                }
+                let offset = offset + RECORD_HEADER_BYTES as u64;
+                self.replay(path, offset, header.kind, payload);
+            }
+            Item::Gap => self.forget_position(None),
+            Item::Damage(damage) => self.skip(&damage),
+        }
+    }
+
+    fn skip(&mut self, damage: &Damage<'_>) {
+        let Damage { offset, reason, .. } = damage;
+        self.report(damage.path, &format!("at offset {offset}: {reason}"));
+        self.may_lack_vote |= damage.may_be_vote;
+        self.has_intact_end &= !damage.may_hide_end;
+        self.forget_position(damage.bytes);
+    }
+
+    /// Unknown records, of this size if that is known, may have appended or truncated any entries.
+    fn forget_position(&mut self, bytes: Option<u64>) {
+        let is_small = bytes.is_some_and(|bytes| bytes < REPLACEMENT_BYTES_MIN);
+        self.last = self.last.filter(|_| is_small);
+        self.next = None;
+        self.intact_from = None;
     }
 
     /// A valid last record is not enough: it may be a vote that follows a damaged entry, or the
@@ -163,72 +204,18 @@ impl SalvagedLog {
         (found.count() as u64) < needed.end.saturating_sub(needed.start)
     }
 
-    fn report(&mut self, segment: &Path, damage: String) {
-        self.damage.push(format!(
-            "{}: {damage}",
-            segment.file_name().unwrap_or_default().display()
-        ));
-    }
-
-    fn check_header(&mut self, path: &Path, header: Option<SegmentHeader>) -> Result<(), LogError> {
-        match header {
-            None => self.report(path, "the header is damaged".to_owned()),
-            Some(header) if *self.identity.get_or_insert(header.identity) != header.identity => {
-                let reason = "it belongs to another log than the segment before it";
-                return Err(LogError::corrupt(path, 0, reason));
-            }
-            Some(_) => {}
-        }
-        Ok(())
-    }
-
-    /// Replays the records of a segment that is known to be synced up to `synced`. Returns the
-    /// offset at which they end.
-    fn read_records(&mut self, path: &Arc<Path>, bytes: &[u8], seed: u32, synced: usize) -> usize {
-        let mut offset = HEADER_BYTES as usize;
-        let mut group = 0;
-        loop {
-            // Records of earlier groups are left over from a torn write.
-            let valid = (offset..bytes.len()).step_by(8);
-            let valid = valid.filter_map(|at| Some((at, valid_record(&bytes[at..], seed)?)));
-            let mut records = valid
-                .filter(move |(_, header)| header.group >= group)
-                .peekable();
-            let Some(&(at, header)) = records.peek() else {
-                return offset;
-            };
-
-            if at > offset {
-                let starts_later =
-                    |(_, later): (_, RecordHeader)| later.group_start as usize > offset;
-                let is_torn_write = offset >= synced && !records.any(starts_later);
-                if is_torn_write {
-                    return offset;
-                }
-                self.report(path, format!("offsets {offset} to {at} are damaged"));
-                self.last = self.last.filter(|_| at - offset < REPLACEMENT_BYTES_MIN);
-                self.next = None;
-            }
-
-            let start = at + RECORD_HEADER_BYTES;
-            self.replay(
-                path,
-                start,
-                header.kind,
-                &bytes[start..][..header.payload_bytes as usize],
-            );
-            group = header.group;
-            offset = at + header.record_bytes() as usize;
-        }
+    fn report(&mut self, segment: &Path, damage: &str) {
+        let name = segment.file_name().unwrap_or_default().display();
+        self.damage.push(format!("{name}: {damage}"));
     }
 
     /// Replays a record whose payload is at `offset`.
-    fn replay(&mut self, segment: &Arc<Path>, offset: usize, kind: RecordKind, payload: &[u8]) {
+    fn replay(&mut self, segment: &Arc<Path>, offset: u64, kind: RecordKind, payload: &[u8]) {
         let position = decode_position(payload);
         match (kind, position) {
             (RecordKind::Entry, Some(position)) => {
                 // The record of a truncation may have been lost.
-                self.truncate(position.index.0);
+                self.set_next(position.index.0);
 
                 let previous = position.index.0.checked_sub(1).map(LogIndex).map(|index| {
                     let mut known = [self.purged, self.last].into_iter().flatten();
@@ -241,92 +228,108 @@ impl SalvagedLog {
                     previous,
                     checksum: crc32c::crc32c(payload),
                     segment: segment.clone(),
-                    payload_offset: offset + ENTRY_PREFIX_BYTES,
+                    payload_offset: offset + ENTRY_PREFIX_BYTES as u64,
                     payload_bytes: payload.len(),
                 });
                 self.last = Some(position);
                 self.next = next_index(self.last);
             }
             (RecordKind::Truncate, _) => {
-                let next = next_index(position).unwrap_or(0);
-                self.truncate(next);
+                self.set_next(next_index(position).unwrap_or(0));
                 self.last = position;
-                self.next = Some(next);
             }
             (RecordKind::Purge, _) => {
                 self.purged = self.purged.max(position);
                 self.committed = self.committed.max(position);
             }
             (RecordKind::Committed, _) => self.committed = self.committed.max(position),
-            (RecordKind::Entry, None) | (RecordKind::Vote, _) => {}
-        }
-    }
-
-    fn truncate(&mut self, next: u64) {
-        while self
-            .entries
-            .pop_if(|entry| entry.position.index.0 >= next)
-            .is_some()
-        {}
-    }
-}
-
-fn list_segments(directory: &Path) -> Result<Vec<(u64, Arc<Path>)>, LogError> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(LogError::io("list", directory))?,
-    };
-
-    let mut segments = Vec::new();
-    for entry in entries {
-        let entry = entry.map_err(LogError::io("list", directory))?;
-        let sequence = entry.file_name().to_str().and_then(parse_segment_name);
-        segments.extend(sequence.map(|sequence| (sequence, entry.path().into())));
-    }
-    segments.sort();
-    Ok(segments)
-}
-
-/// Returns `None` if the header is damaged.
-fn read_header(path: &Path) -> Result<Option<SegmentHeader>, LogError> {
-    let file = File::open(path).map_err(LogError::io("open", path))?;
-    let mut bytes = [0; HEADER_BYTES as usize];
-    if file.read_exact_at(&mut bytes, 0).is_err() {
-        return Ok(None);
-    }
-
-    match SegmentHeader::decode(&bytes, path) {
-        Err(error) if error.is_corruption() => Ok(None),
-        header => header.map(Some),
-    }
-}
-
-/// Reads a file, with zeros in place of unreadable blocks. The flag is false if there are any.
-fn read_tolerantly(path: &Path) -> Result<(Vec<u8>, bool), LogError> {
-    let file = File::open(path).map_err(LogError::io("open", path))?;
-    let length = file
-        .metadata()
-        .map_err(LogError::io("get the length of", path))?
-        .len();
-    let mut bytes = vec![0; length as usize];
-
-    let mut is_readable = true;
-    if file.read_exact_at(&mut bytes, 0).is_err() {
-        for (offset, block) in (0..)
-            .step_by(BLOCK_BYTES)
-            .zip(bytes.chunks_mut(BLOCK_BYTES))
-        {
-            if file.read_exact_at(block, offset).is_err() {
-                block.fill(0);
-                is_readable = false;
+            (RecordKind::Vote, _) => {
+                self.vote = Some(Bytes::copy_from_slice(payload));
+                self.may_lack_vote = false;
             }
+            (RecordKind::Entry, None) => self.forget_position(None),
         }
     }
-    Ok((bytes, is_readable))
+
+    /// Records that the log's next entry is `next`, so it has none from there on.
+    fn set_next(&mut self, next: u64) {
+        let kept = self
+            .entries
+            .partition_point(|entry| entry.position.index.0 < next);
+        self.entries.truncate(kept);
+        self.next = Some(next);
+        self.intact_from = Some(self.intact_from.map_or(next, |intact| intact.min(next)));
+    }
 }
 
-/// The header of the record at the start of `bytes`, if its checksum is valid.
-fn valid_record(bytes: &[u8], seed: u32) -> Option<RecordHeader> {
-    let header = RecordHeader::parse(bytes)?;
-    record::is_intact(bytes.get(..header.record_bytes() as usize)?, seed).then_some(header)
+/// Opens the segments, oldest first. The flag is set once a read of the last one has failed.
+fn open_segments(
+    disk: &dyn Disk,
+    directory: &Path,
+) -> Result<(Vec<SegmentFile>, Arc<AtomicBool>), LogError> {
+    let mut names = match disk.list(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(LogError::io("list", directory))?,
+    };
+    names.sort();
+
+    let (mut files, mut has_failed) = (Vec::new(), Arc::default());
+    for name in names {
+        let Some(sequence) = parse_segment_name(&name) else {
+            continue;
+        };
+        let path = directory.join(name);
+        let file = disk
+            .open_read_only(&path)
+            .map_err(LogError::io("open", &path))?;
+
+        has_failed = Arc::default();
+        let file = Arc::new(TolerantFile {
+            file,
+            has_failed: Arc::clone(&has_failed),
+        });
+        files.push(SegmentFile {
+            sequence,
+            path,
+            file,
+        });
+    }
+    Ok((files, has_failed))
+}
+
+/// A read-only file that has zeros in place of its unreadable blocks.
+struct TolerantFile {
+    file: Arc<dyn DiskFile>,
+    has_failed: Arc<AtomicBool>,
+}
+
+impl DiskFile for TolerantFile {
+    fn length(&self) -> io::Result<u64> {
+        self.file.length()
+    }
+
+    fn read_at(&self, buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+        if self.file.read_at(buffer, offset).is_ok() {
+            return Ok(());
+        }
+
+        let to_boundary = (offset.next_multiple_of(BLOCK_BYTES as u64) - offset) as usize;
+        let (first, rest) = buffer.split_at_mut(to_boundary.min(buffer.len()));
+        for block in std::iter::once(first).chain(rest.chunks_mut(BLOCK_BYTES)) {
+            if self.file.read_at(block, offset).is_err() {
+                block.fill(0);
+                self.has_failed.store(true, Ordering::Relaxed);
+            }
+            offset += block.len() as u64;
+        }
+        Ok(())
+    }
+
+    fn write_at(&self, _buffer: &[u8], _offset: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! offset  0  magic           8 bytes  "MSRAFTLG"
-//!         8  version         u32      1
+//!         8  version         u32      2
 //!        12  zero            u32
 //!        16  cluster_id      u64
 //!        24  member_id       u64
@@ -15,7 +15,9 @@
 //!        48  previous_end    u64      end offset of the previous segment's records, or 0 in the first segment
 //!        56  first_group     u64      number of the segment's first group (the set of records that one sync covers)
 //!        64  segment_bytes   u64      length of the file
-//!        72  zero
+//!        72  salt            u64      random; see [`crate::record`]
+//!        80  previous_salt   u64      salt of the previous segment, in case its header is damaged
+//!        88  zero
 //!       124  crc32c          u32      of the 124 bytes before it
 //! ```
 //!
@@ -23,9 +25,9 @@
 //! that older segments can be deleted once their entries are purged. All of this is synced before
 //! the file is renamed into place, so a damaged header means corruption, not a torn write.
 //!
-//! The file `spare` is the next segment: either zeroed, or recycled with old records that fail
-//! their checksums. `spare.tmp` is a spare being zeroed. `lock` is the lock file. `end` records how
-//! far the log was synced.
+//! The file `spare` is the next segment: either zeroed, or recycled with records of another salt.
+//! `spare.tmp` is a spare being zeroed. `lock` is the lock file. `end` records how far the log was
+//! synced.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,11 +35,11 @@ use std::sync::Arc;
 
 use crate::disk::DiskFile;
 use crate::error::LogError;
-use crate::record::{self, RECORD_HEADER_BYTES, RecordHeader, u32_at, u64_at};
+use crate::record::{self, RECORD_HEADER_BYTES, RecordFraming, RecordHeader, u32_at, u64_at};
 use crate::types::{LogIdentity, MemberId};
 
 /// Version of the format of segments and records.
-pub const FORMAT_VERSION: u32 = 1;
+pub const FORMAT_VERSION: u32 = 2;
 
 /// The size of a segment header.
 pub const HEADER_BYTES: u64 = 128;
@@ -46,12 +48,8 @@ const MAGIC: &[u8; 8] = b"MSRAFTLG";
 const CRC_OFFSET: usize = HEADER_BYTES as usize - 4;
 const NO_INDEX: u64 = u64::MAX;
 
-/// The size of the first write to a new segment. That write consists of the header
-/// ([`HEADER_BYTES`]), then the vote, purge and commit records, then zero padding.
-///
-/// If a crash undoes the rename from `spare` to the segment's name, the file is reused with the
-/// same sequence number, so the records written before the crash still have valid checksums. The
-/// padding erases them.
+/// The room for the first write to a new segment: its header, and the vote, purge and commit
+/// records.
 pub(crate) const FIRST_WRITE_BYTES: usize = 8192;
 
 /// Maximum vote size. A vote is two numbers and a flag, and the limit lets it fit into
@@ -63,7 +61,7 @@ const _: () = assert!(
         + (RECORD_HEADER_BYTES + VOTE_BYTES_MAX)
         + 2 * (RECORD_HEADER_BYTES + record::ENTRY_PREFIX_BYTES)
         <= FIRST_WRITE_BYTES,
-    "the state at the head of a segment must fit into the bytes that are always rewritten"
+    "the state at the head of a segment must fit into its first write"
 );
 
 /// The preallocated next segment.
@@ -91,14 +89,7 @@ pub(crate) struct Segment {
     pub file: Arc<dyn DiskFile>,
     /// The file's length.
     pub bytes: u64,
-}
-
-impl Segment {
-    /// Seed of the checksums. The low 32 bits of the sequence number are enough: 2^32 segments are
-    /// 256 PiB of log.
-    pub fn seed(&self) -> u32 {
-        self.sequence as u32
-    }
+    pub salt: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +100,8 @@ pub(crate) struct SegmentHeader {
     pub previous_end: u64,
     pub first_group: u64,
     pub segment_bytes: u64,
+    pub salt: u64,
+    pub previous_salt: u64,
 }
 
 impl SegmentHeader {
@@ -120,6 +113,8 @@ impl SegmentHeader {
             previous_end,
             first_group,
             segment_bytes,
+            salt,
+            previous_salt,
         } = *self;
         let mut bytes = [0; HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(MAGIC);
@@ -132,6 +127,8 @@ impl SegmentHeader {
             previous_end,
             first_group,
             segment_bytes,
+            salt,
+            previous_salt,
         ];
         for (position, number) in numbers.into_iter().enumerate() {
             let offset = 16 + 8 * position;
@@ -147,13 +144,14 @@ impl SegmentHeader {
             crc32c::crc32c(&bytes[..CRC_OFFSET]) == u32_at(bytes, CRC_OFFSET)
         };
 
-        // Check the version first, because a newer format may use another checksum. But if
-        // substituting our version makes the checksum match, the version field is merely
-        // corrupt.
+        // A newer format may use another checksum. But if substituting our version makes the
+        // checksum match, the version field is merely corrupt.
         let version = u32_at(bytes, 8);
         let mut with_our_version = *bytes;
         with_our_version[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        if &bytes[..8] == MAGIC && version > FORMAT_VERSION && !is_intact(&with_our_version) {
+        let is_newer = version > FORMAT_VERSION && !is_intact(&with_our_version);
+        let is_older = version < FORMAT_VERSION && is_intact(bytes);
+        if &bytes[..8] == MAGIC && (is_newer || is_older) {
             return Err(LogError::UnsupportedVersion {
                 path: path.to_owned(),
                 found: version,
@@ -174,19 +172,14 @@ impl SegmentHeader {
             previous_end: u64_at(bytes, 48),
             first_group: u64_at(bytes, 56),
             segment_bytes: u64_at(bytes, 64),
+            salt: u64_at(bytes, 72),
+            previous_salt: u64_at(bytes, 80),
         })
     }
 
-    /// Reads the header, and checks the member identity and the sequence number.
-    pub fn read(
-        file: &dyn DiskFile,
-        path: &Path,
-        sequence: u64,
-        identity: LogIdentity,
-    ) -> Result<Self, LogError> {
-        let length = file
-            .length()
-            .map_err(LogError::io("get the length of", path))?;
+    /// Reads the header, and checks its sequence number.
+    pub fn read(file: &dyn DiskFile, path: &Path, sequence: u64) -> Result<Self, LogError> {
+        let length = file_length(file, path)?;
         if length < HEADER_BYTES {
             return Err(LogError::corrupt(
                 path,
@@ -200,9 +193,21 @@ impl SegmentHeader {
             .map_err(LogError::io("read", path))?;
         let header = Self::decode(&bytes, path)?;
 
+        if header.sequence != sequence {
+            let reason = format!(
+                "its header belongs to segment {:x}: the file was renamed",
+                header.sequence
+            );
+            return Err(LogError::corrupt(path, 0, reason));
+        }
+        Ok(header)
+    }
+
+    /// Checks that the segment in `path` belongs to this member.
+    pub fn check_identity(&self, path: &Path, identity: LogIdentity) -> Result<(), LogError> {
         let ids = [
-            ("cluster", header.identity.cluster_id, identity.cluster_id),
-            ("member", header.identity.member_id.0, identity.member_id.0),
+            ("cluster", self.identity.cluster_id, identity.cluster_id),
+            ("member", self.identity.member_id.0, identity.member_id.0),
         ];
         for (what, found, expected) in ids {
             if found != expected {
@@ -214,24 +219,30 @@ impl SegmentHeader {
                 });
             }
         }
-
-        if header.sequence != sequence {
-            let reason = format!(
-                "its header belongs to segment {:x}: the file was renamed",
-                header.sequence
-            );
-            return Err(LogError::corrupt(path, 0, reason));
-        }
-        if length < header.segment_bytes {
-            let reason = format!(
-                "the file was truncated: it has {length} of {} bytes",
-                header.segment_bytes
-            );
-            return Err(LogError::corrupt(path, length, reason));
-        }
-
-        Ok(header)
+        Ok(())
     }
+
+    /// Describes the damage if the segment's file has only `length` bytes.
+    pub fn truncation(&self, length: u64) -> Option<String> {
+        let bytes = self.segment_bytes;
+        (length < bytes)
+            .then(|| format!("the file was truncated: it has {length} of {bytes} bytes"))
+    }
+
+    /// The framing of the records that are written together with this header.
+    pub fn framing(&self) -> RecordFraming {
+        RecordFraming {
+            salt: self.salt,
+            buffer_offset: HEADER_BYTES,
+            group: self.first_group,
+            group_start: HEADER_BYTES as u32,
+        }
+    }
+}
+
+pub(crate) fn file_length(file: &dyn DiskFile, path: &Path) -> Result<u64, LogError> {
+    file.length()
+        .map_err(LogError::io("get the length of", path))
 }
 
 /// A buffered record reader.
@@ -273,11 +284,11 @@ impl<'a> RecordReader<'a> {
 
     /// The valid record at an offset, if any, with its payload.
     pub fn record(&mut self, offset: u64) -> io::Result<Option<(RecordHeader, &[u8])>> {
-        let seed = self.segment.seed();
+        let salt = self.segment.salt;
         let Some(header) = self.bytes(offset, RECORD_HEADER_BYTES)? else {
             return Ok(None);
         };
-        let Some(header) = RecordHeader::parse(header) else {
+        let Some(header) = RecordHeader::parse(header, salt) else {
             return Ok(None);
         };
         if u64::from(header.group_start) > offset {
@@ -286,44 +297,34 @@ impl<'a> RecordReader<'a> {
         let Some(record) = self.bytes(offset, header.record_bytes() as usize)? else {
             return Ok(None);
         };
-        if !record::is_intact(record, seed) {
+        if !record::is_intact(record, offset) {
             return Ok(None);
         }
         let payload_end = RECORD_HEADER_BYTES + header.payload_bytes as usize;
         Ok(Some((header, &record[RECORD_HEADER_BYTES..payload_end])))
     }
 
-    /// Searches from `offset` for the first valid record whose group number is in `groups`.
+    /// Searches from `offset` for the first valid record whose group is `group_min` or later.
     pub fn find(
         &mut self,
         mut offset: u64,
-        groups: &std::ops::RangeInclusive<u64>,
+        group_min: u64,
     ) -> io::Result<Option<(u64, RecordHeader)>> {
-        while offset + RECORD_HEADER_BYTES as u64 <= self.segment.bytes {
-            let remaining = self.segment.bytes - offset;
-            let length = remaining.min(self.chunk_bytes.max(RECORD_HEADER_BYTES) as u64) as usize;
-            let chunk = self
-                .bytes(offset, length)?
-                .expect("the length is clamped to the segment");
-
-            let limit = length - RECORD_HEADER_BYTES;
-            let candidate = (0..=limit).step_by(8).find(|position| {
-                RecordHeader::parse(&chunk[*position..]).is_some_and(|header| {
-                    groups.contains(&header.group)
-                        && u64::from(header.group_start) <= offset + *position as u64
-                        && u64::from(header.group_start) >= HEADER_BYTES
-                })
+        let salt = self.segment.salt;
+        while self.bytes(offset, RECORD_HEADER_BYTES)?.is_some() {
+            let buffered = &self.buffer[(offset - self.buffer_offset) as usize..];
+            let mut headers = buffered.windows(RECORD_HEADER_BYTES).step_by(8);
+            let count = headers.len();
+            let candidate = headers.position(|bytes| {
+                RecordHeader::parse(bytes, salt).is_some_and(|header| header.group >= group_min)
             });
 
-            match candidate {
-                Some(position) => {
-                    offset += position as u64;
-                    if let Some((header, _)) = self.record(offset)? {
-                        return Ok(Some((offset, header)));
-                    }
-                    offset += 8;
+            offset += 8 * candidate.unwrap_or(count) as u64;
+            if candidate.is_some() {
+                if let Some((header, _)) = self.record(offset)? {
+                    return Ok(Some((offset, header)));
                 }
-                None => offset += (limit / 8 * 8) as u64 + 8,
+                offset += 8;
             }
         }
         Ok(None)
@@ -347,6 +348,8 @@ mod tests {
                 previous_end: 4,
                 first_group: 5,
                 segment_bytes: 6,
+                salt: 7,
+                previous_salt: 8,
             };
             let decoded = SegmentHeader::decode(&header.encode(), Path::new("x")).unwrap();
             assert_eq!(decoded, header);

@@ -12,7 +12,7 @@ use crate::cache::EntryCache;
 use crate::directory::LogDirectory;
 use crate::index::SparseIndex;
 use crate::segment::Segment;
-use crate::synced_end::SegmentOffset;
+use crate::synced_end::SegmentEnd;
 use crate::types::{Completion, LogEntry, LogOptions, LogPosition, LogState};
 
 /// Requests to the writer.
@@ -22,7 +22,7 @@ pub(crate) enum Request {
     Committed(LogPosition),
     Truncate(Option<LogPosition>),
     Purge(LogPosition),
-    /// Stops writing to the segments up to this sequence number, because one of them is lost.
+    /// Stops writing to the segments up to this sequence number, because they are lost or damaged.
     AbandonSegments(u64),
     /// Writes nothing. Completes once all earlier requests have completed.
     Barrier,
@@ -67,10 +67,10 @@ pub(crate) struct Inner {
     /// Covers only the entries that have been written.
     pub index: SparseIndex,
     pub segments: BTreeMap<u64, Arc<Segment>>,
-    /// The newest segment whose file was deleted or truncated while the log was open.
-    pub lost_segment: Option<u64>,
+    /// The newest segment that was found to be lost or damaged while the log was open.
+    pub abandoned_segment: Option<u64>,
     /// How far the segments are synced.
-    pub synced_end: SegmentOffset,
+    pub synced_end: SegmentEnd,
     pub queue: Vec<Operation>,
     pub last_request_seq: u64,
     pub writer_parked: bool,
@@ -79,6 +79,10 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
+    pub fn has_abandoned_segments(&self) -> bool {
+        self.segments.keys().next().copied() <= self.abandoned_segment
+    }
+
     pub fn check_usable(&self) -> Result<(), Failure> {
         match &self.failure {
             Some(failure) => Err(Failure {

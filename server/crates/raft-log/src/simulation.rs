@@ -9,16 +9,38 @@
 //! The simulation is deterministic: the caller makes every choice.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskFile, DiskLock};
+use crate::record::{RecordFraming, RecordKind};
 
 /// The unit of atomic writes.
 pub const SECTOR_BYTES: usize = 512;
+
+/// A value that looks like records of a later write, in a segment with this `salt`. It has one
+/// such record for each of the `offsets` at which the value may start.
+pub fn forge_records(offsets: Range<u64>, salt: u64) -> Vec<u8> {
+    let mut value = Vec::new();
+    for start in offsets {
+        let offset = (start + value.len() as u64).next_multiple_of(8);
+        value.resize((offset - start) as usize, 0);
+
+        let framing = RecordFraming {
+            salt,
+            buffer_offset: start,
+            group: u64::from(u32::MAX),
+            group_start: offset as u32,
+        };
+        framing.put_position(&mut value, RecordKind::Truncate, None);
+    }
+    value
+}
 
 /// A simulated disk. Clones share the same state.
 #[derive(Clone, Default)]
@@ -437,6 +459,11 @@ impl Disk for SimulatedDisk {
             path: path.to_owned(),
             generation,
         }))
+    }
+
+    fn random(&self) -> u64 {
+        // Each new segment changes the disk, so no two get the same number.
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(self.operations())
     }
 }
 

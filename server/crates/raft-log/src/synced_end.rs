@@ -8,23 +8,40 @@
 //! ```text
 //! offset  0  segment   u64   sequence number
 //!         8  offset    u64   where the synced records of that segment end
-//!        16  crc32c    u32   of the bytes before it
+//!        16  salt      u64   of that segment, in case its header is damaged
+//!        24  crc32c    u32   of the bytes before it
 //! ```
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::directory::LogDirectory;
-use crate::disk::DiskFile;
+use crate::disk::{Disk, DiskFile};
 use crate::error::LogError;
 use crate::record::{u32_at, u64_at};
+use crate::segment::Segment;
 
 pub(crate) const SYNCED_END_NAME: &str = "end";
-const FILE_BYTES: usize = 20;
+const FILE_BYTES: usize = 28;
 
-/// A segment's sequence number and an offset in it.
-pub(crate) type SegmentOffset = (u64, u64);
+/// Where the synced records of a segment end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SegmentEnd {
+    pub sequence: u64,
+    pub offset: u64,
+    pub salt: u64,
+}
+
+impl SegmentEnd {
+    pub fn new(segment: &Segment, offset: u64) -> Self {
+        Self {
+            sequence: segment.sequence,
+            offset,
+            salt: segment.salt,
+        }
+    }
+}
 
 /// The open `end` file.
 pub(crate) struct SyncedEnd {
@@ -32,17 +49,16 @@ pub(crate) struct SyncedEnd {
     path: PathBuf,
     /// Whether the recorded position is past the end of the log, which means that synced data was
     /// lost.
-    pub is_ahead: bool,
+    is_ahead: bool,
 }
 
 impl SyncedEnd {
     /// Reads the recorded position. Returns `None` if the file is missing, or a crash has torn it.
-    pub fn read(directory: &LogDirectory) -> Result<Option<SegmentOffset>, LogError> {
-        let path = directory.file_path(SYNCED_END_NAME);
+    pub fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<SegmentEnd>, LogError> {
+        let path = directory.join(SYNCED_END_NAME);
         let mut bytes = [0; FILE_BYTES];
-        if let Err(error) = directory
-            .disk
-            .open(&path)
+        if let Err(error) = disk
+            .open_read_only(&path)
             .and_then(|file| file.read_at(&mut bytes, 0))
         {
             return match error.kind() {
@@ -50,12 +66,22 @@ impl SyncedEnd {
                 _ => Err(LogError::io("read", &path)(error)),
             };
         }
-        Ok(decode(&bytes))
+
+        let is_valid = crc32c::crc32c(&bytes[..24]) == u32_at(&bytes, 24);
+        Ok(is_valid.then(|| SegmentEnd {
+            sequence: u64_at(&bytes, 0),
+            offset: u64_at(&bytes, 8),
+            salt: u64_at(&bytes, 16),
+        }))
     }
 
-    /// Opens or creates the `end` file for a log that ends at `end`. Corrupt contents are ignored.
-    pub fn open(directory: &LogDirectory, end: SegmentOffset) -> Result<Self, LogError> {
-        let is_ahead = Self::read(directory)? > Some(end);
+    /// Opens or creates the `end` file for a log that ends at `end`. If the file `is_ahead` of the
+    /// log, it keeps its contents until the next write.
+    pub fn open(
+        directory: &LogDirectory,
+        end: SegmentEnd,
+        is_ahead: bool,
+    ) -> Result<Self, LogError> {
         let path = directory.file_path(SYNCED_END_NAME);
         let file = directory
             .disk
@@ -85,12 +111,13 @@ impl SyncedEnd {
     }
 
     /// Records that the log is durable up to `end`.
-    pub fn write(&mut self, end: SegmentOffset) -> Result<(), LogError> {
+    pub fn write(&mut self, end: SegmentEnd) -> Result<(), LogError> {
         let mut bytes = [0; FILE_BYTES];
-        bytes[..8].copy_from_slice(&end.0.to_le_bytes());
-        bytes[8..16].copy_from_slice(&end.1.to_le_bytes());
-        let checksum = crc32c::crc32c(&bytes[..16]);
-        bytes[16..].copy_from_slice(&checksum.to_le_bytes());
+        bytes[..8].copy_from_slice(&end.sequence.to_le_bytes());
+        bytes[8..16].copy_from_slice(&end.offset.to_le_bytes());
+        bytes[16..24].copy_from_slice(&end.salt.to_le_bytes());
+        let checksum = crc32c::crc32c(&bytes[..24]);
+        bytes[24..].copy_from_slice(&checksum.to_le_bytes());
         self.file
             .write_at(&bytes, 0)
             .map_err(LogError::io("write", &self.path))?;
@@ -104,10 +131,4 @@ impl SyncedEnd {
         }
         Ok(())
     }
-}
-
-/// Decodes the file's contents. Returns `None` if they are damaged.
-pub(crate) fn decode(bytes: &[u8]) -> Option<SegmentOffset> {
-    let is_valid = bytes.len() >= FILE_BYTES && crc32c::crc32c(&bytes[..16]) == u32_at(bytes, 16);
-    is_valid.then(|| (u64_at(bytes, 0), u64_at(bytes, 8)))
 }

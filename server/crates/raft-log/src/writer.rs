@@ -22,7 +22,7 @@ use crate::record::{RecordFraming, RecordKind, entry_record_bytes, record_bytes}
 use crate::recovery::{Recovered, active_segment};
 use crate::segment::{FIRST_WRITE_BYTES, HEADER_BYTES, LOCK_NAME, Segment, SegmentHeader};
 use crate::shared::{Failure, Operation, Request, Shared};
-use crate::synced_end::SyncedEnd;
+use crate::synced_end::{SegmentEnd, SyncedEnd};
 use crate::types::{Completion, LogEntry, LogPosition, next_index};
 
 /// Flush once the buffer reaches this size, even if more is queued. This bounds memory and
@@ -348,8 +348,9 @@ impl Writer {
             self.renew_lock()?;
             self.start_segment(0)?;
             // The `end` file may be gone too.
-            let end = (self.segment.sequence, self.offset);
-            self.synced_end = SyncedEnd::open(&self.directory, end)?;
+            let end = SegmentEnd::new(&self.segment, self.offset);
+            self.synced_end = SyncedEnd::open(&self.directory, end, false)?;
+            self.shared.inner.lock().synced_end = end;
         }
         self.must_retire = true;
         Ok(())
@@ -402,7 +403,8 @@ impl Writer {
 
     fn framing(&self) -> RecordFraming {
         RecordFraming {
-            seed: self.segment.seed(),
+            salt: self.segment.salt,
+            buffer_offset: self.offset,
             group: self.group,
             group_start: u32::try_from(self.group_start).expect("segments are below 4 GiB"),
         }
@@ -485,7 +487,7 @@ impl Writer {
             if let Some(observer) = &self.shared.options.observer {
                 observer.on_sync(started.elapsed());
             }
-            let end = (self.segment.sequence, self.offset);
+            let end = SegmentEnd::new(&self.segment, self.offset);
             self.synced_end.write(end)?;
             self.shared.inner.lock().synced_end = end;
         }
@@ -519,6 +521,8 @@ impl Writer {
             previous_end: self.offset,
             first_group: self.group,
             segment_bytes: self.next_segment_bytes().max(min_bytes),
+            salt: self.directory.new_salt(),
+            previous_salt: self.segment.salt,
         };
         let records = self.encode_state(&header);
         self.segment = self
@@ -550,11 +554,7 @@ impl Writer {
     /// Encodes the vote and the purge and commit positions for a new segment, so that older
     /// segments can be deleted.
     fn encode_state(&self, header: &SegmentHeader) -> Vec<u8> {
-        let framing = RecordFraming {
-            seed: header.sequence as u32,
-            group: header.first_group,
-            group_start: HEADER_BYTES as u32,
-        };
+        let framing = header.framing();
         let mut records = Vec::new();
         if let Some(vote) = &self.vote {
             framing.put(&mut records, RecordKind::Vote, [vote, &[]]);
@@ -571,7 +571,9 @@ impl Writer {
     /// Removes fully purged segments, oldest first, and recycles one as the spare. Postpones this
     /// work to a later write if the previous removal is not durable yet.
     fn retire_segments(&mut self) -> Result<(), LogError> {
-        if !self.finish_removal(false)? {
+        // A repair waits for the removal of abandoned segments, and no later write may come.
+        let must_wait = self.shared.inner.lock().has_abandoned_segments();
+        if !self.finish_removal(must_wait)? {
             self.must_retire = true;
             return Ok(());
         }
@@ -592,6 +594,7 @@ impl Writer {
         }
 
         self.join_spare_thread(false);
+        let abandoned = self.shared.inner.lock().abandoned_segment;
         let mut unlinked_segments = Vec::new();
         let mut has_recycled = false;
         for segment in retired {
@@ -601,6 +604,7 @@ impl Writer {
                 && !self.spare_ready
                 && self.spare_thread.is_none()
                 && segment.bytes == self.shared.options.segment_bytes
+                && Some(segment.sequence) > abandoned
                 && !self.directory.has_lost(&segment);
             self.directory.retire_segment(&segment.path, recycle)?;
             self.spare_ready |= recycle;

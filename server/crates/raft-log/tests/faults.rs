@@ -86,14 +86,14 @@ fn record_offsets(content: &[u8]) -> Vec<usize> {
     let mut offsets = vec![128];
     loop {
         let offset = offsets[offsets.len() - 1];
-        let Some(header) = content.get(offset..offset + 24) else {
+        let Some(header) = content.get(offset..offset + 32) else {
             return offsets;
         };
         if !(1..=5).contains(&header[8]) {
             return offsets;
         }
         let length = u32::from_le_bytes(header[4..8].try_into().unwrap()) as usize;
-        offsets.push((offset + 24 + length).next_multiple_of(8));
+        offsets.push((offset + 32 + length).next_multiple_of(8));
     }
 }
 
@@ -212,7 +212,7 @@ fn damage_while_running_is_an_error_not_a_short_read() {
     let (disk, _) = disk_with_log(10);
     let log = open(&disk).unwrap();
     let offsets = record_offsets(&disk.content(&segment_path(1)).unwrap());
-    disk.flip_bit(&segment_path(1), offsets[5] as u64 + 40, 3);
+    disk.flip_bit(&segment_path(1), offsets[5] as u64 + 50, 3);
     assert!(matches!(
         log.read(LogIndex(0), LogIndex(10), usize::MAX),
         Err(LogError::Corrupt { .. })
@@ -278,13 +278,17 @@ fn foreign_files_are_rejected() {
         vec![1; 10],
     );
     assert!(error_message(open(&disk)).contains("empty directory"));
+
+    // After a repair, they do not mean that the path is wrong.
+    disk.write_file(&log_directory().join("damaged-1"), Vec::new());
+    open(&disk).unwrap();
 }
 
 #[test]
 fn a_newer_format_is_rejected() {
     let (disk, _) = disk_with_log(10);
     let mut content = disk.content(&segment_path(1)).unwrap();
-    content[8] = 2;
+    content[8] = 3;
     disk.write_file(&segment_path(1), content.clone());
     assert!(
         error_message(open(&disk)).contains("the header is damaged"),
@@ -292,7 +296,41 @@ fn a_newer_format_is_rejected() {
     );
     content[124] ^= 1;
     disk.write_file(&segment_path(1), content);
-    assert!(error_message(open(&disk)).contains("format version 2"));
+    assert!(error_message(open(&disk)).contains("format version 3"));
+}
+
+#[test]
+fn an_older_format_is_not_mistaken_for_damage() {
+    let (disk, _) = disk_with_log(10);
+    let mut content = disk.content(&segment_path(1)).unwrap();
+    content[8] = 1;
+    let checksum = crc32c::crc32c(&content[..124]);
+    content[124..128].copy_from_slice(&checksum.to_le_bytes());
+    disk.write_file(&segment_path(1), content);
+    assert!(error_message(open(&disk)).contains("format version 1"));
+}
+
+#[test]
+fn damaged_segments_of_an_open_log_go_with_the_next_purge() {
+    let (disk, _) = disk_with_log(10);
+    let log = open(&disk).unwrap();
+    assert!(!log.has_abandoned_segments());
+    disk.flip_bit(&segment_path(1), 200, 0);
+    assert!(log.verify(&mut |_| {}).unwrap_err().is_corruption());
+
+    log.abandon_all_segments();
+    log.append(vec![entry(10, 100)], ignore_result());
+    assert_eq!(log.purge_index_for_size(u64::MAX), Some(LogIndex(9)));
+    assert!(log.has_abandoned_segments());
+
+    log.purge(position(9), ignore_result());
+    assert!(!log.has_abandoned_segments());
+    assert_eq!(disk.content(&log_directory().join("spare")), None);
+    log.verify(&mut |_| {}).unwrap();
+
+    let model = Model::from_log(&log);
+    drop(log);
+    assert_eq!(Model::from_log(&open(&disk).unwrap()), model);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A salvaged log never vouches for an end that it has lost.
+//! A salvaged log never vouches for an end that it has lost, and takes no value for a record.
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
 use std::fs;
@@ -30,24 +30,45 @@ fn entry(term: u64, index: u64) -> LogEntry {
     }
 }
 
+fn open(directory: &TempDir) -> RaftLog {
+    let identity = LogIdentity {
+        cluster_id: 1,
+        member_id: MemberId(2),
+    };
+    let options = LogOptions {
+        segment_bytes: LogOptions::SEGMENT_BYTES_MIN,
+        ..LogOptions::default()
+    };
+    RaftLog::open_inline(Arc::new(RealDisk), directory.path(), identity, options).unwrap()
+}
+
 impl Fixture {
+    fn empty() -> Self {
+        let directory = TempDir::new().unwrap();
+        Self {
+            log: open(&directory),
+            directory,
+        }
+    }
+
+    fn append(&self, payload: Vec<u8>) {
+        let index = self.log.state().last.map_or(0, |last| last.index.0 + 1);
+        self.log.append(
+            vec![LogEntry {
+                payload: payload.into(),
+                ..entry(1, index)
+            }],
+            done(),
+        );
+    }
+
     /// A log with the entries 0 to 2, of which the last is not known to be committed.
     fn new() -> Self {
-        let directory = TempDir::new().unwrap();
-        let identity = LogIdentity {
-            cluster_id: 1,
-            member_id: MemberId(2),
-        };
-        let options = LogOptions {
-            segment_bytes: LogOptions::SEGMENT_BYTES_MIN,
-            ..LogOptions::default()
-        };
-        let log =
-            RaftLog::open_inline(Arc::new(RealDisk), directory.path(), identity, options).unwrap();
-
-        log.append((0..3).map(|index| entry(1, index)).collect(), done());
-        log.save_committed(entry(1, 1).position());
-        let fixture = Self { log, directory };
+        let fixture = Self::empty();
+        fixture
+            .log
+            .append((0..3).map(|index| entry(1, index)).collect(), done());
+        fixture.log.save_committed(entry(1, 1).position());
         fixture.vote();
         fixture
     }
@@ -143,4 +164,73 @@ fn an_abandoned_segment_is_missing_until_the_log_is_purged() {
         salvaged.has_intact_end && salvaged.damage.is_empty(),
         "{salvaged:?}"
     );
+}
+
+/// A client can run a log of its own, and knows at which offset its value will lie.
+#[test]
+fn records_of_a_twin_log_in_a_value_are_only_a_value() {
+    const VALUE_BYTES: usize = 12_000;
+    let twin = Fixture::empty();
+    (0..3).for_each(|_| twin.append(vec![0xab; VALUE_BYTES]));
+    let first = fs::read(twin.segment(1)).unwrap();
+    let offset = first
+        .windows(8)
+        .position(|bytes| bytes == [0xab; 8])
+        .unwrap();
+
+    // The twin's fourth segment is full of small writes.
+    (0..10_000)
+        .take_while(|_| !twin.segment(5).exists())
+        .for_each(|_| twin.append(Vec::new()));
+    let value = fs::read(twin.segment(4)).unwrap()[offset..][..VALUE_BYTES].to_vec();
+
+    let victim = Fixture::empty();
+    victim.append(value.clone());
+    (0..2).for_each(|_| victim.append(vec![0; VALUE_BYTES]));
+    victim.log.purge(entry(1, 0).position(), done());
+    victim.vote_until_segment(4);
+    victim.append(b"last".to_vec());
+    let recycled = fs::read(victim.segment(4)).unwrap();
+    assert!(
+        recycled[10_000..offset + VALUE_BYTES] == value[10_000 - offset..],
+        "not recycled"
+    );
+
+    let salvaged = victim.salvage();
+    assert!(
+        salvaged.has_intact_end && salvaged.damage.is_empty(),
+        "{:?}",
+        salvaged.damage
+    );
+    assert_eq!(
+        salvaged.entries.last().unwrap().position,
+        entry(1, 3).position()
+    );
+
+    victim.log.close();
+    let log = open(&victim.directory);
+    assert!(!log.has_lost_tail());
+    assert_eq!(log.state(), victim.log.state());
+}
+
+#[test]
+fn a_lost_header_costs_only_the_records_of_its_sector() {
+    for is_last in [true, false] {
+        let fixture = Fixture::new();
+        (0..10).for_each(|_| fixture.append(vec![1; 100]));
+        if !is_last {
+            fixture.vote_until_segment(2);
+        }
+
+        let mut bytes = fs::read(fixture.segment(1)).unwrap();
+        bytes[..512].fill(0);
+        fs::write(fixture.segment(1), bytes).unwrap();
+
+        let salvaged = fixture.salvage();
+        assert!(
+            salvaged.has_intact_end && !salvaged.damage.is_empty(),
+            "{salvaged:?}"
+        );
+        assert_eq!(salvaged.entries.len(), 11);
+    }
 }

@@ -57,6 +57,7 @@ fn acknowledged_changes_survive_power_failures() {
         let disk = SimulatedDisk::new();
         let stepwise = random.random();
         let mut driver = Driver::new(Model::default());
+        driver.disk = Some(disk.clone());
         for _ in 0..12 {
             let log = reopen(&disk, random, stepwise);
             if disk.has_power() {
@@ -189,6 +190,7 @@ fn purging_a_damaged_log_keeps_its_tail_and_survives_power_failures() {
     with_seeds(150, |random| {
         let (disk, options) = (SimulatedDisk::new(), small_options(random));
         let mut driver = Driver::new(Model::default());
+        driver.disk = Some(disk.clone());
         let log = open(&disk, &options, false).unwrap();
         for _ in 0..random.random_range(1..150) {
             driver.send_random_request(&log, random);

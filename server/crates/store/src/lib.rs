@@ -71,4 +71,4 @@ pub use response::{
     CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, StoredEvent,
 };
 pub use shared::StoreOptions;
-pub use verify::{INCONSISTENT, Verified, verify};
+pub use verify::{Verified, verify};

@@ -31,9 +31,6 @@ use crate::metadata_cache::Metadata;
 use crate::shared::{GC_PROGRESS_ROW, GcProgress, STATE_ROW, StoreState};
 use crate::spill::SPILLED_ROW;
 
-/// Begins the message of a mismatch. Unlike with a wrong checksum, reads still return the rows.
-pub const INCONSISTENT: &str = "the store is inconsistent";
-
 /// How many lookups are sorted at once. They take 8 MiB.
 const LOOKUP_BATCH: usize = 1 << 18;
 /// What a lookup adds to the bytes that are reported to the throttle, for the rest of its block.
@@ -105,7 +102,7 @@ fn ensure(condition: bool, problem: impl FnOnce() -> String) -> Result<(), Engin
         return Ok(());
     }
     Err(EngineError::Corrupt(format!(
-        "{INCONSISTENT}: {}",
+        "the store is inconsistent: {}",
         problem()
     )))
 }

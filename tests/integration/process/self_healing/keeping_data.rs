@@ -509,209 +509,65 @@ async fn a_snapshot_from_the_leader_ends_a_pending_repair() {
     .await;
 }
 
+/// The leader waits for the distant member before it reports who has its entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn an_outdated_replacement_does_not_quarantine_an_intact_store() {
+async fn a_distant_member_does_not_postpone_a_repair() {
     with_test_timeout(async {
-        let (mut cluster, [_, follower, _]) = cold_cluster(&[]).await;
-        let member = &mut cluster.members[follower];
-        let directory = member.data_dir().join("member");
-        let outdated = tempfile::tempdir().unwrap();
-        member.terminate().await;
-        let marker = files(&directory.join("snapshot"), "COMPLETE").remove(0);
-        copy(marker.parent().unwrap(), outdated.path());
-        member.restart().await;
-        write_until_member_has_purged(member).await;
+        let options = ClusterOptions {
+            flags: vec![NO_HASH_CHECK.to_owned()],
+            link: Some(Link::default()),
+            ..ClusterOptions::new(Binary::MetaStore)
+        };
+        let cluster = Cluster::start_with_options(options, 3).await;
+        let leader = cluster.leader().await;
+        let (follower, distant) = (&cluster.members[(leader + 1) % 3], (leader + 2) % 3);
+        fill(follower).await;
 
-        let replacement = directory.join("replacement");
-        for was_killed in [false, true] {
-            let member = &mut cluster.members[follower];
-            member.terminate().await;
-            copy(outdated.path(), &replacement);
-            record_damaged_store(member);
-            if was_killed {
-                Health::open(&directory, Vec::new()).unwrap().take_restart();
-            }
-            member.respawn();
-
-            assert_recovers_without_repair(&cluster, "key39").await;
-            eventually("the replacement is removed", TIMEOUT, || async {
-                (!replacement.exists())
-                    .then_some(())
-                    .ok_or_else(String::new)
-            })
-            .await;
-        }
-    })
-    .await;
-}
-
-/// Returns a cluster with a slow link to its leader, that leader, and a follower that is in the
-/// middle of fetching a replacement for its store.
-async fn cluster_that_is_fetching(size: usize) -> (Cluster, usize, usize) {
-    let flags = [NO_HASH_CHECK.to_owned()].to_vec();
-    let options = ClusterOptions::new(Binary::MetaStore);
-    let options = ClusterOptions {
-        flags,
-        link: Some(Link::default()),
-        ..options
-    };
-    let cluster = Cluster::start_with_options(options, size).await;
-    let leader = cluster.leader().await;
-    let follower = (leader + 1) % size;
-    fill(&cluster.members[leader]).await;
-    let mut ballast = vec![0; 1 << 20];
-    StdRng::seed_from_u64(2).fill(&mut ballast[..]);
-    cluster.members[follower]
-        .client()
-        .put("ballast", ballast)
-        .await
-        .unwrap();
-
-    let responses = Direction {
-        bytes_per_second: Some(20_000),
-        ..Direction::default()
-    };
-    cluster.relays[leader].set(Link {
-        responses,
-        ..Link::default()
-    });
-    damage_running_store(&cluster.members[follower]).await;
-    let replacement = cluster.members[follower]
-        .data_dir()
-        .join("member/unfinished-replacement");
-    eventually("the transfer begins", TIMEOUT, || async {
-        files(&replacement, "")
-            .pop()
-            .map(drop)
-            .ok_or_else(String::new)
-    })
-    .await;
-    (cluster, leader, follower)
-}
-
-/// With two members, every write needs the damaged one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_acknowledges_writes_while_it_fetches_its_replacement() {
-    with_test_timeout(async {
-        let (cluster, leader, follower) = cluster_that_is_fetching(2).await;
-        let member = &cluster.members[follower];
-        cluster.members[leader]
-            .client()
-            .put("during", "the transfer")
-            .await
-            .unwrap();
-        assert_nothing_is_quarantined(member);
-
-        cluster.relays[leader].set(Link::default());
-        wait_for_log(member, &["finished storage repair"]).await;
-        assert_heals(member, "fetched").await;
-        assert!(member.client().get("during").await.unwrap().0.is_some());
-        cluster.assert_equal_hashes().await;
-
-        let directory = member.data_dir().join("member");
-        assert!(directory.join("damaged-1/store").is_dir());
-        assert!(
-            !directory.join("raft/damaged-1").exists(),
-            "the log was quarantined"
-        );
-        assert!(!directory.join("replacement").exists());
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn a_member_keeps_its_files_if_the_leader_dies_during_the_transfer() {
-    with_test_timeout(async {
-        let (mut cluster, leader, follower) = cluster_that_is_fetching(3).await;
-        cluster.members[leader].kill();
-        cluster.relays[leader].set(Link {
-            refuses_connections: true,
+        let slow = Direction {
+            latency: Duration::from_millis(200),
+            ..Direction::default()
+        };
+        cluster.relays[distant].set(Link {
+            requests: slow,
+            responses: slow,
             ..Link::default()
         });
-        wait_for_log(&cluster.members[follower], &["form an up-to-date quorum"]).await;
-        let third = cluster.members[3 - leader - follower].client();
-        eventually("the other two accept a write", TIMEOUT, || async {
-            third
-                .put("after", "the crash")
-                .await
-                .map_err(|error| error.to_string())
-        })
-        .await;
-        assert_nothing_is_quarantined(&cluster.members[follower]);
+        let options = LoadOptions {
+            clients: 2,
+            pause: Duration::from_millis(20),
+            ..LoadOptions::default()
+        };
+        let load = Load::start(vec![cluster.members[leader].endpoint()], options);
 
-        cluster.relays[leader].set(Link::default());
-        cluster.members[leader].respawn();
-        wait_for_log(&cluster.members[follower], &["finished storage repair"]).await;
-        assert_heals(&cluster.members[follower], "the third member is back").await;
+        damage_running_store(follower).await;
+        wait_for_log(follower, &["finished storage repair"]).await;
+        load.stop_and_check().await;
     })
     .await;
 }
 
-/// The member has its replacement, but may not restart while the third member is down.
+/// A package manager replaces the binary under the running member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_member_that_is_killed_keeps_its_replacement_and_needs_no_leader() {
-    with_test_timeout(async {
-        let (mut cluster, leader, follower) = cluster_that_is_fetching(3).await;
-        cluster.members[3 - leader - follower].kill();
-        cluster.relays[leader].set(Link::default());
-        wait_for_log(&cluster.members[follower], &["form an up-to-date quorum"]).await;
-        cluster.members.iter_mut().for_each(Member::kill);
-
-        let member = &mut cluster.members[follower];
-        member.respawn();
-        wait_for_log(member, &["finished storage repair"]).await;
-        cluster.members[3 - leader - follower].respawn();
-        assert_heals(&cluster.members[follower], "switched alone").await;
-    })
-    .await;
-}
-
-/// Without space for a replacement, the member restarts while it could still run.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn one_of_two_members_repairs_its_store_without_a_replacement() {
+async fn one_of_two_members_repairs_its_store_after_its_binary_is_deleted() {
     with_test_timeout(async {
         let mut cluster = Cluster::start_with(Binary::MetaStore, 2, &[NO_HASH_CHECK]).await;
         fill(&cluster.members[0]).await;
-        let follower = 1 - cluster.leader().await;
-        let member = &mut cluster.members[follower];
+        let member = &mut cluster.members[0];
+        let binary = member.data_dir().with_file_name("installed");
+        copy(
+            &fs::canonicalize(Binary::MetaStore.path()).unwrap(),
+            &binary,
+        );
         member.terminate().await;
-        let directory = member.data_dir().join("member");
-        corrupt_cold_value(&directory.join("store"));
-        let health = Health::open(&directory, Vec::new()).unwrap();
-        health.report(CorruptionKind::Store, "a checksum mismatch");
-        health.record_failed_verification(health.corruption().as_ref());
-        assert!(health.record_restart(Restart::ForRepair));
+        member.set_executable(binary.clone());
+        member.restart().await;
+        remove(&binary);
 
-        member.respawn();
+        damage_running_store(member).await;
+        wait_for_log(member, &["finished storage repair"]).await;
         assert_heals(member, "two members").await;
-        assert!(!member.log().contains("form an up-to-date quorum"));
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn an_interrupted_switch_to_the_replacement_resumes() {
-    with_test_timeout(async {
-        let (mut cluster, leader, follower) = cluster_that_is_fetching(2).await;
-        // A directory in the store's way stops the switch after the snapshot has been moved.
-        let obstacle = cluster.members[follower]
-            .data_dir()
-            .join("member/damaged-1/store");
-        fs::create_dir_all(&obstacle).unwrap();
-        cluster.relays[leader].set(Link::default());
-        let member = &mut cluster.members[follower];
-        assert_exits_with(member, "already exists").await;
-
-        fs::remove_dir(obstacle).unwrap();
-        member.respawn();
-        assert_heals(member, "switch resumed").await;
-        assert_eq!(member.metric(REPAIRS), 1.0);
-        assert!(!member.data_dir().join("member/raft/damaged-1").exists());
     })
     .await;
 }

@@ -58,8 +58,8 @@ impl Check {
                     return Err(CheckError::CorruptAlarm);
                 }
                 member
-                    .health
-                    .problem()
+                    .reason_to_avoid()
+                    .await
                     .map(CheckError::Storage)
                     .map_or(Ok(()), Err)
             }
@@ -243,7 +243,7 @@ async fn health<B>(member: &Member, request: &Request<B>) -> HttpResponse {
         let alarm = alarm.as_str_name();
         tracing::warn!(alarm, "serving /health false due to an alarm");
         Some(format!("ALARM {alarm}"))
-    } else if let Some(problem) = member.health.problem().filter(|_| !serializable) {
+    } else if !serializable && let Some(problem) = member.reason_to_avoid().await {
         // `?serializable=true` is a liveness probe, so it ignores storage problems: a restart would
         // not fix them.
         tracing::warn!(problem, "serving /health false due to a storage problem");

@@ -185,11 +185,6 @@ impl PeerServer {
                 self.leader_loss.on_disconnect(sender).await;
             }
             peer::Channel::Snapshot => self.snapshots.serve(sender, connection).await,
-            peer::Channel::SnapshotFetch => {
-                self.snapshots
-                    .serve_fetch(sender, connection, &*self.dialer.health)
-                    .await;
-            }
             peer::Channel::Control => serve_calls(connection, self.control_handler(sender)).await,
             peer::Channel::Application => {
                 serve_calls(connection, self.application_handler(sender)).await;

@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, Notify};
 use super::dialer::Connection;
 use super::frame::FrameWriter;
 use super::peers::PeerLink;
-use crate::apply::{RaftNode, to_openraft_snapshot};
+use crate::apply::RaftNode;
 use crate::counters::Counters;
 use crate::raft_types::{
     RaftVote, TypeConfig, encode_membership, log_id_from_message, log_id_to_message, position,
@@ -102,37 +102,10 @@ pub(crate) async fn send(
     Ok(SnapshotResponse::new(receiver_vote))
 }
 
-/// Fetches a new snapshot from a peer into the empty `directory`, without installing it.
-pub(crate) async fn fetch(
-    link: &PeerLink,
-    directory: &Path,
-    bytes_max: u64,
-) -> io::Result<AppliedState> {
-    let dialed = link
-        .dialer
-        .dial(link.member, peer::Channel::SnapshotFetch)
-        .await;
-    let mut connection = dialed.map_err(io::Error::other)?;
-    let start = receive_start(&mut connection).await?;
-
-    let bytes = start
-        .files
-        .iter()
-        .fold(0u64, |sum, file| sum.saturating_add(file.size));
-    if bytes > bytes_max {
-        let message = format!("the snapshot has {bytes} bytes, and there is space for {bytes_max}");
-        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-    }
-
-    let applied = applied_state(&snapshot_meta(&start));
-    receive_files(&mut connection, directory, start.files).await?;
-    Ok(applied)
-}
-
 async fn send_files(
     health: &dyn StorageHealth,
     writer: &mut FrameWriter,
-    vote: Option<&RaftVote>,
+    vote: &RaftVote,
     snapshot: &SnapshotOf<TypeConfig, SnapshotFiles>,
 ) -> io::Result<()> {
     let directory = snapshot.snapshot.directory.clone();
@@ -143,7 +116,7 @@ async fn send_files(
         .inspect_err(request_scrub)?;
     writer.put(&frame(peer::snapshot_frame::Frame::Start(
         peer::SnapshotStart {
-            vote: vote.map(vote_to_message),
+            vote: Some(vote_to_message(vote)),
             position: snapshot.meta.last_log_id.map(log_id_to_message),
             membership: Some(stored_membership_to_message(&snapshot.meta.last_membership)),
             files: files
@@ -203,7 +176,7 @@ async fn transfer(
         mut writer,
     } = connection;
     // Holding `snapshot` pins its files until this function returns.
-    send_files(&*link.dialer.health, &mut writer, Some(&vote), &snapshot).await?;
+    send_files(&*link.dialer.health, &mut writer, &vote, &snapshot).await?;
 
     loop {
         let response: peer::SnapshotResponse = reader.next_within(PROGRESS_TIMEOUT).await?;
@@ -275,60 +248,6 @@ impl Drop for IncomingDirectory {
 }
 
 impl SnapshotService {
-    /// Builds a snapshot, and sends it to a member that [fetches](fetch) it.
-    pub(crate) async fn serve_fetch(
-        &self,
-        receiver: u64,
-        connection: Connection,
-        health: &dyn StorageHealth,
-    ) {
-        let counters = self.counters.peer(receiver);
-        let metrics_guard = counters.snapshots_sent.start();
-        let peer = format!("{receiver:x}");
-        match self.build_and_send(connection, health).await {
-            Ok(()) => {
-                metrics_guard.succeed();
-                tracing::info!("remote-peer-id" = peer, "sent database snapshot");
-            }
-            Err(error) => tracing::warn!(peer, %error, "cannot send a snapshot"),
-        }
-    }
-
-    async fn build_and_send(
-        &self,
-        connection: Connection,
-        health: &dyn StorageHealth,
-    ) -> io::Result<()> {
-        let Connection {
-            mut reader,
-            mut writer,
-        } = connection;
-        if health.is_store_corrupt() {
-            return Err(io::Error::other("the store of this member is corrupt"));
-        }
-
-        // The receiver may have purged its log beyond the current snapshot.
-        let state_machine = self.state_machine.clone();
-        let build = move || state_machine.build_snapshot().map_err(io::Error::other);
-        let mut building = std::pin::pin!(run_blocking(build));
-        let files = loop {
-            if let Ok(built) = tokio::time::timeout(KEEPALIVE_INTERVAL, &mut building).await {
-                break built?;
-            }
-            writer.put(&peer::SnapshotFrame::default());
-            writer.flush_within(PROGRESS_TIMEOUT).await?;
-        };
-        send_files(health, &mut writer, None, &to_openraft_snapshot(files)?).await?;
-
-        // Closing with unread keepalives would reset the connection, and discard data in flight.
-        while reader
-            .next_within::<peer::SnapshotResponse>(PROGRESS_TIMEOUT)
-            .await
-            .is_ok()
-        {}
-        Ok(())
-    }
-
     /// Receives one snapshot and installs it.
     pub(crate) async fn serve(&self, sender: u64, mut connection: Connection) {
         let counters = self.counters.peer(sender);
@@ -455,16 +374,13 @@ impl SnapshotService {
 }
 
 async fn receive_start(connection: &mut Connection) -> io::Result<peer::SnapshotStart> {
-    loop {
-        let next: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
-        return match next.frame {
-            None => continue,
-            Some(peer::snapshot_frame::Frame::Start(start)) if start.files.len() <= FILES_MAX => {
-                Ok(start)
-            }
-            Some(peer::snapshot_frame::Frame::Start(_)) => Err(io::Error::other("too many files")),
-            Some(_) => Err(io::Error::other("missing SnapshotStart frame")),
-        };
+    let next: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
+    match next.frame {
+        Some(peer::snapshot_frame::Frame::Start(start)) if start.files.len() <= FILES_MAX => {
+            Ok(start)
+        }
+        Some(peer::snapshot_frame::Frame::Start(_)) => Err(io::Error::other("too many files")),
+        _ => Err(io::Error::other("missing SnapshotStart frame")),
     }
 }
 

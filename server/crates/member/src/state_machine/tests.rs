@@ -637,3 +637,19 @@ fn the_memory_engine_rejects_a_rocksdb_store_that_has_no_snapshot() {
     assert!(error.contains("start with --engine=rocksdb"), "{error}");
     open(EngineKind::RocksDb).unwrap();
 }
+
+#[test]
+fn a_panic_names_its_entry_and_the_way_back() {
+    let member = Member::new(EngineKind::Memory);
+    member.apply_puts(3);
+
+    // A membership entry panics without its membership.
+    let error = member
+        .apply_payload(EntryPayload::Membership(Bytes::new()))
+        .unwrap_err()
+        .0;
+    assert!(
+        error.contains("entry 4 panicked") && error.contains(CANNOT_APPLY_ADVICE),
+        "{error}"
+    );
+}

@@ -9,8 +9,9 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+use metastore_raft_log::simulation::{SimulatedDisk, forge_records};
 use metastore_raft_log::{
-    Completion, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, MemberId,
+    Completion, Disk, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, MemberId,
     RaftLog, Term,
 };
 use rand::rngs::StdRng;
@@ -167,6 +168,8 @@ pub struct Driver {
     /// How many of the changes were acknowledged.
     pub acknowledged: Arc<AtomicUsize>,
     pub term: u64,
+    /// The log's disk, if some payloads are to be copies of its files.
+    pub disk: Option<SimulatedDisk>,
 }
 
 impl Driver {
@@ -177,6 +180,7 @@ impl Driver {
             model,
             changes: Vec::new(),
             acknowledged: Arc::default(),
+            disk: None,
         }
     }
 
@@ -223,6 +227,11 @@ impl Driver {
             .map(|index| {
                 let mut payload = vec![0; random.random_range(0..=payload_bytes_max)];
                 random.fill(&mut payload[..]);
+                if payload.len() > 100 {
+                    let hostile = self.hostile_bytes(random);
+                    let length = hostile.len().min(payload.len());
+                    payload[..length].copy_from_slice(&hostile[..length]);
+                }
                 LogEntry {
                     index: LogIndex(index),
                     term: Term(self.term),
@@ -234,6 +243,25 @@ impl Driver {
             self.record_change(Change::Entry(entry.clone()));
         }
         log.append(entries, self.ack_callback());
+    }
+
+    /// Forged records, a part of one of the log's own files, or nothing.
+    fn hostile_bytes(&self, random: &mut StdRng) -> Vec<u8> {
+        let (kind, offset) = (random.random_range(0..4), random.random_range(0..2_000) * 8);
+        let file_number: usize = random.random_range(0..100);
+        let copy = || {
+            let disk = self.disk.as_ref()?;
+            let names = disk.list(log_directory()).ok()?;
+            let name = names.get(file_number % names.len().max(1))?;
+            let mut content = disk.content(&log_directory().join(name))?;
+            // Half of the copies begin with the file's header.
+            Some(content.split_off(offset.min(content.len()) * (file_number % 2)))
+        };
+        match kind {
+            0 => forge_records(offset as u64..offset as u64 + 500, 0),
+            1 => copy().unwrap_or_default(),
+            _ => Vec::new(),
+        }
     }
 
     fn vote(&mut self, log: &RaftLog, random: &mut StdRng) {
@@ -321,8 +349,11 @@ impl Driver {
             );
         }
 
-        let term = self.term;
-        *self = Self::new(actual);
+        let (term, disk) = (self.term, self.disk.take());
+        *self = Self {
+            disk,
+            ..Self::new(actual)
+        };
         self.term = self.term.max(term);
     }
 }
