@@ -4,14 +4,17 @@
 //! examine ─► stores and snapshots ─► choose the one that the entries extend furthest
 //!        └─► log entries ─► history ─┘    └─► rebuild it if damaged ─► replay ─► export
 //! ```
+//!
+//! The result is complete only on proof: see [`lineage`] and [`quorum`].
 
 mod examine;
 mod history;
+mod lineage;
+mod quorum;
 mod rebuild;
 mod replay;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -24,6 +27,8 @@ use tempfile::NamedTempFile;
 
 use self::examine::{Directory, StoreCopy, describe, entry_count};
 use self::history::History;
+use self::lineage::Lineage;
+use self::rebuild::Donor;
 use self::replay::Recovered;
 use crate::print::print_line;
 use crate::{Failure, progress};
@@ -37,6 +42,7 @@ pub(super) fn run(
     let output = output.transpose()?;
     let directories = progress::spin("Examining", || examine::all(paths, wal_directories))?;
     let history = History::new(&directories)?;
+    let lineage = lineage::check(&directories)?;
 
     let mut ends = Vec::new();
     for directory in &directories {
@@ -64,7 +70,7 @@ pub(super) fn run(
     })?;
 
     print_choice(&ends, &recovered);
-    print_result(&directories, &history, &recovered);
+    print_result(&lineage, &history, &recovered);
     match output {
         Some(output) => progress::spin("Writing", || output.write(&recovered.store.engine))
             .map(|path| print_line(format!("Wrote {}", path.display())))?,
@@ -93,19 +99,34 @@ fn recover(directories: &[Directory], history: &History<'_>) -> (Option<Recovere
         (Reverse(*end), doubts, Reverse(position(*copy)))
     });
 
+    let mut copies: Vec<_> = directories
+        .iter()
+        .flat_map(Directory::usable_copies)
+        .collect();
+    copies.sort_by_key(|copy| (copy.suspicion.is_some(), Reverse(copy.position)));
+    let donors: Vec<_> = copies.into_iter().map(Donor::new).collect();
+
+    let flaws = |recovered: &Recovered| {
+        let Recovered {
+            end,
+            damage,
+            suspicion,
+            ..
+        } = recovered;
+        (Reverse(*end), damage.len(), suspicion.is_some())
+    };
     let (mut best, mut failures) = (None::<Recovered>, Vec::new());
     for (end, copy) in candidates {
-        if best
-            .as_ref()
-            .is_some_and(|best| best.damage.is_empty() || end < best.end)
-        {
+        let at_best = (
+            Reverse(end),
+            0,
+            copy.is_some_and(|copy| copy.suspicion.is_some()),
+        );
+        if best.as_ref().is_some_and(|best| flaws(best) <= at_best) {
             break;
         }
-        match replay::run(copy, history) {
-            Ok(recovered) if best.is_none() || recovered.damage.is_empty() => {
-                best = Some(recovered)
-            }
-            Ok(_) => {}
+        match replay::run(copy, &donors, history) {
+            Ok(recovered) => best = best.into_iter().chain([recovered]).min_by_key(flaws),
             Err(failure) => {
                 failures.push(format!(
                     "Cannot use {}: {}",
@@ -150,7 +171,7 @@ fn print_choice(ends: &[(&Directory, Option<LogPosition>)], recovered: &Recovere
     }
 }
 
-fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Recovered) {
+fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recovered) {
     let Recovered {
         end,
         source,
@@ -171,7 +192,22 @@ fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Re
     }
 
     let mut lost = recovered.damage.clone();
-    if *end < history.newest {
+    let mut uncertain = lineage.doubts.clone();
+    uncertain.extend(quorum::doubt(
+        &lineage.proven,
+        history,
+        &recovered.voter_sets,
+    ));
+    uncertain.extend(recovered.suspicion.clone());
+
+    if let Some(rejected) = recovered.rejected {
+        uncertain.push(format!(
+            "entry {} cannot be applied, so it and {} later entries are left out; if every member \
+             has failed at that entry, none of them was acknowledged",
+            entry_count(Some(rejected)),
+            history.count_after(Some(rejected))
+        ));
+    } else if *end < history.newest {
         lost.push(format!(
             "all later entries, up to {}, because entry {} is missing; {} of them are readable, \
              but cannot be applied without it",
@@ -181,48 +217,19 @@ fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Re
         ));
     }
 
-    let mut uncertain = Vec::from_iter(unexamined_quorum(directories, recovered));
-    uncertain.extend(
-        recovered
-            .suspicion
-            .map(|suspicion| format!("{source} {suspicion}")),
-    );
-
     lost.iter()
         .for_each(|text| print_line(format!("Lost: {text}")));
     uncertain
         .iter()
         .for_each(|text| print_line(format!("Uncertain: {text}")));
+    if lost.is_empty() && uncertain.is_empty() {
+        print_line("Assumed: each member last ran on the given directory, and not on a later copy");
+    }
     print_line(match (lost.is_empty(), uncertain.is_empty()) {
         (true, true) => "Result: complete",
         (true, false) => "Result: POSSIBLY INCOMPLETE",
         (false, _) => "Result: INCOMPLETE",
     });
-}
-
-/// A quorum stores every acknowledged write. So none is missing if the voters whose newest entries
-/// are unknown cannot form a quorum. Otherwise, this returns a warning that names them.
-fn unexamined_quorum(directories: &[Directory], recovered: &Recovered) -> Option<String> {
-    let known = directories
-        .iter()
-        .filter(|directory| directory.has_intact_end);
-    let known: BTreeSet<u64> = known.map(|directory| directory.member_id.0).collect();
-
-    recovered.voter_sets.iter().find_map(|voters| {
-        let unknown: Vec<_> = voters
-            .difference(&known)
-            .map(|id| format!("{id:x}"))
-            .collect();
-        (2 * unknown.len() > voters.len()).then(|| {
-            format!(
-                "newer writes may have been acknowledged: the end of the Raft log is missing or \
-                 was not examined for {} of {} voters ({})",
-                unknown.len(),
-                voters.len(),
-                unknown.join(", ")
-            )
-        })
-    })
 }
 
 /// The snapshot file. It gets its name only when it is whole and durable.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use metastore_data_directory::{copies, layout};
+use metastore_proto::peer;
 use metastore_raft_log::repair::quarantine;
 use metastore_raft_log::salvage::SalvagedLog;
 use metastore_raft_log::{LogEntry, LogIndex, LogOptions, RaftLog, RealDisk};
@@ -15,6 +16,7 @@ use metastore_store::Engine;
 use metastore_store::engine::{RowParts, WriteBatch};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
+use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -23,6 +25,8 @@ use super::{
     try_run, with_test_timeout,
 };
 use crate::support::{delete, ensure, start_with_flags};
+
+mod verdict;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const COMPLETE: &str = "Result: complete";
@@ -185,6 +189,23 @@ fn log_directory(member: &Member) -> PathBuf {
     layout::log_directory(&member_directory(member), None)
 }
 
+/// Opens the log of a member that has stopped.
+fn open_log(member: &Member) -> RaftLog {
+    let directory = log_directory(member);
+    let identity = SalvagedLog::read(&directory)
+        .unwrap()
+        .unwrap()
+        .identity
+        .unwrap();
+    RaftLog::open_inline(
+        Arc::new(RealDisk),
+        &directory,
+        identity,
+        LogOptions::default(),
+    )
+    .unwrap()
+}
+
 async fn get(client: &Client, key: &'static str) -> Option<Vec<u8>> {
     client
         .get(key)
@@ -301,18 +322,7 @@ async fn a_vote_does_not_hide_the_loss_of_the_last_entry() {
     with_test_timeout(async {
         let member = member_with_unflushed_writes().await;
         let directory = log_directory(&member);
-        let identity = SalvagedLog::read(&directory)
-            .unwrap()
-            .unwrap()
-            .identity
-            .unwrap();
-        let log = RaftLog::open_inline(
-            Arc::new(RealDisk),
-            &directory,
-            identity,
-            LogOptions::default(),
-        );
-        let log = log.unwrap();
+        let log = open_log(&member);
         let last = log.state().last.unwrap();
         let (index, payload) = (LogIndex(last.index.0 + 1), large(4).into());
         log.append(
@@ -613,11 +623,204 @@ async fn the_directories_of_a_cluster_complete_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_that_is_intact_in_any_store_is_recovered() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let client = cluster.members[0].client();
+        for seed in 0..12 {
+            let revision = client
+                .put(format!("key{}", seed % 10), large(seed))
+                .await
+                .unwrap();
+            if seed == 10 {
+                crate::support::compact(&client, revision).await;
+            }
+        }
+        let expected = StoreSummary::fetch(&client).await;
+        for member in &cluster.members {
+            member.client().get("key0").await.unwrap();
+            flush(member).await;
+        }
+        cluster.members.iter_mut().for_each(Member::kill);
+
+        // No value is damaged everywhere, except in the logs.
+        for (member, seeds) in cluster.members.iter().zip([1..9, 8..10, 10..12]) {
+            corrupt(&log_directory(member), &large(1));
+            seeds.for_each(|seed| corrupt(&member_directory(member).join("store"), &large(seed)));
+        }
+
+        let mut data: Vec<_> = cluster.members.iter().map(Member::data_dir).collect();
+        for _ in 0..2 {
+            let run = recover(&data);
+            let restored = run.restore(COMPLETE).await;
+            assert_eq!(StoreSummary::fetch(&restored.client()).await, expected);
+            data.reverse();
+        }
+
+        let run = recover(&[cluster.members[0].data_dir(), cluster.members[1].data_dir()]);
+        run.assert_says(&["Lost: the key key8\n", INCOMPLETE]);
+        assert_eq!(run.output.stdout.matches("Lost: the key").count(), 1);
+    })
+    .await;
+}
+
+/// The entry that follows the first write on the deposed leader was never committed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gap_does_not_bring_back_the_writes_of_a_deposed_leader() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let leader = cluster.leader().await;
+        let others = [(leader + 1) % 3, (leader + 2) % 3];
+        let client = cluster.members[leader].client();
+        client.put("flushed", large(0)).await.unwrap();
+        for other in others {
+            cluster.members[other]
+                .client()
+                .get("flushed")
+                .await
+                .unwrap();
+            cluster.members[other].kill();
+        }
+        let _ =
+            tokio::time::timeout(Duration::from_secs(1), client.put("discarded", large(9))).await;
+        cluster.members[leader].kill();
+        assert!(!find(&log_directory(&cluster.members[leader]), &large(9)).is_empty());
+
+        cluster.members[others[0]].respawn();
+        cluster.members[others[1]].restart().await;
+        let client = cluster.members[others[1]].client();
+        client.put("a", large(1)).await.unwrap();
+        cluster.members.iter_mut().for_each(Member::kill);
+
+        // The new term's first entry is lost, and only that.
+        let survivor = &cluster.members[others[1]];
+        let log = SalvagedLog::read(&log_directory(survivor))
+            .unwrap()
+            .unwrap();
+        let term = log.entries.last().unwrap().position.term;
+        let first = log
+            .entries
+            .iter()
+            .find(|entry| entry.position.term == term)
+            .unwrap();
+        let prefix = [first.position.index.0.to_le_bytes(), term.0.to_le_bytes()].concat();
+        let bytes = fs::read(&first.segment).unwrap();
+        let offset = bytes.windows(16).position(|found| found == prefix).unwrap();
+        overwrite(&first.segment, offset as u64, b"damaged");
+        fs::remove_dir_all(member_directory(survivor).join("store")).unwrap();
+
+        let run = recover(&[cluster.members[leader].data_dir(), survivor.data_dir()]);
+        let restored = run.restore(INCOMPLETE).await;
+        assert_has_keys(&restored, 1).await;
+        assert_eq!(get(&restored.client(), "discarded").await, None);
+    })
+    .await;
+}
+
+/// Every member stops at the entry, at every start. Its error names the way back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_committed_command_that_no_member_can_apply_is_left_out() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        for (seed, key) in (0..).zip(["flushed", "a", "b", "c"]) {
+            cluster.members[0]
+                .client()
+                .put(key, large(seed))
+                .await
+                .unwrap();
+        }
+        for member in &cluster.members {
+            member.client().get("c").await.unwrap();
+        }
+        cluster.members.iter_mut().for_each(Member::kill);
+
+        let logs: Vec<_> = cluster.members.iter().map(open_log).collect();
+        let last = logs
+            .iter()
+            .map(|log| log.state().last.unwrap())
+            .max()
+            .unwrap();
+        let payload = peer::EntryPayload {
+            command: Some(vec![0xff; 3].into()),
+            membership: None,
+        };
+        let entry = LogEntry {
+            index: LogIndex(last.index.0 + 1),
+            term: last.term,
+            payload: payload.encode_to_vec().into(),
+        };
+        for log in logs {
+            log.append(vec![entry.clone()], Box::new(Result::unwrap));
+            log.save_committed(entry.position());
+        }
+
+        for member in &mut cluster.members {
+            member.respawn();
+            assert!(
+                !member
+                    .wait_for_exit("of the entry", TIMEOUT)
+                    .await
+                    .success()
+            );
+            assert!(
+                member
+                    .log()
+                    .contains("run `metastoreutl recover` on all of them")
+            );
+        }
+        let run = recover(
+            &cluster
+                .members
+                .iter()
+                .map(Member::data_dir)
+                .collect::<Vec<_>>(),
+        );
+        run.assert_says(&["cannot be applied, so it and 0 later entries are left out"]);
+        let restored = run.restore(POSSIBLY_INCOMPLETE).await;
+        assert_has_keys(&restored, 4).await;
+        restored.client().put("after", "it").await.unwrap();
+    })
+    .await;
+}
+
+/// The other member has since won an election, but has committed nothing in that term.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_later_term_does_not_displace_the_writes_of_a_forced_cluster() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
+        cluster.members[0].client().put("key", "old").await.unwrap();
+        cluster.members.iter_mut().for_each(Member::kill);
+
+        let log = open_log(&cluster.members[1]);
+        let index = LogIndex(log.state().last.unwrap().index.0 + 1);
+        let blank = LogEntry {
+            index,
+            term: metastore_raft_log::Term(100),
+            payload: Default::default(),
+        };
+        log.append(vec![blank], Box::new(Result::unwrap));
+        drop(log);
+
+        let survivor = &mut cluster.members[0];
+        survivor.add_flag("--force-new-cluster");
+        survivor.restart().await;
+        survivor.client().put("key", "new").await.unwrap();
+        survivor.kill();
+
+        let data: Vec<_> = cluster.members.iter().map(Member::data_dir).collect();
+        recover(&data).assert_fails("different histories");
+        recover(&data[..1]).assert_says(&[COMPLETE]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsafe_inputs_and_outputs_are_refused() {
     with_test_timeout(async {
         let utility = metastoreutl();
         let mut first = Member::start(Binary::MetaStore).await;
         first.client().put("key", "first").await.unwrap();
+        flush(&first).await;
         let data = first.data_dir().to_owned();
         let running = try_run(&utility, &["recover", to_str(&data)]);
         assert!(
@@ -638,6 +841,7 @@ async fn unsafe_inputs_and_outputs_are_refused() {
         twin.client().put("key", "twin").await.unwrap();
         twin.kill();
         recover(&[&data, twin.data_dir()]).assert_fails("different histories");
+        recover_with_wal(&[&data], &[&log_directory(&twin)]).assert_fails("different histories");
 
         let dir = TestDir::new();
         let existing = dir.path("existing.db");

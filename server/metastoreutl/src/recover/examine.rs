@@ -7,12 +7,14 @@ use metastore_consensus::{Recovery, StorageHealth};
 use metastore_data_directory::applied_position::{APPLIED_KEY, decode_row};
 use metastore_data_directory::copies::{self, Live};
 use metastore_data_directory::health::{CorruptionKind, Health};
+use metastore_data_directory::term_history::TermHistory;
 use metastore_data_directory::{identity, layout};
-use metastore_proto::MemberId;
-use metastore_raft_log::salvage::SalvagedLog;
+use metastore_proto::{MemberId, peer};
+use metastore_raft_log::salvage::{SalvagedEntry, SalvagedLog};
 use metastore_raft_log::{LogIdentity, LogPosition};
 use metastore_store::engine::CORRUPTION_ADVICE;
 use metastore_store::{EngineError, SharedEngine, Table};
+use prost::Message;
 use tempfile::TempDir;
 
 use crate::Failure;
@@ -41,10 +43,18 @@ pub(super) struct StoreCopy {
     pub path: PathBuf,
     /// The last applied entry.
     pub position: Option<LogPosition>,
+    /// `None` if the row is unreadable.
+    pub terms: Option<TermHistory>,
     /// Whether a checksum fails, or the tables contradict each other.
     pub is_damaged: bool,
     /// Why the data may be wrong in spite of valid checksums.
     pub suspicion: Option<&'static str>,
+}
+
+impl StoreCopy {
+    pub fn describe_suspicion(&self) -> Option<String> {
+        Some(format!("{} {}", self.path.display(), self.suspicion?))
+    }
 }
 
 /// A writable store in `$TMPDIR`.
@@ -168,8 +178,12 @@ pub(super) fn all(
         .map(|path| Logs::read(path))
         .collect::<Result<Vec<_>, _>>()?;
 
+    // The order of the arguments must not decide a tie.
+    let mut paths = paths.to_vec();
+    paths.sort();
+
     let mut directories: Vec<Directory> = Vec::new();
-    for path in paths {
+    for path in &paths {
         let directory = Directory::examine(path, &mut separate_logs, paths.len() == 1)?;
         if let Some(first) = directories
             .first()
@@ -283,6 +297,27 @@ impl Directory {
         self.copies.iter()
     }
 
+    /// The entries of all its logs.
+    pub fn entries(&self) -> impl Iterator<Item = &SalvagedEntry> {
+        self.logs.found.iter().flat_map(|(_, log)| &log.entries)
+    }
+
+    /// The newest entry that the member is known to have had.
+    pub fn newest(&self) -> Option<LogPosition> {
+        let applied = self.copies.iter().map(|copy| copy.position);
+        let committed = self.logs.found.iter().map(|(_, log)| log.committed);
+        let logged = self.entries().map(|entry| Some(entry.position));
+        applied
+            .chain(committed)
+            .chain(logged)
+            .fold(self.acknowledged, Ord::max)
+    }
+
+    /// The last readable vote of the live log.
+    pub fn vote(&self) -> Option<peer::Vote> {
+        peer::Vote::decode(self.logs.live()?.vote.clone()?).ok()
+    }
+
     /// `health` is `None` if the record is unreadable.
     fn examine_health(&mut self, health: Option<&Health>) {
         let problem = health.map_or(Some("health.json is damaged".to_owned()), Health::problem);
@@ -336,8 +371,13 @@ impl Directory {
         };
         let damage = unreadable.or(inconsistency);
 
+        let store = TemporaryStore::open(Some(&path));
+        let terms = store
+            .as_ref()
+            .ok()
+            .and_then(|store| TermHistory::read(&*store.engine).ok());
         let applied = verified.or_else(|_| {
-            let store = TemporaryStore::open(Some(&path))?;
+            let store = store?;
             Ok::<_, Failure>(decode_row(store.engine.get_row(Table::Meta, APPLIED_KEY)?)?)
         });
         let position = applied.ok().map(|applied| applied.position);
@@ -350,6 +390,7 @@ impl Directory {
         self.copies.extend(position.map(|position| StoreCopy {
             path,
             position,
+            terms,
             is_damaged,
             suspicion,
         }));

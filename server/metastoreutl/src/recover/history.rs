@@ -5,10 +5,12 @@
 //! term and index contains every committed entry that the others contain.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::path::Path;
 
-use metastore_raft_log::LogPosition;
+use metastore_data_directory::term_history::TermHistory;
 use metastore_raft_log::salvage::SalvagedEntry;
+use metastore_raft_log::{LogIndex, LogPosition};
 
 use super::examine::{Directory, describe, entry_count};
 use crate::Failure;
@@ -55,7 +57,7 @@ impl<'a> History<'a> {
             .chain(committed)
             .chain(entries.keys().next_back().copied())
             .max();
-        let history = Self {
+        let mut history = Self {
             entries,
             committed,
             newest,
@@ -65,7 +67,56 @@ impl<'a> History<'a> {
                 return Err(diverged(first, second, *earlier));
             }
         }
+        // A later leader would have every committed entry.
+        if let Some((committed, path)) = commits.last() {
+            let is_rival = |entry: &&SalvagedEntry| {
+                let position = entry.position;
+                let is_newest = Some(position) == newest;
+                position > *committed
+                    && (position.index <= committed.index
+                        || is_newest && !history.may_precede(*committed, position))
+            };
+            if let Some(rival) = history.entries.values().copied().find(is_rival) {
+                return Err(diverged(path, &rival.segment, *committed));
+            }
+        }
+
+        let terms = directories
+            .iter()
+            .flat_map(Directory::usable_copies)
+            .flat_map(|copy| &copy.terms);
+        let committed = commits.iter().map(|(position, _)| *position);
+        history.remove_discarded(
+            committed
+                .chain(terms.flat_map(TermHistory::starts))
+                .chain(newest),
+        );
         Ok(history)
+    }
+
+    /// Removes the entries of deposed leaders. A replay could otherwise end with them, if the
+    /// entries that replaced them are unreadable. `surviving` are positions of the true history.
+    fn remove_discarded(&mut self, surviving: impl Iterator<Item = LogPosition>) {
+        let mut first_indexes = BTreeMap::new();
+        for position in surviving {
+            let logged = self
+                .entries
+                .range(
+                    LogPosition {
+                        index: LogIndex(0),
+                        ..position
+                    }..position,
+                )
+                .next();
+            let index = logged.map_or(position.index, |(logged, _)| logged.index);
+            let first = first_indexes.entry(position.term).or_insert(index);
+            *first = index.min(*first);
+        }
+
+        self.entries.retain(|entry, _| {
+            let mut later_terms = first_indexes.range((Excluded(entry.term), Unbounded));
+            later_terms.all(|(_, first)| *first > entry.index)
+        });
     }
 
     /// Returns false if the log up to `later` certainly lacks `earlier`.
@@ -115,7 +166,7 @@ impl<'a> History<'a> {
     }
 }
 
-fn diverged(first: &Path, second: &Path, position: LogPosition) -> Failure {
+pub(super) fn diverged(first: &Path, second: &Path, position: LogPosition) -> Failure {
     Failure::error(format!(
         "{} and {} hold different histories at {}: one continued after a restore, \
          --force-new-cluster or a loss of data. Recover each of them without the other",

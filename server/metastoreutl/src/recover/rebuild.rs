@@ -1,9 +1,10 @@
 //! Copies what is readable from a damaged store into an empty one.
 //!
-//! All indexes are derived from the history again, so their damage costs nothing. If the history
-//! has gaps, only the current value of each key is kept. A key is never set back to an older value
+//! All indexes are derived from the history again, so their damage costs nothing. A revision is the
+//! same record on every member, so the other copies fill in unreadable ones. If gaps remain, only the current value of each key is kept. A key is never set back to an older value
 //! without a warning. A record that is wrong in spite of its checksum is copied like any other.
 
+use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, RangeInclusive};
 
@@ -14,6 +15,7 @@ use metastore_store::engine::{Direction, RowParts, break_if};
 use metastore_store::export::{StoreRevisions, scan_leases};
 use metastore_store::{Engine, EngineError, Importer, SharedEngine, StoreOptions, Table};
 
+use super::examine::{StoreCopy, TemporaryStore};
 use crate::Failure;
 
 /// The prefix of the server's rows in [`Table::Meta`]. The importer writes the store's own.
@@ -26,23 +28,151 @@ pub(super) struct Losses {
     pub keys: BTreeSet<Bytes>,
     /// Describes everything else.
     pub other: Vec<String>,
+    /// Names a donor that was used although its data may be wrong.
+    pub suspicion: Option<String>,
+}
+
+/// A copy from which the records that are damaged in another can be taken.
+pub(super) struct Donor<'a> {
+    copy: &'a StoreCopy,
+    /// Opened when it is first needed.
+    store: OnceCell<Option<(TemporaryStore, StoreRevisions)>>,
+}
+
+impl<'a> Donor<'a> {
+    pub fn new(copy: &'a StoreCopy) -> Self {
+        Self {
+            copy,
+            store: OnceCell::new(),
+        }
+    }
+
+    fn open(&self) -> Option<(&dyn Engine, StoreRevisions)> {
+        let open = || {
+            let store = TemporaryStore::open(Some(&self.copy.path)).ok()?;
+            let revisions = read_revisions(&*store.engine).ok()?;
+            Some((store, revisions))
+        };
+        let (store, revisions) = self.store.get_or_init(open).as_ref()?;
+        Some((&*store.engine, *revisions))
+    }
+}
+
+/// The damaged store, and the other copies.
+struct Sources<'a, 'b> {
+    copy: &'a StoreCopy,
+    engine: &'a dyn Engine,
+    revisions: StoreRevisions,
+    donors: &'a [Donor<'b>],
+    suspect_donor: Cell<Option<&'b StoreCopy>>,
+}
+
+impl Sources<'_, '_> {
+    /// Returns the first result that `read` gets from the store itself, or else from a donor.
+    fn find_map<T>(
+        &self,
+        mut read: impl FnMut(&StoreCopy, &dyn Engine, StoreRevisions) -> Option<T>,
+    ) -> Option<T> {
+        read(self.copy, self.engine, self.revisions).or_else(|| {
+            let mut others = self
+                .donors
+                .iter()
+                .filter(|donor| donor.copy.path != self.copy.path);
+            others.find_map(|donor| {
+                let (engine, revisions) = donor.open()?;
+                let found = read(donor.copy, engine, revisions)?;
+                if donor.copy.suspicion.is_some() {
+                    self.suspect_donor.set(Some(donor.copy));
+                }
+                Some(found)
+            })
+        })
+    }
+
+    /// Reads a table that changes without a revision, so only a copy at the same position will do.
+    fn read_table<T>(
+        &self,
+        read: impl Fn(&dyn Engine, &mut Vec<T>) -> Result<(), EngineError>,
+    ) -> (Vec<T>, bool) {
+        let mut readable = None;
+        let complete = self.find_map(|copy, engine, _| {
+            let mut rows = Vec::new();
+            if copy.position == self.copy.position && read(engine, &mut rows).is_ok() {
+                return Some(rows);
+            }
+            readable.get_or_insert(rows);
+            None
+        });
+        let is_complete = complete.is_some();
+        (complete.or(readable).unwrap_or_default(), is_complete)
+    }
+
+    /// The main revision up to which a copy with these counters has the same records as the store,
+    /// from `main` on. A compaction leaves the same records only once it has finished.
+    fn same_records_until(&self, other: StoreRevisions, main: i64) -> Option<i64> {
+        let own = self.revisions;
+        let is_uncompacted = main > own.compact_revision.max(other.compact_revision);
+        let is_compacted_alike = [
+            own.finished_compact_revision,
+            other.finished_compact_revision,
+            other.compact_revision,
+        ]
+        .iter()
+        .all(|revision| *revision == own.compact_revision);
+        let until = own.revision.min(other.revision);
+        ((is_uncompacted || is_compacted_alike) && main <= until).then_some(until)
+    }
+
+    /// Like [`Self::find_map`], with the sources that have the records from `from` on. `read` also
+    /// gets the last of these.
+    fn find_records<T>(
+        &self,
+        from: Revision,
+        mut read: impl FnMut(&dyn Engine, Revision) -> Option<T>,
+    ) -> Option<T> {
+        self.find_map(|copy, engine, revisions| {
+            let until = if copy.path == self.copy.path {
+                revisions.revision
+            } else {
+                self.same_records_until(revisions, from.main)?
+            };
+            read(engine, Revision::new(until, i64::MAX))
+        })
+    }
+}
+
+fn read_revisions(engine: &dyn Engine) -> Result<StoreRevisions, Failure> {
+    let mut revisions = None;
+    engine.with_view(&mut |view| {
+        StoreRevisions::from_view(view).map(|read| revisions = Some(read))
+    })?;
+    revisions.ok_or_else(|| Failure::error("the store has no revision"))
 }
 
 /// Ranges of main revisions whose records may be unreadable.
 type Gaps = Vec<RangeInclusive<i64>>;
 
-pub(super) fn run(source: &SharedEngine, target: &SharedEngine) -> Result<Losses, Failure> {
+/// Copies `source`, which is the opened `copy`, to `target`.
+pub(super) fn run(
+    copy: &StoreCopy,
+    source: &SharedEngine,
+    donors: &[Donor<'_>],
+    target: &SharedEngine,
+) -> Result<Losses, Failure> {
     // This rolls back an interrupted deletion. It may fail on damage that does not matter here.
     let _ = metastore_store::open(source.clone(), StoreOptions::default());
-    let mut revisions = None;
-    source.with_view(&mut |view| {
-        StoreRevisions::from_view(view).map(|read| revisions = Some(read))
-    })?;
-    let mut revisions = revisions.ok_or_else(|| Failure::error("the store has no revision"))?;
+    let mut revisions = read_revisions(&**source)?;
+    let sources = &Sources {
+        copy,
+        engine: &**source,
+        revisions,
+        donors,
+        suspect_donor: Cell::new(None),
+    };
 
     let mut losses = Losses::default();
     let last = revisions.revision;
-    let gaps = scan_history(&**source, last, |_, _, _| Ok(()))?;
+    let gaps = scan_history(sources, |_, _, _| Ok(()))?;
     if !gaps.is_empty() {
         revisions.compact_revision = last;
         let ranges = gaps
@@ -55,13 +185,13 @@ pub(super) fn run(source: &SharedEngine, target: &SharedEngine) -> Result<Losses
     }
 
     let mut importer = Importer::new(target.clone(), revisions.compact_revision);
-    copy_tables(&**source, &mut importer, &mut losses)?;
+    copy_tables(sources, &mut importer, &mut losses)?;
     let gaps_again = if gaps.is_empty() {
-        scan_history(&**source, last, |revision, is_tombstone, pair| {
+        scan_history(sources, |revision, is_tombstone, pair| {
             Ok(importer.record(revision, is_tombstone, pair.0)?)
         })?
     } else {
-        copy_current_values(&**source, last, &gaps, &mut importer, &mut losses)?
+        copy_current_values(sources, &gaps, &mut importer, &mut losses)?
     };
     if gaps_again != gaps {
         return Err(Failure::error(
@@ -70,34 +200,43 @@ pub(super) fn run(source: &SharedEngine, target: &SharedEngine) -> Result<Losses
     }
 
     importer.finish(revisions)?;
+    losses.suspicion = sources
+        .suspect_donor
+        .get()
+        .and_then(StoreCopy::describe_suspicion);
     Ok(losses)
 }
 
 fn copy_tables(
-    source: &dyn Engine,
+    sources: &Sources<'_, '_>,
     importer: &mut Importer,
     losses: &mut Losses,
 ) -> Result<(), Failure> {
-    if source
-        .with_view(&mut |view| scan_leases(view, &mut |lease| importer.lease(lease)))
-        .is_err()
-    {
+    let (leases, is_complete) = sources.read_table(|engine, leases| {
+        engine.with_view(&mut |view| scan_leases(view, &mut |lease| leases.push(lease)))
+    });
+    leases.into_iter().for_each(|lease| importer.lease(lease));
+    if !is_complete {
         losses
             .other
             .push("leases; their keys will not expire".to_owned());
     }
 
     let mut copy = |table, prefix: &[u8]| {
-        source.scan_rows(table, prefix, &mut |key, value| {
-            importer.row(
-                table,
-                Bytes::copy_from_slice(key),
-                Bytes::copy_from_slice(value),
-            );
-            ControlFlow::Continue(())
-        })
+        let (rows, is_complete) = sources.read_table(|engine, rows| {
+            engine.scan_rows(table, prefix, &mut |key, value| {
+                rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                ControlFlow::Continue(())
+            })
+        });
+        for (key, value) in rows {
+            importer.row(table, key, value);
+        }
+        is_complete
     };
-    copy(Table::Meta, SERVER_ROWS)?;
+    if !copy(Table::Meta, SERVER_ROWS) {
+        return Err(Failure::error("its applied position is unreadable"));
+    }
     for (table, contents) in [
         (
             Table::Auth,
@@ -109,45 +248,52 @@ fn copy_tables(
         ),
         (Table::Alarms, "alarms"),
     ] {
-        if copy(table, b"").is_err() {
+        if !copy(table, b"") {
             losses.other.push(contents.to_owned());
         }
     }
     Ok(())
 }
 
-/// Visits the readable records up to the main revision `last`, in order.
+/// Visits the records that are readable in any of the sources, in order.
 fn scan_history(
-    source: &dyn Engine,
-    last: i64,
+    sources: &Sources<'_, '_>,
     mut visit: impl FnMut(Revision, bool, EncodedKeyValue) -> Result<(), Failure>,
 ) -> Result<Gaps, Failure> {
-    let end = Revision::new(last, i64::MAX);
+    let last = sources.revisions.revision;
     let is_readable = |main: i64| {
-        let probe =
-            || source.scan_revisions(Revision::new(main, 0), end, &mut |_, _, _| break_if(true));
-        main > last || probe().is_ok()
+        let from = Revision::new(main, 0);
+        let probe = |engine: &dyn Engine, to| {
+            engine
+                .scan_revisions(from, to, &mut |_, _, _| break_if(true))
+                .ok()
+        };
+        main > last || sources.find_records(from, probe).is_some()
     };
 
-    let (mut from, mut gaps) = (0, Gaps::new());
-    while from <= last {
-        let (mut reached, mut visited) = (from, Ok(()));
-        let scanned = source.scan_revisions(
-            Revision::new(from, 0),
-            end,
-            &mut |revision, is_tombstone, record| {
-                reached = revision.main;
+    let (mut from, mut gaps) = (Revision::new(0, 0), Gaps::new());
+    while from.main <= last {
+        // Continue with the first source that gets any further.
+        let mut visited = Ok(());
+        let reached = sources.find_records(from, |engine, to| {
+            let mut next = None;
+            let scanned = engine.scan_revisions(from, to, &mut |revision, is_tombstone, record| {
+                next = Some(Revision::new(revision.main, revision.sub + 1));
                 visited = visit(revision, is_tombstone, record.key_value);
                 break_if(visited.is_err())
-            },
-        );
+            });
+            scanned
+                .ok()
+                .map(|()| Revision::new(to.main + 1, 0))
+                .or(next)
+        });
         visited?;
-        if scanned.is_ok() {
-            break;
-        }
 
-        from = first_after(reached, is_readable);
-        gaps.push(reached..=from - 1);
+        from = reached.unwrap_or_else(|| {
+            let readable = first_after(from.main, is_readable);
+            gaps.push(from.main..=readable - 1);
+            Revision::new(readable, 0)
+        });
     }
     Ok(gaps)
 }
@@ -175,16 +321,15 @@ fn first_after(mut bad: i64, is_good: impl Fn(i64) -> bool) -> i64 {
 
 /// Copies the current version of each key. Returns the gaps that it met in the history.
 fn copy_current_values(
-    source: &dyn Engine,
-    last: i64,
+    sources: &Sources<'_, '_>,
     gaps: &Gaps,
     importer: &mut Importer,
     losses: &mut Losses,
 ) -> Result<Gaps, Failure> {
-    let mut rescued = rescue_values(source, gaps, losses);
+    let mut rescued = rescue_values(sources, gaps, losses);
     let mut unconfirmed = BTreeSet::new();
 
-    let gaps = scan_history(source, last, |revision, is_tombstone, pair| {
+    let gaps = scan_history(sources, |revision, is_tombstone, pair| {
         rescued.remove(&revision);
         while let Some(earlier) = rescued
             .first_entry()
@@ -195,7 +340,7 @@ fn copy_current_values(
         }
 
         let key = pair.decode()?.key;
-        match source.get_latest(&key, RowParts::Metadata) {
+        match sources.engine.get_latest(&key, RowParts::Metadata) {
             Ok(row) if row.as_ref().is_none_or(|row| row.revision != revision) => return Ok(()),
             Ok(_) => {}
             // Without the key's row, a later record supersedes this one, unless it is in a gap.
@@ -218,25 +363,33 @@ fn copy_current_values(
     Ok(gaps)
 }
 
+/// Reads a version of a key from its record, or else from the key's row.
+fn read_pair(engine: &dyn Engine, key: &[u8], revision: Revision) -> Option<EncodedKeyValue> {
+    if let Ok(Some((_, record))) = engine.get_revision(revision) {
+        return Some(record.key_value);
+    }
+    let row = engine.get_latest(key, RowParts::All).ok()??;
+    row.key_value.filter(|_| row.revision == revision)
+}
+
 /// Finds the keys whose current version is in a gap. A small value has a second copy in the
-/// key's row. The other keys are added to `losses`.
+/// key's row, and any value may be readable in a donor. The other keys are added to `losses`.
 fn rescue_values(
-    source: &dyn Engine,
+    sources: &Sources<'_, '_>,
     gaps: &Gaps,
     losses: &mut Losses,
 ) -> BTreeMap<Revision, EncodedKeyValue> {
     let mut rescued = BTreeMap::new();
     let mut scan = |direction| -> Result<(), Vec<u8>> {
         let mut reached = Vec::new();
-        let scanned: Result<(), EngineError> = source.scan_latest(
+        let scanned: Result<(), EngineError> = sources.engine.scan_latest(
             &KeyRange::all(),
             direction,
             RowParts::All,
             &mut |key, row| {
                 key.clone_into(&mut reached);
                 if !row.tombstone && gaps.iter().any(|gap| gap.contains(&row.revision.main)) {
-                    let record = || Some(source.get_revision(row.revision).ok()??.1.key_value);
-                    match row.key_value.clone().or_else(record) {
+                    match sources.find_map(|_, engine, _| read_pair(engine, key, row.revision)) {
                         Some(pair) => drop(rescued.insert(row.revision, pair)),
                         None => drop(losses.keys.insert(Bytes::copy_from_slice(key))),
                     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use metastore_consensus::state_machine::{CommittedEntry, EntryPayload, StateMachine as _};
 use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_keyspace::{State, StateOptions};
-use metastore_member::StateMachine;
+use metastore_member::{CANNOT_APPLY_ADVICE, StateMachine};
 use metastore_proto::{MemberId, peer};
 use metastore_raft_client::PendingRequests;
 use metastore_raft_log::LogPosition;
@@ -22,19 +22,18 @@ use tempfile::TempDir;
 
 use super::examine::{StoreCopy, TemporaryStore};
 use super::history::History;
-use super::rebuild::{self, Losses};
+use super::rebuild::{self, Donor, Losses};
 use crate::Failure;
-
-/// Entries per batch. With requests of the default maximum size, that is 100 MB.
-const BATCH_ENTRIES: usize = 64;
 
 /// A store with all entries applied.
 pub(super) struct Recovered {
     pub store: TemporaryStore,
     /// What the entries were applied to.
     pub source: String,
-    /// See [`StoreCopy::suspicion`].
-    pub suspicion: Option<&'static str>,
+    /// Names a copy that was used, with its [`StoreCopy::suspicion`].
+    pub suspicion: Option<String>,
+    /// The entry after `end`, if the state machine fails at it.
+    pub rejected: Option<LogPosition>,
     pub end: Option<LogPosition>,
     pub revision: i64,
     /// The number of applied entries.
@@ -53,35 +52,62 @@ pub(super) fn source_name(copy: Option<&StoreCopy>) -> String {
     })
 }
 
-/// Applies the history to `copy`, or to an empty store.
-pub(super) fn run(copy: Option<&StoreCopy>, history: &History<'_>) -> Result<Recovered, Failure> {
+/// Applies the history to `copy`, or to an empty store. `donors` fill in what is damaged in `copy`.
+pub(super) fn run(
+    copy: Option<&StoreCopy>,
+    donors: &[Donor<'_>],
+    history: &History<'_>,
+) -> Result<Recovered, Failure> {
+    let entries = history.entries_from(copy.and_then(|copy| copy.position));
+    let mut applied = 0;
+    match replay(copy, donors, &entries, history, &mut applied) {
+        // The failure has left the store half updated, so start again.
+        Err(failure) if failure.text.contains(CANNOT_APPLY_ADVICE) => Ok(Recovered {
+            rejected: Some(entries[applied].position),
+            ..replay(copy, donors, &entries[..applied], history, &mut 0)?
+        }),
+        result => result,
+    }
+}
+
+/// Counts the entries in `applied`, also if one fails.
+fn replay(
+    copy: Option<&StoreCopy>,
+    donors: &[Donor<'_>],
+    entries: &[&SalvagedEntry],
+    history: &History<'_>,
+    applied: &mut usize,
+) -> Result<Recovered, Failure> {
     let mut store = TemporaryStore::open(copy.map(|copy| &*copy.path))?;
     let mut losses = Losses::default();
-    if copy.is_some_and(|copy| copy.is_damaged) {
+    if let Some(copy) = copy.filter(|copy| copy.is_damaged) {
         let rebuilt = TemporaryStore::open(None)?;
-        losses = rebuild::run(&store.engine, &rebuilt.engine)?;
+        losses = rebuild::run(copy, &store.engine, donors, &rebuilt.engine)?;
         store = rebuilt;
     }
+    let suspicion = copy
+        .and_then(StoreCopy::describe_suspicion)
+        .or(losses.suspicion.take());
 
     let scratch = TempDir::new()?;
     let machine = open_state_machine(&store.engine, &scratch)?;
     let start = machine.applied();
-    let entries = history.entries_from(start.position);
     let mut voter_sets = voters(peer::StoredMembership::decode(start.membership)?.membership);
-    for batch in entries.chunks(BATCH_ENTRIES) {
-        for stored in apply(&machine, batch)? {
-            let index = stored.position.map(|position| position.index);
-            if index <= history.committed.map(|position| position.index.0) {
+    for entry in entries {
+        if let Some(membership) = apply(&machine, entry)? {
+            if Some(entry.position) <= history.committed {
                 voter_sets.clear();
             }
-            voter_sets.extend(voters(stored.membership));
+            voter_sets.extend(voters(Some(membership)));
         }
+        *applied += 1;
     }
 
     let committed = history.committed;
     Ok(Recovered {
         source: source_name(copy),
-        suspicion: copy.and_then(|copy| copy.suspicion),
+        suspicion,
+        rejected: None,
         end: machine.applied().position,
         revision: machine.keyspace().reader().revision(),
         replayed: entries.len(),
@@ -125,47 +151,52 @@ fn open_state_machine(engine: &SharedEngine, scratch: &TempDir) -> Result<StateM
     )?)
 }
 
-/// Applies a batch, and returns its membership changes.
+/// Applies an entry, and returns its membership, if it has one.
 fn apply(
     machine: &StateMachine,
-    batch: &[&SalvagedEntry],
-) -> Result<Vec<peer::StoredMembership>, Failure> {
-    let (mut entries, mut memberships) = (Vec::new(), Vec::new());
-    for entry in batch {
-        let position = entry.position;
-        let encoded = entry
-            .read()
-            .map_err(|error| Failure::error(error.full_message()))?;
-        let peer::EntryPayload {
-            command,
-            membership,
-        } = peer::EntryPayload::decode(encoded)?;
+    entry: &SalvagedEntry,
+) -> Result<Option<peer::Membership>, Failure> {
+    let position = entry.position;
+    let peer::EntryPayload {
+        command,
+        membership,
+    } = read_payload(entry)?;
 
-        let payload = if membership.is_some() {
-            let position = Some(peer::LogPosition {
+    let (payload, memberships) = if membership.is_some() {
+        let stored = peer::StoredMembership {
+            position: Some(peer::LogPosition {
                 term: position.term.0,
                 index: position.index.0,
-            });
-            memberships.push(peer::StoredMembership {
-                position,
-                membership,
-            });
-            EntryPayload::Membership(command.unwrap_or_default())
-        } else {
-            command.map_or(EntryPayload::Blank, EntryPayload::Command)
+            }),
+            membership: membership.clone(),
         };
-        entries.push(CommittedEntry {
+        (
+            EntryPayload::Membership(command.unwrap_or_default()),
+            vec![Bytes::from(stored.encode_to_vec())],
+        )
+    } else {
+        (
+            command.map_or(EntryPayload::Blank, EntryPayload::Command),
+            Vec::new(),
+        )
+    };
+
+    machine.apply(
+        vec![CommittedEntry {
             position,
             payload,
             responder: None,
-        });
-    }
+        }],
+        memberships,
+    )?;
+    Ok(membership)
+}
 
-    let encoded = memberships
-        .iter()
-        .map(|stored| Bytes::from(stored.encode_to_vec()));
-    machine.apply(entries, encoded.collect())?;
-    Ok(memberships)
+pub(super) fn read_payload(entry: &SalvagedEntry) -> Result<peer::EntryPayload, Failure> {
+    let encoded = entry
+        .read()
+        .map_err(|error| Failure::error(error.full_message()))?;
+    Ok(peer::EntryPayload::decode(encoded)?)
 }
 
 fn voters(membership: Option<peer::Membership>) -> Vec<BTreeSet<u64>> {
@@ -174,7 +205,9 @@ fn voters(membership: Option<peer::Membership>) -> Vec<BTreeSet<u64>> {
 }
 
 fn describe_losses(
-    Losses { keys, mut other }: Losses,
+    Losses {
+        keys, mut other, ..
+    }: Losses,
     engine: &SharedEngine,
     replayed: usize,
 ) -> Result<Vec<String>, Failure> {

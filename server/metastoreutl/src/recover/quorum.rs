@@ -1,0 +1,66 @@
+//! Proves that no write was acknowledged after the newest entry of the directories.
+//!
+//! A quorum stores every acknowledged write. So none is missing if the voters whose newest entries
+//! are known form a quorum themselves. Half of the voters are not enough: the other half can remove
+//! one of them, and is then a quorum.
+
+use std::collections::BTreeSet;
+
+use super::examine::{Directory, describe};
+use super::history::History;
+
+/// Why a later write may have been acknowledged. `voter_sets` are the last committed set of voters,
+/// and all later ones.
+pub(super) fn doubt(
+    directories: &[&Directory],
+    history: &History<'_>,
+    voter_sets: &[BTreeSet<u64>],
+) -> Option<String> {
+    if voter_sets.iter().all(BTreeSet::is_empty) {
+        return Some("newer writes may have been acknowledged: the voters are unknown".to_owned());
+    }
+    let of_member = |id: u64| directories.iter().filter(move |it| it.member_id.0 == id);
+
+    let members = directories.iter().map(|directory| directory.member_id.0);
+    let known: BTreeSet<u64> = members
+        // An intact copy says nothing about a later directory whose end is lost.
+        .filter(|id| of_member(*id).all(|directory| directory.has_intact_end))
+        // A member saves its own vote before it asks for those of the others.
+        .filter(|id| {
+            let own = of_member(*id).filter_map(|directory| directory.vote());
+            let term = own.map(|vote| vote.term).max();
+            let mut votes = directories.iter().filter_map(|directory| directory.vote());
+            votes.all(|vote| vote.member != *id || Some(vote.term) <= term)
+        })
+        .collect();
+
+    for voters in voter_sets {
+        let unknown: Vec<_> = voters
+            .difference(&known)
+            .map(|id| format!("{id:x}"))
+            .collect();
+        if 2 * unknown.len() >= voters.len() {
+            return Some(format!(
+                "newer writes may have been acknowledged: the end of the Raft log is missing, \
+                 outdated or was not examined for {} of {} voters ({})",
+                unknown.len(),
+                voters.len(),
+                unknown.join(", ")
+            ));
+        }
+    }
+
+    let lacks_commit = |id: &&u64| {
+        known.contains(id)
+            && of_member(**id).all(|directory| directory.newest() < history.committed)
+    };
+    let had_no_quorum =
+        |voters: &BTreeSet<u64>| 2 * voters.iter().filter(lacks_commit).count() >= voters.len();
+    voter_sets.iter().all(had_no_quorum).then(|| {
+        format!(
+            "some of the directories are old copies: a quorum has stored {}, but too few of them \
+             have it",
+            describe(history.committed)
+        )
+    })
+}
