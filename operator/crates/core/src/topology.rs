@@ -152,6 +152,18 @@ pub(crate) fn has_spare_node(context: &Context<'_>) -> bool {
     })
 }
 
+/// Whether a member has long been unable to start, because its volume is on a drained node.
+///
+/// The PodDisruptionBudget does not protect a member that is not ready yet. So a drain can evict a
+/// learner, and then wait for it to become a voter.
+pub(crate) fn is_stranded(context: &Context<'_>, member: &MemberObservation) -> bool {
+    let unscheduled = member.pod.as_ref().filter(|pod| pod.node.is_none());
+    let since = unscheduled.and_then(|pod| pod.started_at);
+
+    since.is_some_and(|since| context.has_elapsed(since, context.unhealthy_after()))
+        && is_volume_stranded(context.observed, member)
+}
+
 /// Whether every node that can mount the member's volume is cordoned or deleted, as when a local
 /// PV's node is drained.
 pub(crate) fn is_volume_stranded(observed: &Observation, member: &MemberObservation) -> bool {

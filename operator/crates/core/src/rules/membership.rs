@@ -21,7 +21,8 @@ use crate::queries::{
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
 use crate::topology::{
-    can_rebalance, domains_with_quorum, has_spare_node, is_volume_stranded, voters_in_same_domains,
+    can_rebalance, domains_with_quorum, has_spare_node, is_stranded, is_volume_stranded,
+    voters_in_same_domains,
 };
 
 /// With the default `rebalanceAfter`, this caps the backoff between rebalancing attempts at a week.
@@ -126,6 +127,8 @@ fn wait_for_first_start(
     } else if is_on_lost_node(context, member) {
         remove("the node of the new member is unresponsive: replacing the member")
             .degraded(reasons::NODE_LOST)
+    } else if is_stranded(context, member) {
+        remove("the volume of the new member is on a drained node: replacing the member")
     } else if is_learner_stuck(context, member) {
         remove("the new member is failing to start").degraded(reasons::LEARNER_STUCK)
     } else if member.template_hash != observed.desired_template_hash {
@@ -201,6 +204,9 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
         Some(member) if is_on_lost_node(context, member) => {
             remove("the node of the learner is unresponsive: replacing the learner")
                 .degraded(reasons::NODE_LOST)
+        }
+        Some(member) if is_stranded(context, member) => {
+            remove("the volume of the learner is on a drained node: replacing the learner")
         }
         Some(member) if is_learner_stuck(context, member) => {
             remove("the learner is not catching up").degraded(reasons::LEARNER_STUCK)

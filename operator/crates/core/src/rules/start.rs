@@ -11,7 +11,7 @@ use crate::queries::{
 };
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
-use crate::topology::is_volume_stranded;
+use crate::topology::is_stranded;
 
 /// Applies Services, disruption budgets, certificates and so on. Only the first member has to wait
 /// for them.
@@ -235,15 +235,6 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
 /// Whether the seed is the only trace of the cluster, and cannot start where its Pod or volume is.
 fn has_lost_its_node(context: &Context<'_>, seed: &MemberObservation) -> bool {
     let observed = context.observed;
-    let unscheduled_since = seed
-        .pod
-        .as_ref()
-        .filter(|pod| pod.node.is_none())
-        .and_then(|pod| pod.started_at);
-    let is_unscheduled = unscheduled_since
-        .is_some_and(|since| context.has_elapsed(since, context.unhealthy_after()));
-    let is_stranded = is_unscheduled && is_volume_stranded(observed, seed);
-
     let policy = &context.spec.recovery.member_replacement;
 
     // During an in-place restore the Service exists, so the seed may have acknowledged writes.
@@ -252,7 +243,7 @@ fn has_lost_its_node(context: &Context<'_>, seed: &MemberObservation) -> bool {
         && policy.max_per_hour > 0
         && observed.members.len() == 1
         && observed.orphan_claims.is_empty()
-        && (is_on_lost_node(context, seed) || is_stranded)
+        && (is_on_lost_node(context, seed) || is_stranded(context, seed))
 }
 
 /// Strips the prefix that marks a template as restoring a backup.

@@ -358,3 +358,31 @@ fn first_member_whose_volume_is_stranded_is_replaced_after_the_unhealthy_timeout
         assert_eq!(next_action(&spec, &observed) == replace, is_replaced);
     }
 }
+
+#[test]
+fn new_member_whose_volume_is_stranded_is_replaced_after_the_unhealthy_timeout() {
+    let cases = [
+        (299, "gone", false),
+        (300, "n1", false),
+        (300, "gone", true),
+    ];
+    for has_started in [false, true] {
+        for (seconds, volume_node, is_replaced) in cases {
+            let (spec, mut observed) = with_new_member(has_started, None);
+            let (_, mut other) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
+            pin_m2_volume(&mut other, &[volume_node]);
+            observed.nodes = other.nodes;
+            observed.members[3].claim = other.members[1].claim.take();
+            observed.members[3].pod = Some(PodObservation {
+                started_at: Some(ago(seconds)),
+                ..PodObservation::default()
+            });
+
+            let removal = Action::RemoveMember {
+                id: 4,
+                name: "m4".into(),
+            };
+            assert_eq!(next_action(&spec, &observed) == removal, is_replaced);
+        }
+    }
+}
