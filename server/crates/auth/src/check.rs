@@ -1,5 +1,6 @@
 //! Permission checks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -217,10 +218,12 @@ impl AuthState {
         &self,
         identity: Option<&Identity>,
         leases: &impl LeaseKeys,
+        checked_leases: &mut BTreeSet<i64>,
         put: &PutRequest,
     ) -> Result<(), ReadError> {
         self.check_write(identity, &put.key)?;
-        if put.lease != 0 {
+        // A check reads all keys of the lease, so do not repeat it for each put of a transaction.
+        if put.lease != 0 && checked_leases.insert(put.lease) {
             // A user who may not revoke the lease must not attach keys to it either.
             self.check_lease_write(identity, leases, LeaseId(put.lease))?;
         }
@@ -254,6 +257,16 @@ impl AuthState {
         leases: &impl LeaseKeys,
         txn: &TxnRequest,
     ) -> Result<(), ReadError> {
+        self.check_operations(identity, leases, &mut BTreeSet::new(), txn)
+    }
+
+    fn check_operations(
+        &self,
+        identity: Option<&Identity>,
+        leases: &impl LeaseKeys,
+        checked_leases: &mut BTreeSet<i64>,
+        txn: &TxnRequest,
+    ) -> Result<(), ReadError> {
         for compare in &txn.compare {
             self.check_range(identity, &compare.key, &compare.range_end)?;
         }
@@ -263,13 +276,13 @@ impl AuthState {
                     self.check_range(identity, &range.key, &range.range_end)?;
                 }
                 Some(request_op::Request::RequestPut(put)) => {
-                    self.check_put(identity, leases, put)?;
+                    self.check_put(identity, leases, checked_leases, put)?;
                 }
                 Some(request_op::Request::RequestDeleteRange(delete)) => {
                     self.check_delete(identity, delete)?;
                 }
                 Some(request_op::Request::RequestTxn(nested)) => {
-                    self.check_txn(identity, leases, nested)?;
+                    self.check_operations(identity, leases, checked_leases, nested)?;
                 }
                 None => {}
             }
@@ -295,7 +308,7 @@ impl AuthState {
             return Ok(());
         }
         match command {
-            Request::Put(put) => self.check_put(identity, leases, put),
+            Request::Put(put) => self.check_put(identity, leases, &mut BTreeSet::new(), put),
             Request::DeleteRange(delete) => Ok(self.check_delete(identity, delete)?),
             Request::Txn(txn) => self.check_txn(identity, leases, txn),
             // Only revocations by clients are checked. The server sets `expired_in_term` when it
