@@ -115,8 +115,10 @@ async fn a_wrong_row_on_all_members_stops_none_of_them() {
         cluster.members[0].client().put(KEY, "new").await.unwrap();
         for member in &cluster.members {
             wait_for_value(&member.client(), KEY, "new", TIMEOUT).await;
-            assert_eq!(scrub(member), None);
-            assert_eq!(member.metric("metastore_storage_corrupt"), 0.0);
+
+            // Once one member is intact, the others may restart for a repair.
+            let is_intact = || async { scrub(member).map_or(Ok(()), Err) };
+            eventually("the storage is intact", TIMEOUT, is_intact).await;
         }
     })
     .await;

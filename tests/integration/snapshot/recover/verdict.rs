@@ -270,7 +270,8 @@ async fn old_directories_do_not_pass_for_current_ones() {
         lab.restart(&[2]).await;
         lab.keep(1, false).await;
         lab.restart(&[1]).await;
-        lab.write(5).await;
+        // Enough for a snapshot, which proves that these entries were committed.
+        lab.write(40).await;
         lab.keep_all(true).await;
 
         let across_the_restore =
