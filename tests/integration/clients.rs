@@ -12,8 +12,10 @@ use std::time::{Duration, Instant};
 
 use metastore_tests::binaries::{client_runner, server_under_test, tool};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
+use tokio::io::copy_bidirectional;
 use tokio::task::block_in_place;
 
+use crate::access::{PASSWORD, enable_authentication};
 use crate::support::{RunningCommand, member_id, wait_for_value};
 
 /// Timeout for one etcdctl command.
@@ -665,8 +667,8 @@ async fn run_go_check(
             endpoints,
             "-duration",
             &format!("{}s", duration.as_secs()),
-            command,
         ])
+        .args(command.split(' '))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
@@ -812,6 +814,59 @@ async fn clientv3_reauthenticates_after_member_restarts() {
             for member in &mut cluster.members {
                 member.kill();
                 member.restart().await;
+            }
+        })
+        .await;
+    }
+}
+
+/// Passes each connection to the next member that accepts it, as a Service does.
+async fn start_load_balancer(cluster: &Cluster) -> String {
+    let addresses: Vec<_> = cluster.members.iter().map(Member::address).collect();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+
+    tokio::spawn(async move {
+        let mut addresses = addresses.iter().cycle();
+        while let Ok((mut client, _)) = listener.accept().await {
+            for address in addresses.by_ref().take(3) {
+                if let Ok(mut member) = tokio::net::TcpStream::connect(address).await {
+                    tokio::spawn(async move { copy_bidirectional(&mut client, &mut member).await });
+                    break;
+                }
+            }
+        }
+    });
+    endpoint
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn clientv3_with_a_password_notices_nothing_when_a_member_leaves() {
+    let password = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&password, PASSWORD).unwrap();
+    let command = format!("-user root -password {} leave", password.path().display());
+    let flags = ["--bcrypt-cost=4", "--strict-reconfig-check=false"];
+
+    for (is_leader, is_removed) in [(false, true), (true, true), (true, false)] {
+        let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &flags).await;
+        let leaving = (cluster.leader().await + usize::from(!is_leader)) % 3;
+        let id = format!("{:x}", member_id(&cluster.members[leaving]).await);
+        let other = cluster.members[(leaving + 1) % 3].endpoint();
+        enable_authentication(&cluster.members[0].client()).await;
+
+        let endpoint = start_load_balancer(&cluster).await;
+        run_go_check(&endpoint, &command, Duration::from_secs(6), async || {
+            let member = &mut cluster.members[leaving];
+            if is_removed {
+                let user = format!("--user=root:{PASSWORD}");
+                let output = run_etcdctl(&other, &[&user, "member", "remove", &id]);
+                assert!(output.contains("removed from cluster"), "{output}");
+                member
+                    .wait_for_exit("it was removed", COMMAND_TIMEOUT)
+                    .await;
+            } else {
+                member.terminate().await;
             }
         })
         .await;

@@ -18,6 +18,7 @@ use crate::support::{grant, member_id, start_watch, watch_requests};
 mod addresses;
 mod bad_clients;
 mod bad_input;
+mod capacity;
 mod derived_tables;
 pub(crate) mod disk;
 mod entry_points;

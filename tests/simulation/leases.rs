@@ -127,7 +127,8 @@ async fn renew(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
     let call = invoke(&endpoint, move |member| {
         Box::pin(async move {
             let keyspace = &member.keyspace;
-            keyspace.renew_lease(LeaseId(id), &root()).await
+            keyspace.check_lease_renew(LeaseId(id), &root()).await?;
+            keyspace.renew_leases(vec![id]).await.map(|ttls| ttls[0])
         })
     });
     match call.await {

@@ -186,11 +186,17 @@ pub mod call_response {
         Removed(bool),
     }
 }
-/// Renews a lease.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// Renews leases.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseRenewRequest {
-    #[prost(int64, tag = "1")]
-    pub id: i64,
+    #[prost(int64, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseRenewResponse {
+    /// The new TTLs in seconds, in the order of the request. 0: the lease does not exist.
+    #[prost(int64, repeated, tag = "1")]
+    pub ttls: ::prost::alloc::vec::Vec<i64>,
 }
 /// Requests a lease's remaining TTL.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

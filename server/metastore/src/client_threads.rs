@@ -52,7 +52,8 @@ impl ClientThreads {
         count: usize,
     ) -> std::io::Result<Self> {
         let ready = routes.services.member().ready.subscribe();
-        let context = Arc::new(ConnectionContext::new(routes, options));
+        let limits = Arc::new(routes.services.clone());
+        let context = Arc::new(ConnectionContext::new(routes, options).with_limits(limits));
 
         let mut senders = Vec::with_capacity(count);
         for number in 0..count.max(1) {
@@ -85,9 +86,9 @@ impl ClientThreads {
         })
     }
 
-    /// Shuts down all connections gracefully and waits for in-flight requests to finish.
-    pub async fn drain(&self) {
-        self.context.drain().await;
+    /// The state of the connections.
+    pub fn connections(&self) -> &ConnectionContext {
+        &self.context
     }
 
     /// Accepts connections and distributes them round robin, until draining starts.
@@ -113,6 +114,9 @@ impl ClientThreads {
                 }
             };
 
+            if endpoint.traffic != Traffic::Metrics {
+                self.context.wait_while_paused().await;
+            }
             if endpoint.traffic != Traffic::Metrics && !*self.ready.borrow() {
                 let (ready, target, endpoint) =
                     (self.ready.clone(), target.clone(), Arc::clone(&endpoint));

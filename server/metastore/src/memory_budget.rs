@@ -11,16 +11,18 @@ const BYTES_MIN: u64 = 64 * MEBIBYTE;
 /// With a budget this small, freed memory that the allocator retains can get the member OOM-killed.
 const LOW_MEMORY_BYTES_MAX: u64 = 256 * MEBIBYTE;
 
-/// The shares of the budget, in bytes. The rest is for requests in flight, the Raft log, and
-/// allocator overhead.
+/// The shares of the budget, in bytes. The rest is for the Raft log, the threads, and allocator
+/// overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     /// The effective budget, after defaults and limits.
     pub total: u64,
     /// The memory that the process can use: the limit of its cgroup, or of the machine.
     pub limit: u64,
-    /// Requests, streams and watches. Beyond this, they are rejected.
-    pub requests: u64,
+    /// The memory that the process should stay within: `total`, unless that is only the default.
+    pub target: u64,
+    /// Connections, streams, watches, requests and responses.
+    pub clients: u64,
     /// RocksDB's memtables and block cache.
     pub engine: usize,
     /// The apply thread's cache of key metadata.
@@ -52,16 +54,20 @@ impl MemoryBudget {
         let bytes = Some(bytes.min(limit.unwrap_or(machine_bytes))).filter(|bytes| *bytes > 0);
         let budget = Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES));
 
-        // The default budget is only a guess, so it is no reason to reject what the machine can
+        let limit_bytes = limit.unwrap_or(machine_bytes);
+        if bytes.or(limit).is_some() {
+            return Self {
+                limit: limit_bytes,
+                ..budget
+            };
+        }
+
+        // The default budget only sizes the caches. It is no reason to reject what the machine can
         // hold.
-        let requests = if bytes.or(limit).is_none() {
-            machine_bytes / 16
-        } else {
-            0
-        };
         Self {
-            limit: limit.unwrap_or(machine_bytes),
-            requests: budget.requests.max(requests),
+            limit: limit_bytes,
+            target: limit_bytes,
+            clients: limit_bytes / 2,
             ..budget
         }
     }
@@ -72,10 +78,12 @@ impl MemoryBudget {
         let share =
             |divisor: u64, mebibytes_max: u64| (bytes / divisor).min(mebibytes_max * MEBIBYTE);
         let to_usize = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
-        Self {
+
+        let mut budget = Self {
             total: bytes,
             limit: bytes,
-            requests: bytes / 4,
+            target: bytes,
+            clients: 0,
             // Beyond `DEFAULT_BYTES`, only the caches benefit from more memory.
             engine: to_usize(
                 share(if is_low_memory { 8 } else { 4 }, 80)
@@ -87,7 +95,12 @@ impl MemoryBudget {
             recent_events: to_usize(share(32, 16)),
             watch_inbox: to_usize(share(8, 64)),
             is_low_memory,
-        }
+        };
+
+        let caches =
+            budget.engine + budget.metadata_cache + budget.recent_events + budget.watch_inbox;
+        budget.clients = bytes - bytes / 8 - caches as u64;
+        budget
     }
 }
 

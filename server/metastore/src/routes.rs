@@ -101,7 +101,13 @@ impl Routes {
             let services = self.services.clone();
             let bytes_max = services.options().receive_bytes_max;
             let request = request.map(|body| services.meter_messages(body, remote));
-            let handler = move |request| services.call(request, remote);
+            // Decompression has a buffer of its own.
+            let handler = move |request: Request<_>| {
+                services.call(
+                    request.map(|it| services.meter_messages(it, remote)),
+                    remote,
+                )
+            };
             return compression::call(request, bytes_max, handler).boxed();
         }
         self.services.call(request, remote)

@@ -8,6 +8,7 @@
 //! Each step returns what the next one needs, so the compiler enforces their order.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,6 +68,9 @@ const PEER_HTTP_BACKLOG: usize = 256;
 /// unreachable, the leader sets the version after one second.
 const CLUSTER_VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a member keeps clients away after its removal was announced, in election timeouts.
+const PAUSE_ELECTION_TIMEOUTS: u32 = 3;
+const PAUSES_IN_A_ROW_MAX: u32 = 3;
 /// Timeout for flushing the storage engine at shutdown. The flush only speeds up the next start.
 /// Any unused part of the leadership transfer's timeout is added to this timeout.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -164,6 +168,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         exit_reason = wait_for_exit(&mut signals, running.events) => exit_reason,
         reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
         () = repair::wait_until_repair_is_due(Arc::clone(&running.member)) => ExitReason::Repair,
+        never = pause_before_removal(&running.member, &clients) => match never {},
     };
     // Stopping flushes the store.
     guard.check();
@@ -173,15 +178,11 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     } else {
         Restart::Failed
     };
+    drain(&running.member, &clients, &exit_reason).await;
+
     let outcome = match exit_reason {
-        ExitReason::Signal => {
-            drain(&running.member, &clients).await;
-            Ok(())
-        }
-        ExitReason::Repair => {
-            drain(&running.member, &clients).await;
-            Err(RunError::Fatal(health.problem().unwrap_or_default()))
-        }
+        ExitReason::Signal => Ok(()),
+        ExitReason::Repair => Err(RunError::Fatal(health.problem().unwrap_or_default())),
         ExitReason::Failed(message) => Err(RunError::Fatal(message)),
         ExitReason::Removed => handle_removal(&config, &running.member),
     };
@@ -603,13 +604,11 @@ fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) ->
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
     let options = ServicesOptions {
         throttle: ThrottleOptions {
-            budget_bytes: memory.total,
+            budget_bytes: memory.target,
             limit_bytes: memory.limit,
-            // An eighth must hold the largest request.
-            request_bytes: memory
-                .requests
-                .max((receive_bytes_max as u64).saturating_mul(8))
-                .min(1 << 50),
+            client_bytes: memory.clients,
+            request_bytes_max: receive_bytes_max as u64,
+            write_bytes_max: memory.total / 16,
             cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         },
         receive_bytes_max,
@@ -786,12 +785,46 @@ fn handle_removal(config: &Config, member: &Member) -> Result<(), RunError> {
     }
 }
 
-/// Drains client connections, waiting up to one request timeout for in-flight requests.
-async fn drain(member: &Member, clients: &ClientThreads) {
-    let replication = &member.replication;
-    replication.drain();
-    let drained = tokio::time::timeout(replication.request_timeout(), clients.drain());
-    if drained.await.is_err() {
+/// Sends the clients elsewhere whenever the leader announces this member's removal.
+async fn pause_before_removal(member: &Member, clients: &ClientThreads) -> Infallible {
+    let mut announced = member.removal_announced.subscribe();
+    let pause = PAUSE_ELECTION_TIMEOUTS * member.replication.election_timeout();
+
+    loop {
+        for _ in 0..PAUSES_IN_A_ROW_MAX {
+            // This cannot fail while `member` holds the sender.
+            let _ = announced.changed().await;
+            tracing::info!("this member is about to be removed; sending its clients elsewhere");
+
+            clients.connections().set_paused(true);
+            tokio::time::sleep(pause).await;
+            clients.connections().set_paused(false);
+        }
+
+        // A removal that keeps failing must not keep the clients out.
+        tokio::time::sleep(10 * pause).await;
+        announced.mark_unchanged();
+    }
+}
+
+/// Lets the clients go. Every exit takes this way.
+///
+/// Connections get their GOAWAY before any stream ends. clientv3 logs in before it resumes a watch.
+/// It would do so on the same connection otherwise, and end the watch for good if that fails.
+async fn drain(member: &Member, clients: &ClientThreads, reason: &ExitReason) {
+    let (replication, connections) = (&member.replication, clients.connections());
+    let timeout = match reason {
+        ExitReason::Signal | ExitReason::Repair => replication.request_timeout(),
+        // No more writes will complete.
+        ExitReason::Failed(_) | ExitReason::Removed => replication.election_timeout(),
+    };
+
+    let drained = async {
+        connections.start_draining().await;
+        replication.drain();
+        connections.wait_until_drained().await;
+    };
+    if tokio::time::timeout(timeout, drained).await.is_err() {
         tracing::warn!("disconnecting clients that did not read their responses in time");
     }
 }

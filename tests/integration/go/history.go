@@ -9,11 +9,13 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -186,8 +188,8 @@ func recordEvents(ctx context.Context, c *check, output *recorder, nextRevision 
 	for {
 		channel := c.client.Watch(clientv3.WithRequireLeader(ctx), c.prefix, clientv3.WithPrefix(), clientv3.WithRev(nextRevision.Load()))
 		for response := range channel {
-			if response.CompactRevision != 0 {
-				fail("the watch from %d was cancelled: %v", nextRevision.Load(), response.Err())
+			if err := response.Err(); err != nil && ctx.Err() == nil && !isLeaderLoss(err) {
+				fail("the watch from %d was cancelled: %v", nextRevision.Load(), err)
 			}
 			for _, event := range response.Events {
 				value, _ := strconv.ParseUint(string(event.Kv.Value), 10, 64)
@@ -205,6 +207,17 @@ func recordEvents(ctx context.Context, c *check, output *recorder, nextRevision 
 		// With WithRequireLeader, the channel closes when there is no leader. Reopen it shortly.
 		time.Sleep(historyInterval)
 	}
+}
+
+// isLeaderLoss tells whether an error comes from an election, in which etcd closes watches too: it
+// rejects the watch, or the login before it.
+func isLeaderLoss(err error) bool {
+	for _, cause := range []error{rpctypes.ErrNoLeader, rpctypes.ErrTimeout} {
+		if strings.Contains(err.Error(), cause.Error()) {
+			return true
+		}
+	}
+	return false
 }
 
 // lastWrite makes the final write and returns its revision. The watch has seen every event once it

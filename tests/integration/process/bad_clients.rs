@@ -285,7 +285,11 @@ async fn slow_clients_do_not_affect_other_clients() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_list_responses_are_bounded() {
     with_test_timeout(async {
-        let member = Member::start(Binary::MetaStore).await;
+        let builder = MemberBuilder::new(Binary::MetaStore);
+        let member = builder
+            .flag("--memory-budget-bytes=402653184")
+            .start()
+            .await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         put_large_values(&client, 16).await;

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 const MEBIBYTE: usize = 1 << 20;
 
-/// A connection gets 12 MiB each for requests and for watches, and 19 MiB for lists.
+/// Its clients share 36 MiB, of which one connection gets at most three quarters.
 async fn start_small_member() -> Member {
     MemberBuilder::new(Binary::MetaStore)
         .flag("--memory-budget-bytes=67108864")
@@ -97,7 +97,7 @@ impl WatchStream {
 
     /// Creates watches until one is rejected, and returns how many were created.
     async fn fill(&mut self) -> usize {
-        for created in 0..20 {
+        for created in 0..36 {
             if let Err(reason) = self.create(0).await {
                 assert!(reason.ends_with(TOO_MANY_REQUESTS), "{reason}");
                 return created;
@@ -138,7 +138,8 @@ async fn the_watches_of_one_connection_leave_memory_for_others() {
         );
         assert!(stream.create(-1).await.unwrap_err().contains("compacted"));
         let first = stream.create(0).await.unwrap();
-        assert_eq!(stream.fill().await, 10);
+        let others = stream.fill().await;
+        assert!((23..27).contains(&others), "{others}");
 
         // The compaction has released that watch's memory already.
         stream.cancel(compacted).await;
@@ -155,8 +156,11 @@ async fn the_watches_of_one_connection_leave_memory_for_others() {
 
         drop(stream);
         retry("closing a stream releases its watches", TIMEOUT, || async {
+            if member.metric("etcd_debugging_mvcc_watch_stream_total") > 0.0 {
+                return Err(tonic::Status::unknown("a stream is still open"));
+            }
             let created = WatchStream::open(&client).await.fill().await;
-            if created == 11 {
+            if created == others + 1 {
                 Ok(())
             } else {
                 Err(tonic::Status::unknown(created.to_string()))
@@ -274,7 +278,7 @@ async fn incomplete_messages_of_streams_and_compressed_calls_are_bounded() {
             let rejected_before = member.metric("metastore_throttled_requests_total");
 
             let mut streams = Vec::new();
-            for _ in 0..20 {
+            for _ in 0..40 {
                 let request = ::http::Request::post(format!("http://member/etcdserverpb.{path}"))
                     .header("content-type", "application/grpc")
                     .header("grpc-encoding", encoding);
@@ -287,10 +291,10 @@ async fn incomplete_messages_of_streams_and_compressed_calls_are_bounded() {
                 streams.push((response, body));
             }
 
-            retry("what exceeds 12 MiB is rejected", TIMEOUT, || async {
+            retry("what exceeds 27 MiB is rejected", TIMEOUT, || async {
                 let rejected =
                     member.metric("metastore_throttled_requests_total") - rejected_before;
-                if rejected >= 7.0 {
+                if rejected >= 12.0 {
                     Ok(())
                 } else {
                     Err(tonic::Status::unknown(format!("{path}: {rejected}")))
@@ -395,14 +399,14 @@ async fn a_throttled_observer_gets_an_error() {
     .await;
 }
 
-/// A stream reserves twice the size of its chunk. All five values would take 10 of the 16 MiB,
+/// A stream reserves twice the size of its chunk. All ten values would take 20 of the 36 MiB,
 /// which is within the connection's share.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_chunk_leaves_half_of_the_stream_memory_for_watches() {
     with_test_timeout(async {
         let member = start_small_member().await;
         let client = member.client();
-        let list = put_values(&client, 5, MEBIBYTE).await;
+        let list = put_values(&client, 10, MEBIBYTE).await;
 
         let chunks = client.kv.clone().range_stream(list).await.unwrap();
         let keys: Vec<usize> = chunks
@@ -410,8 +414,8 @@ async fn a_large_chunk_leaves_half_of_the_stream_memory_for_watches() {
             .map(|chunk| chunk.unwrap().range_response.unwrap().kvs.len())
             .collect()
             .await;
-        assert_eq!(keys.iter().sum::<usize>(), 5);
-        assert!(keys.iter().all(|count| *count < 4), "{keys:?}");
+        assert_eq!(keys.iter().sum::<usize>(), 10);
+        assert!(keys.iter().all(|count| *count < 9), "{keys:?}");
     })
     .await;
 }

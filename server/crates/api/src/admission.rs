@@ -12,6 +12,8 @@ use http_body::Body as _;
 use metastore_grpc::call::{Announced, Requests};
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::http_response::{self, HttpResponse};
+use metastore_grpc::memory::{ConnectionLimits, Reservation};
+use metastore_grpc::read_ahead::read_ahead;
 use metastore_grpc::{
     CallMetrics, CallType, RequestBody, ResponseBody, Rpc, call, client_versions, counters,
     precheck,
@@ -23,7 +25,6 @@ use metastore_keyspace::slow_requests::{RequestExcerpt, warn_slow_unary};
 use metastore_member::Member;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::etcdserverpb::RequestOp;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
@@ -32,8 +33,8 @@ use tonic::{Code, Status};
 use crate::audit::{Audit, Caller, Parent};
 use crate::policy::{Callers, RpcPolicy, credentials};
 use crate::throttle::{
-    CALL_BYTES, Client, Exempt, InFlight, Permit, Read, ReadKind, Resource, ResponseSlot,
-    STREAM_BYTES, WriteCost, hold,
+    CALL_BYTES, CONNECTION_BYTES, Client, Exempt, InFlight, Permit, Read, ReadKind, Resource,
+    ResponseSlot, STREAM_BYTES, WriteCost, decoded_bytes, hold,
 };
 use crate::{Services, large_response};
 
@@ -45,8 +46,6 @@ const CLIENT_API_VERSION_KEY: &str = "client-api-version";
 const BACKOFF_BYTES_MIN: usize = 32 << 10;
 const BACKOFF: Duration = Duration::from_secs(1);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many decoded operations [`CALL_BYTES`] covers.
-const OPERATIONS_INCLUDED: u64 = 4;
 
 /// Learner policy: only voting members serve the call.
 pub fn voters_only<Req>(_request: &Req) -> bool {
@@ -89,8 +88,8 @@ impl Services {
         Ok(requires_leader)
     }
 
-    /// Reserves memory for a request before its message is read.
-    async fn receive(
+    /// Reserves memory for a request before its message is read, and again before it is decoded.
+    async fn receive<Req: 'static>(
         &self,
         body: RequestBody,
         head: &request::Parts,
@@ -103,6 +102,11 @@ impl Services {
         let is_exempt = || head.extensions.get::<Exempt>().is_some();
         if !memory.try_resize(CALL_BYTES) && !is_exempt() {
             let error = self.throttle().reject(Resource::RequestMemory);
+            // Waiting for the body takes memory too.
+            if self.throttle().memory.is_near_budget() {
+                return Err(error.into());
+            }
+
             // A client that sends only headers must not get to keep its stream.
             let discarded = async { discard(Announced::peek(body).await, &head.headers).await };
             let _ = Box::pin(tokio::time::timeout(DISCARD_TIMEOUT, discarded)).await;
@@ -126,10 +130,15 @@ impl Services {
             return Err(error.into());
         }
 
-        Ok((Requests::new(body, bytes_max).single().await?, memory))
+        let message = Requests::new(body, bytes_max).single().await?;
+        let decoded = decoded_bytes::<Req>(&message);
+        if decoded > CALL_BYTES / 2 && !memory.try_resize(memory.amount() + decoded) {
+            return Err(self.throttle().reject(Resource::RequestMemory).into());
+        }
+        Ok((message, memory))
     }
 
-    /// Reserves memory for each gRPC message of `body` while it is incomplete. The body fails with
+    /// Reserves memory for the largest gRPC message of `body`. The body fails with
     /// `too many requests` if there is none.
     pub fn meter_messages(&self, body: RequestBody, remote: Option<SocketAddr>) -> RequestBody {
         self.throttle().meter_messages(body, remote)
@@ -176,6 +185,29 @@ impl Services {
     }
 }
 
+impl ConnectionLimits for Services {
+    fn admit(&self, remote: Option<SocketAddr>) -> Option<Reservation> {
+        let mut memory = self.throttle().reservation(Resource::StreamMemory, remote);
+        memory.try_resize(CONNECTION_BYTES).then_some(memory)
+    }
+
+    fn is_authenticated(&self, headers: &HeaderMap, extensions: &Extensions) -> bool {
+        let auth = self.keyspace().auth();
+        let user = || auth.try_resolve_user(&credentials(headers, extensions));
+        !auth.is_enabled() || user().is_some()
+    }
+
+    fn has_memory_for_anonymous_input(&self) -> bool {
+        // Without authentication, everybody is an administrator.
+        let is_short =
+            self.keyspace().auth().is_enabled() && self.throttle().memory.is_near_budget();
+        if is_short {
+            self.throttle().reject(Resource::RequestMemory);
+        }
+        !is_short
+    }
+}
+
 /// Drops a rejected request. Receiving a large one is itself expensive, so this also makes its
 /// client back off.
 async fn discard(body: Announced, headers: &HeaderMap) {
@@ -215,7 +247,7 @@ pub struct Call {
     /// Request extensions: the client's address and certificate.
     pub extensions: Extensions,
     /// The memory of the request, and of a response that no read has reserved memory for.
-    request_memory: Mutex<Permit>,
+    request_memory: Permit,
     response_memory: Mutex<Option<Permit>>,
     request_bytes: u64,
     audit: Audit,
@@ -242,7 +274,7 @@ impl Call {
         let rpc = policy.rpc;
         let reject = |status: Status| Box::new(call::failure(status));
         let (parts, body) = request.into_parts();
-        let received = services.receive(body, &parts, remote).await;
+        let received = services.receive::<Req>(body, &parts, remote).await;
         let (message, request_memory) = received.map_err(reject)?;
 
         let mut extensions = parts.extensions;
@@ -284,7 +316,7 @@ impl Call {
             credentials,
             headers: parts.headers,
             extensions,
-            request_memory: Mutex::new(request_memory),
+            request_memory,
             response_memory: Mutex::default(),
             request_bytes: message.len() as u64,
             audit,
@@ -360,22 +392,6 @@ impl Call {
 
     /// Waits until a write may be proposed.
     pub(crate) async fn admit_write(&self, cost: WriteCost) -> Result<InFlight, RequestError> {
-        if cost.operations() > OPERATIONS_INCLUDED {
-            let mut memory = self.request_memory.lock();
-            let bytes = memory.amount() + cost.operations() * size_of::<RequestOp>() as u64;
-            let amount_max = self
-                .services
-                .throttle()
-                .pool(Resource::RequestMemory)
-                .amount_max();
-            if !memory.try_resize(bytes.min(amount_max)) {
-                return Err(self
-                    .services
-                    .throttle()
-                    .reject(Resource::RequestMemory)
-                    .into());
-            }
-        }
         let (in_flight, memory) = self.client().admit_write(cost, self.request_bytes).await?;
         *self.response_memory.lock() = memory;
         Ok(in_flight)
@@ -409,7 +425,7 @@ impl Call {
         self.metrics.end(Code::Ok);
         let response = large_response::success(response, length);
 
-        let mut request_memory = self.request_memory.into_inner();
+        let mut request_memory = self.request_memory;
         let reserved = self.response_memory.into_inner();
         // A write has been applied by now, so its response is sent even if that overdraws the pool.
         let unreserved = length as u64 > CALL_BYTES / 2 && reserved.is_none();
@@ -571,7 +587,7 @@ where
     let memory = Arc::clone(&reservation);
     let start = async move |request: Request<tonic::body::Body>| {
         let (head, body) = request.into_parts();
-        let (message, _memory) = services.receive(body.into(), &head, remote).await?;
+        let (message, _memory) = services.receive::<Req>(body.into(), &head, remote).await?;
         let request: Req = call::decode(&message)?;
         let caller = || Caller::new(&services, &head.headers, &head.extensions, remote);
         let audit = Audit::for_rpc(&services, policy, caller, &request);
@@ -623,7 +639,10 @@ pub async fn serve_bidi_stream(
     };
 
     let (head, body) = request.into_parts();
-    let body = services.meter_messages(body, remote);
+    let backlog = services
+        .throttle()
+        .reservation(Resource::RequestMemory, remote);
+    let body = services.meter_messages(read_ahead(body, backlog), remote);
     let requests = Requests::new(body, services.options().receive_bytes_max);
     let mut metrics = CallMetrics::start(policy.rpc, &head.headers);
     match StreamCall::begin(

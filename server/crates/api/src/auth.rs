@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use metastore_auth::{AuthState, Identity};
+use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -83,7 +84,13 @@ pub async fn authenticate(
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
     let _login = call.client().acquire(Resource::Logins, 1).await?;
-    let (token, revision) = call.keyspace().authenticate(&name, &password).await?;
+    let (token, revision) = match call.keyspace().authenticate(&name, &password).await {
+        // clientv3 drops the code of an error whose text it knows, and then ends its watches.
+        Err(RequestError::Etcd(EtcdError::Stopped)) => {
+            return Err(Status::unavailable("the member is stopping"));
+        }
+        result => result?,
+    };
     Ok(AuthenticateResponse {
         header: Some(call.keyspace().header_at(revision)),
         token,

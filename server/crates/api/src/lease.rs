@@ -1,8 +1,11 @@
 //! The Lease service.
 
+use std::collections::{BTreeSet, HashMap};
+use std::iter;
 use std::sync::Arc;
 
-use futures::StreamExt;
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt};
 use metastore_grpc::call::{self, Requests};
 use metastore_grpc::{CallMetrics, ResponseBody};
 use metastore_keyspace::quota::LEASE_COST;
@@ -23,6 +26,9 @@ use tonic::{Code, Status};
 
 use crate::admission::{Call, StreamCall};
 use crate::throttle::{Resource, WriteCost};
+
+/// Bounds how long a batch keeps the leader busy.
+const RENEWALS_PER_BATCH_MAX: usize = 1024;
 
 pub async fn grant(
     call: &Call,
@@ -129,45 +135,32 @@ pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRes
     })
 }
 
-/// LeaseKeepAlive: a stream of renewals.
-pub fn keep_alive(
-    call: StreamCall,
-    mut requests: Requests,
-    mut metrics: CallMetrics,
-) -> ResponseBody {
+/// LeaseKeepAlive: a stream of renewals. The requests that have arrived are renewed together.
+pub fn keep_alive(call: StreamCall, requests: Requests, mut metrics: CallMetrics) -> ResponseBody {
     let responses = async_stream::stream! {
         let mut interrupted = call.interrupted();
+        let mut requests = requests;
         loop {
-            let message = tokio::select! {
+            let first = tokio::select! {
                 message = requests.next() => message,
                 error = &mut interrupted => {
                     yield Err(fail(&mut metrics, error.into()));
                     return;
                 }
             };
-            let Some(message) = message else {
-                metrics.end(Code::Ok);
-                return;
-            };
 
-            let request = message.and_then(|message| {
-                metrics.received(1, message.len());
-                call::decode(&message)
-            });
-            let renewed = match request {
-                Ok(request) => renew(&call, request).await,
-                Err(status) => {
-                    let labels = ["receive", "lease-keepalive"];
-                    METRICS.stream_failures.with_label_values(&labels).inc();
-                    Err(status)
-                }
-            };
-            match renewed {
-                Ok(response) => {
-                    metrics.sent(1, response.encoded_len());
-                    yield Ok(response);
-                }
-                Err(status) => {
+            let (batch, end) = read_batch(first, &mut requests, &mut metrics);
+            // Boxed, so that an idle stream does not hold the memory of this future.
+            let (responses, failure) = Box::pin(renew(&call, batch)).await;
+            for response in responses {
+                metrics.sent(1, response.encoded_len());
+                yield Ok(response);
+            }
+
+            match failure.map(Err).or(end) {
+                None => {}
+                Some(Ok(())) => return metrics.end(Code::Ok),
+                Some(Err(status)) => {
                     yield Err(fail(&mut metrics, status));
                     return;
                 }
@@ -182,25 +175,81 @@ fn fail(metrics: &mut CallMetrics, status: Status) -> Status {
     status
 }
 
+/// Decodes `first` and the requests that are ready after it. Also returns how the stream has ended,
+/// if it has.
+fn read_batch(
+    first: Option<Result<Bytes, Status>>,
+    requests: &mut Requests,
+    metrics: &mut CallMetrics,
+) -> (Vec<LeaseKeepAliveRequest>, Option<Result<(), Status>>) {
+    let mut batch = Vec::new();
+    let ready = iter::once(first).chain(iter::from_fn(|| requests.next().now_or_never()));
+
+    for message in ready.take(RENEWALS_PER_BATCH_MAX) {
+        let Some(message) = message else {
+            return (batch, Some(Ok(())));
+        };
+        let request = message.and_then(|message| {
+            metrics.received(1, message.len());
+            call::decode(&message)
+        });
+
+        match request {
+            Ok(request) => batch.push(request),
+            Err(status) => {
+                let labels = ["receive", "lease-keepalive"];
+                METRICS.stream_failures.with_label_values(&labels).inc();
+                return (batch, Some(Err(status)));
+            }
+        }
+    }
+    (batch, None)
+}
+
+/// Returns the responses up to the first request that fails, and that request's error.
 async fn renew(
     call: &StreamCall,
-    request: LeaseKeepAliveRequest,
-) -> Result<LeaseKeepAliveResponse, Status> {
-    let audit = call.audit(&request);
+    batch: Vec<LeaseKeepAliveRequest>,
+) -> (Vec<LeaseKeepAliveResponse>, Option<Status>) {
+    let keyspace = call.keyspace();
     // Build the header first, so that a successful renewal never reports a revision after the
     // lease's revocation.
-    let header = Some(call.keyspace().header());
-    let ttl = call
-        .keyspace()
-        .renew_lease(LeaseId(request.id), &call.credentials)
-        .await;
+    let header = Some(keyspace.header());
 
-    let response = ttl.map(|ttl| LeaseKeepAliveResponse {
-        header,
-        id: request.id,
-        ttl,
+    let (mut ids, mut permitted, mut denial) = (BTreeSet::new(), Vec::new(), None);
+    for request in batch {
+        let audit = call.audit(&request);
+        let check = keyspace.check_lease_renew(LeaseId(request.id), &call.credentials);
+        if !ids.contains(&request.id)
+            && let Err(error) = check.await
+        {
+            audit.end::<()>(Err(denial.insert(error.into())));
+            break;
+        }
+        ids.insert(request.id);
+        permitted.push((request.id, audit));
+    }
+    if permitted.is_empty() {
+        return (Vec::new(), denial);
+    }
+
+    let ttls: HashMap<i64, i64> = match keyspace.renew_leases(Vec::from_iter(ids.clone())).await {
+        Ok(ttls) if ttls.len() == ids.len() => ids.into_iter().zip(ttls).collect(),
+        result => {
+            let malformed = || Status::internal("the leader's response is malformed");
+            let status = result.err().map_or_else(malformed, Status::from);
+            for (_, audit) in permitted {
+                audit.end::<()>(Err(&status));
+            }
+            return (Vec::new(), Some(status));
+        }
+    };
+
+    let responses = permitted.into_iter().map(|(id, audit)| {
+        let ttl = ttls[&id];
+        let response = LeaseKeepAliveResponse { header, id, ttl };
+        audit.end(Ok(&response));
+        response
     });
-    let response = response.map_err(Status::from);
-    audit.end(response.as_ref());
-    response
+    (responses.collect(), denial)
 }

@@ -8,10 +8,11 @@ use std::pin::pin;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{Extensions, Request, Response};
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::http_response::{HttpResponse, not_found};
 use metastore_grpc::in_process::LocalService;
+use metastore_grpc::memory::Reservation;
 use metastore_grpc::{RequestBody, ResponseBody, Rpc, call, rpc};
 use metastore_telemetry::audit::AuditLevel;
 
@@ -24,6 +25,7 @@ use crate::http_endpoints::{
 };
 use crate::policy::RpcPolicy;
 pub use crate::policy::{Callers, Flag, Flags, Listener};
+use crate::throttle::Resource;
 use crate::{
     Services, archiver, auth, cluster, election, health, key_value, lease, lock, maintenance,
     mirror, watch,
@@ -363,5 +365,10 @@ impl LocalService for Services {
         let remote = request.extensions().get::<ClientAddress>();
         let remote = remote.map(|address| address.0);
         self.call(request, remote)
+    }
+
+    fn reserve(&self, extensions: &Extensions) -> Reservation {
+        let remote = extensions.get::<ClientAddress>().map(|address| address.0);
+        self.throttle().reservation(Resource::RequestMemory, remote)
     }
 }

@@ -54,7 +54,7 @@ impl Services {
             mirror,
             options,
             early_progress: options.early_progress.then(EarlyProgress::default),
-            throttle: Arc::new(Throttle::new(&options.throttle)),
+            throttle: Throttle::start(&options.throttle),
         }))
     }
 

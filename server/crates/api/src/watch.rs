@@ -29,7 +29,7 @@ use tonic::{Code, Status};
 use crate::admission::StreamCall;
 use crate::audit::Audit;
 use crate::early_progress::TrackedStream;
-use crate::throttle::{Permit, Resource};
+use crate::throttle::{Permit, Resource, Turn};
 
 /// Queued responses are coalesced into one data frame until it reaches this size.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
@@ -42,7 +42,7 @@ const SHARED_EVENTS_BYTES_MIN: usize = 8 * 1024;
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The memory of a watch besides its keys.
-const WATCH_BYTES: u64 = 768;
+const WATCH_BYTES: u64 = 384;
 
 /// The cancel reason for a watch that gets no memory, formatted like a grpc-go status error.
 const TOO_MANY_WATCHES: &str =
@@ -65,6 +65,7 @@ pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> Resp
     let body = WatchBody {
         hub_stream,
         shared_events: None,
+        catch_up: None,
         progress_tracker,
         interrupted: call.interrupted(),
         call,
@@ -87,6 +88,7 @@ struct WatchBody {
     /// The events of the previous frame's last response. They are sent next, in their own frame,
     /// to avoid a copy.
     shared_events: Option<Bytes>,
+    catch_up: Option<Box<CatchUp>>,
     /// Set if this stream gets progress notifications before it requests them. See the
     /// `early_progress` module.
     progress_tracker: Option<TrackedStream>,
@@ -96,6 +98,13 @@ struct WatchBody {
     watch_memory: WatchMemory,
     /// Responses stay queued until this fires. `None` if the client did not ask for batching.
     batch_delay: Option<Pin<Box<Sleep>>>,
+}
+
+/// A watch whose history takes several responses.
+struct CatchUp {
+    turn: Turn,
+    /// The response that is waiting for the turn.
+    next: Option<WatchOutput>,
 }
 
 /// The stream memory that each watch has reserved.
@@ -157,6 +166,7 @@ impl WatchBody {
 
     fn create(&mut self, create: WatchCreateRequest, request_bytes: usize) {
         let audit = self.call.audit(&create);
+        let request_bytes = request_bytes + size_of_val(&create.filters[..]);
         if !self
             .watch_memory
             .reserve(request_bytes, &mut self.call.memory.lock())
@@ -250,6 +260,35 @@ impl WatchBody {
         }
     }
 
+    /// Polls the hub for the next response. A long history waits for its turn on the connection.
+    fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
+        let output = match self.catch_up.as_mut().and_then(|it| it.next.take()) {
+            Some(output) => output,
+            None => match ready!(self.hub_stream.poll_next(context)) {
+                Some(output) => output,
+                None => return Poll::Ready(None),
+            },
+        };
+        // Other watches of this stream would have to wait too.
+        if !output.has_more_history || self.watch_memory.by_watch_id.len() > 1 {
+            self.catch_up = None;
+            return Poll::Ready(Some(output));
+        }
+
+        let catch_up = self.catch_up.get_or_insert_with(|| {
+            let turns = &self.call.services.throttle().catch_up;
+            Box::new(CatchUp {
+                turn: turns.request(self.call.remote),
+                next: None,
+            })
+        });
+        if catch_up.turn.poll_ready(context).is_pending() {
+            catch_up.next = Some(output);
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(output))
+    }
+
     fn encode(&mut self, output: WatchOutput, buffer: &mut BytesMut) {
         let header = self.call.keyspace().header_at(0);
         let (cluster, member, term) = (
@@ -297,7 +336,7 @@ impl HttpBody for WatchBody {
         let mut is_full = false;
         let started = Instant::now();
         while matches!(this.state, StreamState::Open) && !is_full {
-            match this.hub_stream.poll_next(context) {
+            match this.poll_output(context) {
                 Poll::Ready(Some(output)) => {
                     if let released @ 1.. = this.watch_memory.observe(&output) {
                         let mut memory = this.call.memory.lock();

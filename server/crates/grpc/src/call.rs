@@ -187,7 +187,8 @@ impl Announced {
     /// Reads and drops the rest. Resetting many streams instead would close the connection.
     pub async fn discard(self) {
         drop(self.peeked);
-        if let Some(body) = self.body {
+        // A local body would keep the buffers of its decompression for as long as it is drained.
+        if let Some(body @ RequestBody::Received(_)) = self.body {
             body.drain().await;
         }
     }

@@ -26,6 +26,7 @@ use crate::body::{RequestBody, ResponseBody};
 use crate::chunked_body::ChunkedBody;
 use crate::executor::EagerExecutor;
 use crate::http2::{FrameStream, PingEnforcer};
+use crate::memory::{Admitted, ConnectionLimits};
 use crate::protocol::{PREFACE, Protocol};
 
 /// Per-stream flow-control window. The default of 64 KiB would stall a 1.5 MiB put many times.
@@ -160,6 +161,9 @@ impl HttpOptions {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_header_list_size(HEADER_LIST_BYTES_MAX)
             .max_pending_accept_reset_streams(CANCELLED_STREAMS_MAX)
+            // h2 counts these over the connection's whole life, including those for frames that
+            // were in flight when a stream ended. grpc-go has no such limit.
+            .max_local_error_reset_streams(None)
             .max_concurrent_streams(options.max_concurrent_streams);
         if let (Some(interval), Some(timeout)) = (options.ping_interval, options.ping_timeout)
             && interval < SERVER_PING_INTERVAL_DEFAULT
@@ -232,12 +236,18 @@ type Handler = dyn Fn(
 /// # async fn example(service: impl ConnectionService, options: ConnectionOptions) {
 /// let context = ConnectionContext::new(service, &options);
 /// // Pass it to `serve` with each accepted socket. On shutdown:
-/// context.drain().await;
+/// context.start_draining().await;
+/// context.wait_until_drained().await;
 /// # }
 /// ```
 pub struct ConnectionContext {
     handler: Box<Handler>,
     options: HttpOptions,
+    limits: Option<Arc<dyn ConnectionLimits>>,
+    /// Tells the connections to accept no more requests. Each holds a receiver until it has done
+    /// so.
+    go_away: watch::Sender<()>,
+    paused: watch::Sender<bool>,
     /// Whether the server is draining. Each connection holds a receiver until it closes.
     draining: watch::Sender<bool>,
 }
@@ -251,44 +261,81 @@ impl ConnectionContext {
                 service.call(request, remote, traffic)
             }),
             options: HttpOptions::new(options),
+            limits: None,
+            go_away: watch::Sender::default(),
+            paused: watch::Sender::default(),
             draining: watch::Sender::default(),
         }
     }
 
-    /// Waits until draining starts.
-    pub async fn wait_for_drain(&self) {
-        drain_signal(&mut self.draining.subscribe()).await;
+    /// Serves only the connections that `limits` admits.
+    #[must_use]
+    pub fn with_limits(mut self, limits: Arc<dyn ConnectionLimits>) -> Self {
+        self.limits = Some(limits);
+        self
     }
 
-    /// Shuts down all connections gracefully and waits for in-flight requests to finish.
-    pub async fn drain(&self) {
+    /// Waits until draining starts.
+    pub async fn wait_for_drain(&self) {
+        // This cannot fail while `self` holds the sender.
+        let _ = self.draining.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Pausing makes the clients use other connections for further requests. Their streams and
+    /// requests in flight go on.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.paused.send_replace(is_paused);
+        if is_paused {
+            self.go_away.send_replace(());
+        }
+    }
+
+    /// Call this before serving a new connection of a client.
+    pub async fn wait_while_paused(&self) {
+        // This cannot fail while `self` holds the sender.
+        let _ = self.paused.subscribe().wait_for(|it| !it).await;
+    }
+
+    /// Starts to shut down all connections. Returns when each will send its GOAWAY before any
+    /// further response.
+    pub async fn start_draining(&self) {
         self.draining.send_replace(true);
+        self.go_away.send_replace(());
+        self.go_away.closed().await;
+    }
+
+    /// Waits until all connections have closed.
+    pub async fn wait_until_drained(&self) {
         self.draining.closed().await;
     }
 }
 
-async fn drain_signal(draining: &mut watch::Receiver<bool>) {
-    // An error means that the server is gone.
-    let _ = draining.wait_for(|draining| *draining).await;
-}
-
-/// Drives a hyper connection to completion, calling `shut_down` when draining starts.
+/// Drives a hyper connection to completion, calling `shut_down` when its client must go away.
 fn run<C>(
     connection: C,
     shut_down: fn(Pin<&mut C>),
-    mut draining: watch::Receiver<bool>,
+    context: &ConnectionContext,
+    traffic: Traffic,
 ) -> BoxFuture<'static, C::Output>
 where
     C: Future<Output: Send> + Send + 'static,
 {
+    let (mut go_away, draining) = (context.go_away.subscribe(), context.draining.subscribe());
+    if *draining.borrow() || traffic != Traffic::Metrics && *context.paused.borrow() {
+        go_away.mark_changed();
+    }
+
     async move {
+        let _draining = draining;
         let mut connection = pin!(connection);
         tokio::select! {
             biased;
             output = &mut connection => return output,
-            () = drain_signal(&mut draining) => {}
+            _ = go_away.changed() => {}
         }
+
         shut_down(connection.as_mut());
+        drop(go_away);
         connection.await
     }
     .boxed()
@@ -322,6 +369,13 @@ async fn serve_socket(
     endpoint: &ClientEndpoint,
     context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
+    let address = match &socket {
+        StreamSocket::Tcp(_, address) => Some(*address),
+        StreamSocket::Unix(_) => None,
+    };
+    let limits = context.limits.as_ref();
+    let admitted = limits.map(|it| Admitted::new(it, address)).transpose()?;
+
     let mut detected = None;
     if endpoint.insecure
         && let StreamSocket::Tcp(stream, _) = &socket
@@ -329,6 +383,10 @@ async fn serve_socket(
         detected = peek(stream).await?;
     }
     let (mut stream, remote) = socket.into_stream();
+    if let Some(admitted) = &admitted {
+        stream = admitted.limit(stream);
+    }
+
     let protocol = match detected {
         Some(protocol) => protocol,
         None if !endpoint.insecure => Protocol::Tls,
@@ -340,10 +398,10 @@ async fn serve_socket(
         }
     };
     match protocol {
-        Protocol::Tls => serve_tls(stream, &remote, endpoint, context).await,
+        Protocol::Tls => serve_tls(stream, &remote, admitted, endpoint, context).await,
         plain => {
             let remote = remote.socket_address();
-            serve_http(stream, plain, remote, None, endpoint, context).await
+            serve_http(stream, plain, remote, None, admitted, endpoint, context).await
         }
     }
 }
@@ -351,6 +409,7 @@ async fn serve_socket(
 async fn serve_tls(
     stream: BoxedStream,
     remote: &Remote,
+    admitted: Option<Arc<Admitted>>,
     endpoint: &ClientEndpoint,
     context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
@@ -366,6 +425,11 @@ async fn serve_tls(
     else {
         return Ok(());
     };
+
+    // The client has a verified certificate.
+    if let (Some(admitted), Some(_)) = (&admitted, &common_name) {
+        admitted.set_authenticated();
+    }
 
     let is_authenticated = common_name.is_some() && endpoint.client_cert_auth;
     let common_name = common_name
@@ -390,7 +454,16 @@ async fn serve_tls(
     };
 
     let remote = remote.socket_address();
-    serve_http(stream, protocol, remote, tls_extensions, endpoint, context).await
+    serve_http(
+        stream,
+        protocol,
+        remote,
+        tls_extensions,
+        admitted,
+        endpoint,
+        context,
+    )
+    .await
 }
 
 /// The extensions added to requests on a TLS connection.
@@ -414,6 +487,7 @@ async fn serve_http(
     protocol: Protocol,
     remote: Option<SocketAddr>,
     tls_extensions: Option<TlsExtensions>,
+    admitted: Option<Arc<Admitted>>,
     endpoint: &ClientEndpoint,
     context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
@@ -435,6 +509,10 @@ async fn serve_http(
         if let Some(tls_extensions) = &tls_extensions {
             tls_extensions.add_to(&mut request);
         }
+        if let Some(admitted) = &admitted {
+            admitted.observe_request(request.headers(), request.extensions());
+        }
+
         let request = request.map(RequestBody::Received);
         let open_request = open_requests.upgrade();
         (shared.handler)(request, remote, traffic).map(move |response| {
@@ -442,14 +520,15 @@ async fn serve_http(
         })
     });
 
-    let draining = context.draining.subscribe();
     match protocol {
         Protocol::Http2 => {
             let stream = FrameStream::new(stream, pings);
             let io = TokioIo::new(stream.clone());
             let connection = options.http2.serve_connection(io, service);
             let shut_down = http2::Connection::graceful_shutdown;
-            stream.serve(run(connection, shut_down, draining)).await
+            stream
+                .serve(run(connection, shut_down, context, traffic))
+                .await
         }
         Protocol::Http1 if traffic == Traffic::Grpc => {
             Err(io::Error::other("HTTP/1.1 on a gRPC-only port"))
@@ -460,7 +539,7 @@ async fn serve_http(
                 .http1
                 .serve_connection(TokioIo::new(stream), service);
             let shut_down = http1::UpgradeableConnection::graceful_shutdown;
-            run(connection.with_upgrades(), shut_down, draining)
+            run(connection.with_upgrades(), shut_down, context, traffic)
                 .await
                 .map_err(io::Error::other)
         }

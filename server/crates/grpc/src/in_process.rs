@@ -18,6 +18,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::body::{RequestBody, ResponseBody};
 use crate::call::Encoded;
+use crate::memory::Reservation;
 use crate::{frame, rpc};
 
 /// The headers with a client's credentials.
@@ -27,6 +28,11 @@ const CREDENTIAL_HEADERS: [&str; 2] = ["authorization", "token"];
 pub trait LocalService: Clone + Send + Sync + 'static {
     /// Handles a call.
     fn handle(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<ResponseBody>>;
+
+    /// Returns an empty reservation for the client whose request has these extensions.
+    fn reserve(&self, _extensions: &Extensions) -> Reservation {
+        Reservation::default()
+    }
 }
 
 /// Calls services on behalf of one client.

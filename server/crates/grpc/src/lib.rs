@@ -22,9 +22,11 @@ pub mod frame;
 mod http2;
 pub mod http_response;
 pub mod in_process;
+pub mod memory;
 pub mod precheck;
 pub mod profiles;
 mod protocol;
+pub mod read_ahead;
 
 pub use body::{RequestBody, ResponseBody};
 pub use connection::{ConnectionService, Traffic};

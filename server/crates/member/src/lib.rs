@@ -132,6 +132,8 @@ pub struct Member {
     metric_samples: recent::MetricSamples,
     /// Becomes true once the member has caught up after startup and is serving clients.
     pub ready: tokio::sync::watch::Sender<bool>,
+    /// Changes when the leader announces this member's removal. The removal may still fail.
+    pub removal_announced: tokio::sync::watch::Sender<()>,
     /// The connected history archivers.
     pub archivers: archivers::Archivers,
 }
@@ -179,6 +181,7 @@ impl Member {
             started: Instant::now(),
             metric_samples: recent::MetricSamples::default(),
             ready: tokio::sync::watch::Sender::default(),
+            removal_announced: tokio::sync::watch::Sender::default(),
             archivers: archivers::Archivers::default(),
         }
     }

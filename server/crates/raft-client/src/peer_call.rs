@@ -3,9 +3,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use metastore_consensus::{PeerError, ProposeError};
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse};
+use metastore_proto::etcdserverpb::LeaseTimeToLiveResponse;
 use metastore_proto::internal::MembershipCommand;
-use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest};
+use metastore_proto::peer::{LeaseRenewRequest, LeaseRenewResponse, LeaseTtlRequest};
 use metastore_proto::{RequestError, Term};
 use prost::Message;
 
@@ -15,9 +15,9 @@ use prost::Message;
 pub enum PeerCall {
     /// Forwards a proposal (see [`decode_proposal`]) and returns a [`ProposeResponse`].
     Propose = 17,
-    /// Renews a lease. Takes a `LeaseRenewRequest`; returns a `LeaseKeepAliveResponse` in a
+    /// Renews leases. Takes a `LeaseRenewRequest`; returns a `LeaseRenewResponse` in a
     /// [`PeerResponse`].
-    LeaseRenew = 2,
+    LeaseRenew = 32,
     /// Takes a `LeaseTtlRequest`; returns a `LeaseTimeToLiveResponse` in a [`PeerResponse`].
     LeaseTimeToLive = 3,
     /// Changes the membership. Takes a `MembershipCommand`; returns an empty [`PeerResponse`].
@@ -41,6 +41,9 @@ pub enum PeerCall {
     MoveLeader = 21,
     /// Whether the member can replace another member's damaged files. Returns its report as JSON.
     RepairSource = 31,
+    /// The member is about to be removed, and must send its clients elsewhere. The response is
+    /// empty.
+    PrepareForRemoval = 33,
 }
 
 impl PeerCall {
@@ -59,6 +62,7 @@ impl PeerCall {
             Self::Defragment,
             Self::MoveLeader,
             Self::RepairSource,
+            Self::PrepareForRemoval,
         ]
         .into_iter()
         .find(|call| *call as u32 == number)
@@ -89,11 +93,11 @@ pub trait LeaderOnlyRequest: Message + Default {
     type Response: Message + Default;
 }
 
-/// Renews a lease. The response has TTL 0 only if the lease does not exist: clients treat that as
-/// expiry and give up their locks.
+/// Renews leases. A TTL is 0 only if its lease does not exist: clients treat that as expiry and
+/// give up their locks.
 impl LeaderOnlyRequest for LeaseRenewRequest {
     const CALL: PeerCall = PeerCall::LeaseRenew;
-    type Response = LeaseKeepAliveResponse;
+    type Response = LeaseRenewResponse;
 }
 
 /// Returns a lease's remaining TTL, or -1 if it does not exist. The calling member reads the
@@ -221,11 +225,11 @@ mod tests {
     #[test]
     fn values_and_errors_round_trip() {
         let round_trip = |response| {
-            PeerResponse::decode_result::<LeaseRenewRequest>(PeerResponse::encode_result(response))
+            PeerResponse::decode_result::<LeaseTtlRequest>(PeerResponse::encode_result(response))
         };
         // ID 0 encodes as an empty message, which must still decode as a value.
         for id in [0, 7] {
-            let lease = LeaseRenewRequest { id };
+            let lease = LeaseTtlRequest { id };
             assert_eq!(round_trip(Ok(lease)).expect("a value"), lease);
         }
         let rejected = round_trip(Err(LeaderCallError::NotLeader));

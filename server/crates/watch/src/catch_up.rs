@@ -91,12 +91,6 @@ struct PlanGroup {
     next: Option<i64>,
 }
 
-/// A group's result from one turn: its events, and the revision at which to resume.
-struct ScanResult {
-    chunk: Chunk,
-    next: i64,
-}
-
 /// Runs one turn for the next queued watcher and those that can share its scan. Returns false if
 /// none is queued.
 pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
@@ -361,36 +355,39 @@ impl CatchUpPlan {
 fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
     let is_large = plan.bytes > core.options.chunk_bytes_max();
-    let results: Vec<ScanResult> = plan
-        .groups
-        .iter_mut()
-        .map(|group| ScanResult {
-            chunk: core.unsent_chunks.track(group.builder.finish()),
-            next: group.next.unwrap_or(scan_end),
-        })
-        .collect();
+    // Each group's chunk is a copy. If one large revision matches many groups, copy it only for the
+    // streams that have room.
+    let is_oversized = plan.bytes > plan.bytes_max;
+    let mut chunks: Vec<Option<Chunk>> = plan.groups.iter().map(|_| None).collect();
 
     for planned in &plan.watchers {
         if !still_reading(core, planned) {
             continue;
         }
-        let result = &results[planned.group];
-        if result.next <= planned.next {
+        let (group, chunk) = (&mut plan.groups[planned.group], &mut chunks[planned.group]);
+        let next = group.next.unwrap_or(scan_end);
+        if next <= planned.next {
             // The scan ended before this watcher's revision, so it has not had its turn.
             core.reinsert(planned.watcher, planned.next, planned.ticket);
             continue;
         }
+        if is_oversized && !group.builder.is_empty() && core.is_stream_full(planned.watcher) {
+            core.watchers[planned.watcher].had_events = true;
+            core.pause(planned.watcher, planned.next, planned.ticket);
+            continue;
+        }
 
-        let events = result.chunk.since(planned.next);
+        let chunk = chunk.get_or_insert_with(|| core.unsent_chunks.track(group.builder.finish()));
+        let events = chunk.since(planned.next);
+        let has_more = next <= plan.to;
         core.watchers[planned.watcher].had_events = !events.is_empty();
         if !events.is_empty()
-            && !core.push_history(planned.watcher, result.next - 1, events, is_large)
+            && !core.push_history(planned.watcher, next - 1, events, is_large, has_more)
         {
             core.pause(planned.watcher, planned.next, planned.ticket);
             continue;
         }
 
-        let next = result.next;
         if next > core.dispatched_revision {
             core.sync(planned.watcher, next);
         } else {

@@ -822,12 +822,12 @@ impl Core {
     /// watcher without events needs no room, and must advance so that a compaction does not
     /// cancel it.
     pub(crate) fn should_pause(&self, key: WatcherKey) -> bool {
-        let watcher = &self.watchers[key];
-        watcher.had_events
-            && self
-                .streams
-                .get(&watcher.stream)
-                .is_some_and(|stream| !stream.queue.has_room())
+        self.watchers[key].had_events && self.is_stream_full(key)
+    }
+
+    pub(crate) fn is_stream_full(&self, key: WatcherKey) -> bool {
+        let stream = self.streams.get(&self.watchers[key].stream);
+        stream.is_some_and(|stream| !stream.queue.has_room())
     }
 
     /// Pauses the watcher until its stream has room.
@@ -868,6 +868,7 @@ impl Core {
         revision: i64,
         events: Bytes,
         is_large_turn: bool,
+        has_more_history: bool,
     ) -> bool {
         let extra_bytes = if is_large_turn {
             self.history_bytes_max()
@@ -887,6 +888,7 @@ impl Core {
         let output = WatchOutput {
             watch_id: watcher.watch_id,
             header_revision: revision,
+            has_more_history,
             events,
             ..WatchOutput::default()
         };

@@ -28,6 +28,8 @@ pub struct WatchOutput {
     pub cancel_reason: Cow<'static, str>,
     /// More fragments of this response follow.
     pub fragment: bool,
+    /// The events are from the history, and did not all fit into this response. Not sent.
+    pub has_more_history: bool,
     /// The encoded `events` field, shared by all watchers that get the same events.
     pub events: Bytes,
 }
@@ -222,6 +224,7 @@ mod tests {
     #[test]
     fn encoding_agrees_with_the_message_type() {
         let full = WatchOutput {
+            has_more_history: false,
             watch_id: -1,
             header_revision: 77,
             created: true,

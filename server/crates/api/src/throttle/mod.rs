@@ -1,20 +1,24 @@
 //! Overload protection: keeps one client from taking the memory, the threads or the Raft log that
 //! the others need.
 //!
-//! Each scarce resource is a [`Pool`], whose size follows from the memory budget and the cores. A
+//! Each scarce resource is a [`Pool`], whose size follows from the cores or from the free memory. A
 //! request waits for its permits in a fair queue. If it cannot get them in time, it fails with
 //! `too many requests` before it has had any effect.
 
+mod catch_up;
+mod decoded;
+mod memory;
 mod pool;
 mod reads;
 mod requests;
 mod responses;
 mod writes;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::{Extensions, HeaderMap};
+use metastore_grpc::memory::Reservation;
 use metastore_grpc::precheck;
 use metastore_member::Member;
 use metastore_proto::error_text::EtcdError;
@@ -24,6 +28,10 @@ use metastore_telemetry::recent::event;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
+use self::catch_up::CatchUpTurns;
+pub(crate) use self::catch_up::Turn;
+pub(crate) use self::decoded::decoded_bytes;
+use self::memory::Memory;
 pub(crate) use self::pool::Permit;
 use self::pool::{Connection, Pool};
 pub(crate) use self::reads::{Read, ReadKind};
@@ -41,7 +49,12 @@ pub(crate) const ALLOWANCE_BYTES: u64 = 128 << 10;
 pub(crate) const CALL_BYTES: u64 = 8 << 10;
 
 /// The memory of a stream besides its watches.
-pub(crate) const STREAM_BYTES: u64 = 16 << 10;
+pub(crate) const STREAM_BYTES: u64 = 7 << 10;
+/// The memory of a connection besides its calls.
+pub(crate) const CONNECTION_BYTES: usize = 16 << 10;
+
+/// How often the memory of the process is measured.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A request without a deadline waits as if it had this one. Otherwise it would hang if its client
 /// reads the responses that hold the memory only after this request's.
@@ -56,12 +69,16 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// What the limits are derived from.
 #[derive(Clone, Copy, Debug)]
 pub struct ThrottleOptions {
-    /// The memory budget, in bytes. Requests wait to stay within it.
+    /// The memory that the process should use, in bytes. Without a budget, this is the limit.
     pub budget_bytes: u64,
     /// The memory that the process can use, in bytes: the limit of its cgroup or of the machine.
     pub limit_bytes: u64,
-    /// The bytes of requests beyond which new ones are rejected. Streams and watches get as much.
-    pub request_bytes: u64,
+    /// The part of the budget for connections, streams, watches, requests and responses, in bytes.
+    pub client_bytes: u64,
+    /// The largest request, in bytes.
+    pub request_bytes_max: u64,
+    /// The most that writes in flight may take, in bytes.
+    pub write_bytes_max: u64,
     /// The number of cores that the process can use.
     pub cores: u64,
 }
@@ -71,7 +88,7 @@ pub struct ThrottleOptions {
 pub(crate) enum Resource {
     /// Bytes of requests. Nothing waits for these, because a waiting request would use them too.
     RequestMemory,
-    /// Bytes of streams and watches. Nothing waits for these either.
+    /// Bytes of connections, streams and watches. Nothing waits for these either.
     StreamMemory,
     /// Bytes of the responses to short reads.
     ResponseMemory,
@@ -124,18 +141,21 @@ impl Resource {
         }
     }
 
-    fn pool(self, options: &ThrottleOptions) -> Arc<Pool> {
+    fn pool(self, options: &ThrottleOptions, memory: &Arc<Memory>) -> Arc<Pool> {
         // One more than the cores, so that a single connection can still use two of two.
         let threads = options.cores + 1;
+        let leaving = |sixteenths| {
+            let headroom = options.client_bytes / 16 * sixteenths;
+            Pool::sharing(memory, headroom, ALLOWANCE_BYTES)
+        };
+
         match self {
-            Self::RequestMemory | Self::StreamMemory => {
-                Pool::new(options.request_bytes, ALLOWANCE_BYTES)
-            }
-            Self::ResponseMemory => Pool::new(options.budget_bytes / 16, ALLOWANCE_BYTES),
-            Self::ListMemory => {
-                let bytes = (options.budget_bytes / 5 * 2).min(options.limit_bytes / 4);
-                Pool::new(bytes, ALLOWANCE_BYTES)
-            }
+            // The more a rejection hurts, the longer its pool gets memory. Clients end a rejected
+            // watch for good, retry a request, and merely wait for a response.
+            Self::StreamMemory => leaving(0),
+            Self::RequestMemory => leaving(1),
+            Self::ResponseMemory => leaving(2),
+            Self::ListMemory => leaving(4),
             // These mostly wait for the disk.
             Self::PointReads => Pool::new(4 * threads, 0),
             Self::ShortReads | Self::LongReads | Self::LeaseKeys => Pool::new(threads, 0),
@@ -158,18 +178,38 @@ impl Resource {
 pub(crate) struct Throttle {
     pools: [Arc<Pool>; Resource::ALL.len()],
     last_logged: [Mutex<Option<Instant>>; Resource::ALL.len()],
+    pub memory: Arc<Memory>,
+    pub catch_up: Arc<CatchUpTurns>,
     write_limit: WriteLimit,
     /// No response may be larger. The rest of the memory is for the caches and the other pools.
     response_bytes_max: u64,
 }
 
 impl Throttle {
-    pub fn new(options: &ThrottleOptions) -> Self {
-        Self {
-            pools: Resource::ALL.map(|resource| resource.pool(options)),
+    /// Creates the pools, and starts a task that measures the memory for as long as they exist.
+    pub fn start(options: &ThrottleOptions) -> Arc<Self> {
+        let memory = Arc::new(Memory::new(options));
+        let throttle = Arc::new(Self {
+            pools: Resource::ALL.map(|resource| resource.pool(options, &memory)),
             last_logged: Default::default(),
-            write_limit: WriteLimit::new(options.budget_bytes),
+            memory,
+            catch_up: Arc::default(),
+            write_limit: WriteLimit::new(options.write_bytes_max),
             response_bytes_max: options.limit_bytes / 8 * 5,
+        });
+
+        tokio::spawn(Self::follow_memory(Arc::downgrade(&throttle)));
+        throttle
+    }
+
+    async fn follow_memory(throttle: Weak<Self>) {
+        while let Some(throttle) = throttle.upgrade() {
+            throttle.memory.measure();
+            throttle.pool(Resource::ResponseMemory).retry_waiters();
+            throttle.pool(Resource::ListMemory).retry_waiters();
+
+            drop(throttle);
+            tokio::time::sleep(MEASURE_INTERVAL).await;
         }
     }
 
@@ -190,6 +230,24 @@ impl Throttle {
         self.pool(resource)
             .try_acquire(connection, bytes)
             .ok_or_else(|| self.reject(resource))
+    }
+
+    /// Returns an empty reservation of request or stream memory, for the layers below this crate.
+    pub fn reservation(
+        self: &Arc<Self>,
+        resource: Resource,
+        connection: Connection,
+    ) -> Reservation {
+        let throttle = Arc::clone(self);
+        let mut permit = self.pool(resource).empty_permit(connection);
+
+        Reservation::new(move |bytes| {
+            let is_reserved = permit.try_resize(bytes);
+            if !is_reserved {
+                throttle.reject(resource);
+            }
+            is_reserved
+        })
     }
 
     /// Counts and logs a rejection, and returns its error.

@@ -14,6 +14,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::memory::Memory;
+
 /// Identifies a connection by its remote address. All Unix sockets count as one connection.
 pub(crate) type Connection = Option<SocketAddr>;
 
@@ -39,9 +41,24 @@ pub(crate) struct Pool {
     state: Mutex<State>,
 }
 
+enum Capacity {
+    Fixed(u64),
+    /// What the other pools leave of `memory`, less `headroom`.
+    Shared {
+        memory: Arc<Memory>,
+        headroom: u64,
+    },
+}
+
+impl Default for Capacity {
+    fn default() -> Self {
+        Self::Fixed(0)
+    }
+}
+
 #[derive(Default)]
 struct State {
-    capacity: u64,
+    capacity: Capacity,
     /// What each connection may hold even if the pool is exhausted.
     allowance: u64,
     used: u64,
@@ -70,6 +87,16 @@ struct Waiter {
 
 impl Pool {
     pub fn new(capacity: u64, allowance: u64) -> Arc<Self> {
+        Self::with_capacity(Capacity::Fixed(capacity), allowance)
+    }
+
+    /// A pool that takes its bytes from `memory`, and leaves `headroom` of it to other pools.
+    pub fn sharing(memory: &Arc<Memory>, headroom: u64, allowance: u64) -> Arc<Self> {
+        let memory = Arc::clone(memory);
+        Self::with_capacity(Capacity::Shared { memory, headroom }, allowance)
+    }
+
+    fn with_capacity(capacity: Capacity, allowance: u64) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State {
                 capacity,
@@ -80,25 +107,25 @@ impl Pool {
     }
 
     pub fn capacity(&self) -> u64 {
-        self.state.lock().capacity
+        self.state.lock().capacity()
     }
 
     /// Changes the capacity. Permits that exceed it stay valid.
     pub fn set_capacity(self: &Arc<Self>, capacity: u64) {
         let mut state = self.state.lock();
-        state.capacity = capacity;
+        state.capacity = Capacity::Fixed(capacity);
         self.dispatch(state, None);
     }
 
-    /// The most that one permit can get. Larger requests get this amount.
-    pub fn amount_max(&self) -> u64 {
-        self.state.lock().amount_max()
+    /// Grants what fits now that other pools may have released memory.
+    pub fn retry_waiters(self: &Arc<Self>) {
+        self.dispatch(self.state.lock(), None);
     }
 
     /// Whether more than a quarter is in use.
     pub fn is_busy(&self) -> bool {
         let state = self.state.lock();
-        state.used > state.capacity / 4
+        state.used > state.capacity() / 4
     }
 
     pub fn used(&self) -> u64 {
@@ -120,6 +147,7 @@ impl Pool {
             connection,
             amount: 0,
             has_waited: false,
+            is_largest: false,
         }
     }
 
@@ -198,6 +226,7 @@ impl Pool {
                 connection,
                 amount,
                 has_waited: true,
+                is_largest: amount < waiter.amount,
             };
             grants.push((waiter.grant, permit));
         }
@@ -211,23 +240,53 @@ impl Pool {
 }
 
 impl State {
+    fn capacity(&self) -> u64 {
+        match &self.capacity {
+            Capacity::Fixed(capacity) => *capacity,
+            Capacity::Shared { memory, headroom } => memory.capacity(self.used, *headroom),
+        }
+    }
+
+    /// The most that one permit can get. A larger waiter gets this amount.
     fn amount_max(&self) -> u64 {
-        (self.capacity * CONNECTION_FACTOR / (CONNECTION_FACTOR + 1)).max(1)
+        (self.capacity() * CONNECTION_FACTOR / (CONNECTION_FACTOR + 1)).max(1)
     }
 
     fn held(&self, connection: Connection) -> u64 {
         self.by_connection.get(&connection).copied().unwrap_or(0)
     }
 
+    fn held_by_address(&self, connection: Connection) -> u64 {
+        let held = self.by_address.get(&address(connection));
+        held.copied().unwrap_or(0)
+    }
+
+    /// Anybody can open more connections. So once their allowances have overdrawn the memory, each
+    /// address has only one.
+    fn is_within_allowance(&self, connection: Connection, amount: u64) -> bool {
+        let held = match &self.capacity {
+            Capacity::Shared { memory, .. } if memory.is_overdrawn() => {
+                self.held_by_address(connection)
+            }
+            _ => self.held(connection),
+        };
+        held.saturating_add(amount) <= self.allowance
+    }
+
     /// Whether a holder of `held` may take `amount` more.
     fn fits(&self, held: u64, amount: u64, factor: u64) -> bool {
-        let left = self.capacity.checked_sub(self.used.saturating_add(amount));
+        let left = self
+            .capacity()
+            .checked_sub(self.used.saturating_add(amount));
         left.is_some_and(|left| held <= factor * left)
     }
 
     /// Records that a permit of this connection went from `old` to `new`.
     fn change(&mut self, connection: Connection, old: u64, new: u64) {
         self.used = self.used - old + new;
+        if let Capacity::Shared { memory, .. } = &self.capacity {
+            memory.change(old, new);
+        }
         adjust(&mut self.by_connection, connection, old, new);
         adjust(&mut self.by_address, address(connection), old, new);
     }
@@ -265,7 +324,7 @@ impl State {
 
     fn dequeue_within_allowance(&mut self, connection: Connection) -> Option<(Connection, Waiter)> {
         let (&ticket, waiter) = self.queues.get(&connection)?.waiters.first_key_value()?;
-        if self.held(connection).saturating_add(waiter.amount) > self.allowance {
+        if !self.is_within_allowance(connection, waiter.amount) {
             return None;
         }
         Some((connection, self.remove(connection, ticket)?))
@@ -286,7 +345,7 @@ impl State {
                 break;
             }
             // Only a connection that already holds much is passed over, so that nobody starves.
-            if held <= self.capacity / 8 {
+            if held <= self.capacity() / 8 {
                 break;
             }
         }
@@ -345,6 +404,8 @@ pub(crate) struct Permit {
     connection: Connection,
     amount: u64,
     has_waited: bool,
+    /// Whether it has got the most that a permit can get. Only one permit can have that.
+    is_largest: bool,
 }
 
 impl Permit {
@@ -362,18 +423,35 @@ impl Permit {
 
         let mut state = self.pool.state.lock();
         let held = state.held(self.connection);
-        let is_allowed = held.saturating_add(more) <= state.allowance || {
-            let by_address = state.by_address.get(&address(self.connection));
+        let is_allowed = state.is_within_allowance(self.connection, more) || {
             (self.has_waited || state.queues.is_empty())
                 && amount <= state.amount_max()
                 && state.fits(held, more, CONNECTION_FACTOR)
-                && (held + more <= state.capacity / LIGHT_CONNECTION_PARTS
-                    || state.fits(by_address.copied().unwrap_or(0), more, ADDRESS_FACTOR))
+                && (held + more <= state.capacity() / LIGHT_CONNECTION_PARTS
+                    || state.fits(state.held_by_address(self.connection), more, ADDRESS_FACTOR))
         };
 
         if is_allowed {
             state.change(self.connection, self.amount, amount);
             self.amount = amount;
+        }
+        is_allowed
+    }
+
+    /// Like [`Self::try_resize`], but one permit at a time can outgrow the pool while
+    /// `may_overdraw` agrees.
+    pub fn try_grow(&mut self, amount: u64, may_overdraw: impl FnOnce() -> bool) -> bool {
+        if !self.is_largest {
+            let amount_max = self.pool.state.lock().amount_max();
+            if amount <= amount_max {
+                return self.try_resize(amount);
+            }
+            self.is_largest = self.try_resize(amount_max.max(self.amount));
+        }
+
+        let is_allowed = self.is_largest && may_overdraw();
+        if is_allowed {
+            self.resize(amount);
         }
         is_allowed
     }
@@ -403,14 +481,13 @@ impl Permit {
         state.order.insert((queue.finish_time, self.connection));
     }
 
-    /// Whether another connection is waiting for this permit's pool.
+    /// Whether another connection is waiting for this permit's pool. One that holds more does not
+    /// count, because it may only have used up its own share.
     pub fn is_contended(&self) -> bool {
-        self.pool
-            .state
-            .lock()
-            .queues
-            .keys()
-            .any(|waiting| *waiting != self.connection)
+        let state = self.pool.state.lock();
+        let held = state.held(self.connection);
+        let mut waiting = state.queues.keys();
+        waiting.any(|other| *other != self.connection && state.held(*other) <= held)
     }
 }
 

@@ -14,7 +14,9 @@ use metastore_proto::error_text::EtcdError;
 use metastore_store::{ReadBudget, ReadError};
 use tokio::sync::oneshot;
 
-use super::{ALLOWANCE_BYTES, CALL_BYTES, Client, Permit, Resource, ResponseSlot, with_deadline};
+use super::{
+    ALLOWANCE_BYTES, CALL_BYTES, Client, Permit, Resource, ResponseSlot, Throttle, with_deadline,
+};
 
 /// Faster reads cost less than a thread switch, so they are always worth running inline.
 const INLINE_FREE: Duration = Duration::from_micros(50);
@@ -191,20 +193,17 @@ impl Client<'_> {
         } else {
             1
         };
-        let limits = ListLimits {
-            permit_bytes: self.throttle.pool(Resource::ListMemory).amount_max(),
-            response_bytes: self.throttle.response_bytes_max / copies,
-        };
+        let bytes_max = self.throttle.response_bytes_max / copies;
 
         let mut memory_needed = 0;
         loop {
             let (memory, thread) = self
                 .wait_for_turn(Resource::ListMemory, memory_needed, Resource::LongReads)
                 .await?;
-            let read = Arc::clone(read);
+            let (read, throttle) = (Arc::clone(read), Arc::clone(self.throttle));
             let attempt = move |is_cancelled: &dyn Fn() -> bool| {
                 let _thread = thread;
-                attempt_long(&*read, memory, limits, is_cancelled)
+                attempt_long(&*read, &throttle, memory, bytes_max, is_cancelled)
             };
 
             match run_blocking(attempt).await?? {
@@ -238,29 +237,24 @@ fn attempt_short<T>(read: &(impl Read<T> + ?Sized)) -> Attempt<T> {
     Ok(read(&budget)?.map(|response| (response, budget.retained_bytes())))
 }
 
-#[derive(Clone, Copy)]
-struct ListLimits {
-    /// The largest permit. Only one read can have it, and that read may exceed it.
-    permit_bytes: u64,
-    response_bytes: u64,
-}
-
 /// Runs a read while its memory can grow. The inner error is the memory to wait for.
 fn attempt_long<T>(
     read: &dyn Read<T>,
+    throttle: &Throttle,
     memory: Permit,
-    limits: ListLimits,
+    bytes_max: u64,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Result<(T, Permit), u64>, RequestError> {
-    let memory = RefCell::new(memory);
+    let (memory, is_near_limit) = (RefCell::new(memory), Cell::new(false));
+    let may_overdraw = || {
+        is_near_limit.set(throttle.memory.is_near_limit());
+        !is_near_limit.get()
+    };
     let may_continue = |bytes: u64| {
         let mut memory = memory.borrow_mut();
-        let wanted = bytes
-            .next_multiple_of(RESERVE_STEP_BYTES)
-            .min(limits.permit_bytes);
-        let has_memory =
-            bytes.min(limits.permit_bytes) <= memory.amount() || memory.try_resize(wanted);
-        has_memory && bytes <= limits.response_bytes && !is_cancelled()
+        let wanted = bytes.next_multiple_of(RESERVE_STEP_BYTES);
+        let has_memory = bytes <= memory.amount() || memory.try_grow(wanted, may_overdraw);
+        has_memory && bytes <= bytes_max && !is_cancelled()
     };
 
     let budget = ReadBudget::long(&may_continue);
@@ -270,14 +264,15 @@ fn attempt_long<T>(
 
     match response {
         Some(response) => {
-            memory.resize(bytes.min(limits.permit_bytes));
+            memory.resize(bytes);
             Ok(Ok((response, memory)))
         }
-        None if bytes > limits.response_bytes => Err(RequestError::Unknown(format!(
+        None if bytes > bytes_max => Err(RequestError::Unknown(format!(
             "the response is larger than the {} MiB that this member's memory allows: \
              read the range in pages, with a limit",
-            limits.response_bytes >> 20
+            bytes_max >> 20
         ))),
+        None if is_near_limit.get() => Err(throttle.reject(Resource::ListMemory).into()),
         // At least doubling bounds the number of attempts.
         None => Ok(Err((expected + expected / 8).max(2 * bytes).max(1))),
     }

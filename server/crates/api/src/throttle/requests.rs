@@ -16,7 +16,8 @@ use tonic::body::Body;
 use super::{CALL_BYTES, Resource, Throttle};
 
 impl Throttle {
-    /// Reserves memory for each gRPC message of `body` while it is incomplete.
+    /// Reserves memory for the largest gRPC message of `body`. Its reader keeps a buffer of that
+    /// size.
     pub fn meter_messages(
         self: &Arc<Self>,
         body: RequestBody,
@@ -72,10 +73,11 @@ struct PartialMessage {
     prefix: [u8; PREFIX_BYTES],
     /// Includes the prefix.
     received: usize,
+    largest: usize,
 }
 
 impl PartialMessage {
-    /// Returns how much has been received of the message that `data` leaves incomplete.
+    /// Returns the most that has been received of any message, including `data`.
     fn advance(&mut self, mut data: &[u8]) -> u64 {
         while !data.is_empty() {
             if self.received < PREFIX_BYTES {
@@ -87,6 +89,7 @@ impl PartialMessage {
                 let missing = PREFIX_BYTES + (&self.prefix[1..]).get_u32() as usize - self.received;
                 let taken = missing.min(data.len());
                 data.advance(taken);
+                self.largest = self.largest.max(self.received + taken);
                 self.received = if taken == missing {
                     0
                 } else {
@@ -94,7 +97,7 @@ impl PartialMessage {
                 };
             }
         }
-        self.received as u64
+        self.largest as u64
     }
 }
 
@@ -103,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_incomplete_message_counts_however_the_stream_is_split() {
+    fn the_largest_message_counts_however_the_stream_is_split() {
         let stream = [
             &[0, 0, 0, 0, 3][..],
             b"abc",
@@ -116,7 +119,8 @@ mod tests {
             let mut message = PartialMessage::default();
             let buffered = stream.chunks(size).map(|data| message.advance(data)).last();
             assert_eq!(buffered, Some(9), "chunks of {size}");
-            assert_eq!(message.advance(b"hijkl"), 0);
+            assert_eq!(message.advance(b"hijkl"), 14);
+            assert_eq!(message.advance(&[0; 5]), 14);
         }
     }
 }

@@ -21,7 +21,8 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PROGRESS_BYTES: u64 = 4 << 20;
 /// The connection holds on to one chunk, which cannot be taken back.
 const CHUNK_BYTES: usize = 64 << 10;
-const DROPPED: &str = "the response was dropped because the client stopped reading it";
+const DROPPED: &str =
+    "the response was dropped: it was read too slowly while other clients waited for memory";
 
 /// Request extension through which an HTTP handler takes over the memory of the response that it
 /// converts.
@@ -75,7 +76,7 @@ async fn drop_if_stalled(unsent: Weak<Mutex<Option<Unsent>>>) {
             let bytes = dropped.memory.amount();
             return tracing::warn!(
                 bytes,
-                "dropped a response because its client stopped reading"
+                "dropped a slowly read response, because other clients are waiting for memory"
             );
         }
     }

@@ -79,10 +79,6 @@ impl WriteCost {
         cost
     }
 
-    pub fn operations(&self) -> u64 {
-        self.operations
-    }
-
     fn add_put(&mut self, put: &PutRequest) {
         self.operations += 1;
         if put.prev_kv || put.ignore_value {
@@ -142,6 +138,14 @@ impl WriteCost {
         self.operations += 1;
         // A lock's owner is found by sorting. That scans all keys, and returns one.
         let is_scan = range.limit == 1 && range.sort_order != 0;
+        if is_scan && !range.count_only {
+            // The first key stands in for the one that is returned.
+            self.reads.push(RangeRequest {
+                sort_order: 0,
+                sort_target: 0,
+                ..range.clone()
+            });
+        }
         self.reads.push(RangeRequest {
             count_only: range.count_only || is_scan,
             ..range.clone()
@@ -337,7 +341,7 @@ struct Usage {
 }
 
 impl WriteLimit {
-    pub fn new(budget_bytes: u64) -> Self {
+    pub fn new(bytes_max: u64) -> Self {
         let now = Instant::now();
         let state = LimitState {
             lowest_latency: Duration::MAX,
@@ -345,7 +349,7 @@ impl WriteLimit {
             probed: now,
             adjusted: now,
         };
-        let limit_max = (budget_bytes / 16 / BYTES_PER_COST).max(LIMIT_MIN);
+        let limit_max = (bytes_max / BYTES_PER_COST).max(LIMIT_MIN);
         Self {
             limit_max,
             state: Mutex::new(state),
@@ -413,7 +417,7 @@ mod tests {
     /// Floods a log that applies 100 units per millisecond for ten minutes. Returns the highest
     /// latency, and the share of the log's throughput that was used.
     fn flood(base_latency: Duration) -> (Duration, f64) {
-        let limiter = WriteLimit::new(512 << 20);
+        let limiter = WriteLimit::new(32 << 20);
         let (start, duration) = (Instant::now(), Duration::from_secs(600));
         let (mut now, mut limit, mut applied, mut slowest) = (start, LIMIT_MIN, 0, Duration::ZERO);
 
@@ -448,7 +452,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_disk_whose_syncs_vary_is_no_reason_to_throttle() {
-        let limiter = WriteLimit::new(512 << 20);
+        let limiter = WriteLimit::new(32 << 20);
         let (mut now, mut limit) = (Instant::now(), LIMIT_MIN);
 
         for round in 0..60 {

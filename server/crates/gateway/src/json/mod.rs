@@ -26,11 +26,12 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use metastore_grpc::frame::framed;
 use metastore_grpc::in_process::{InProcessClient, LocalService, Responses, streamed};
 use metastore_grpc::{CallType, RequestBody, ResponseBody, call, http_response};
+use metastore_proto::error_text::EtcdError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::{Code, Status};
 
 use self::routes::Route;
-use self::transcode::JsonReader;
+use self::transcode::{JsonError, JsonReader};
 use crate::{Limits, content_length};
 
 /// The path prefix of the gateway.
@@ -139,7 +140,7 @@ impl<S: LocalService> Gateway<S> {
 
         if route.rpc.call_type() == CallType::BidiStream {
             let permit = self.acquire_permit().await;
-            let (requests, decode_error) = self.request_stream(route, body);
+            let (requests, decode_error) = self.request_stream(route, parts, body);
             let responses = client.call(route.rpc.path(), streamed(requests)).await;
             return Ok(stream_lines(route, responses, Some(decode_error), permit).await);
         }
@@ -190,14 +191,17 @@ impl<S: LocalService> Gateway<S> {
 
         let next_message = |buffer: &mut JsonReader| {
             let message = buffer.next_message(&route.input);
-            message.map_err(|error| Status::invalid_argument(error.to_string()))
+            message.map_err(|error| match error {
+                JsonError::NoMemory => EtcdError::RequestTooManyRequests.into(),
+                _ => Status::invalid_argument(error.to_string()),
+            })
         };
         let is_streaming_body = parts
             .extensions
             .get::<websocket::StreamingBodyMarker>()
             .is_some();
 
-        let mut buffer = JsonReader::default();
+        let mut buffer = JsonReader::new(self.services.reserve(&parts.extensions));
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
             buffer.push(frame.data_ref().map_or(&[][..], |data| &data[..]));
@@ -224,6 +228,7 @@ impl<S: LocalService> Gateway<S> {
     fn request_stream(
         &self,
         route: &'static Route,
+        parts: &request::Parts,
         mut body: RequestBody,
     ) -> (
         impl Stream<Item = Bytes> + Send + 'static,
@@ -231,9 +236,9 @@ impl<S: LocalService> Gateway<S> {
     ) {
         let (error_sender, decode_error) = oneshot::channel();
         let gateway = self.clone();
+        let mut buffer = JsonReader::new(self.services.reserve(&parts.extensions));
 
         let messages = async_stream::stream! {
-            let mut buffer = JsonReader::default();
             let failure = loop {
                 match buffer.next_message(&route.input) {
                     Ok(Some(message)) => {
@@ -268,8 +273,11 @@ impl<S: LocalService> Gateway<S> {
     }
 }
 
-fn decode_error_status(error: &transcode::JsonError) -> Status {
-    Status::invalid_argument(format!("Failed to decode request: {error}"))
+fn decode_error_status(error: &JsonError) -> Status {
+    match error {
+        JsonError::NoMemory => EtcdError::RequestTooManyRequests.into(),
+        _ => Status::invalid_argument(format!("Failed to decode request: {error}")),
+    }
 }
 
 fn internal_error(error: prost::DecodeError) -> Status {

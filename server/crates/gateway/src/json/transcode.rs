@@ -6,7 +6,9 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
+use metastore_grpc::memory::Reservation;
 use metastore_proto::descriptors::is_secret;
+use metastore_proto::error_text::EtcdError;
 use prost::Message as _;
 use prost_reflect::{
     DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, ReflectMessage as _, Value,
@@ -19,7 +21,14 @@ pub(super) enum JsonError {
     Malformed(String),
     #[error("malformed JSON: the body ends inside a value")]
     Truncated,
+    #[error("{}", EtcdError::RequestTooManyRequests)]
+    NoMemory,
 }
+
+/// The memory of a decoded JSON object, most of which is the tree node for its fields.
+const OBJECT_BYTES: usize = 1024;
+/// The memory of a decoded array element, in a vector that may be half empty.
+const ELEMENT_BYTES: usize = 2 * size_of::<Value>();
 
 /// An incremental reader for a body of concatenated JSON values.
 ///
@@ -36,9 +45,22 @@ pub struct JsonReader {
     is_escaped: bool,
     /// The buffer length at the last parse that found the first value incomplete.
     last_attempt_len: usize,
+    /// The memory that the scanned part takes once it is decoded.
+    decoded_bytes: usize,
+    /// The most that has been buffered. The buffer keeps that size.
+    buffered_bytes: usize,
+    memory: Reservation,
 }
 
 impl JsonReader {
+    /// Creates a reader that reserves `memory` for its buffer, and while it decodes a value.
+    pub fn new(memory: Reservation) -> Self {
+        Self {
+            memory,
+            ..Self::default()
+        }
+    }
+
     /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
@@ -54,11 +76,16 @@ impl JsonReader {
     ///
     /// # Errors
     /// [`JsonError::Malformed`] if the bytes are not the JSON form of this message. Report it to
-    /// the client.
+    /// the client, like [`JsonError::NoMemory`].
     pub(super) fn next_message(
         &mut self,
         descriptor: &MessageDescriptor,
     ) -> Result<Option<Vec<u8>>, JsonError> {
+        self.buffered_bytes = self.buffered_bytes.max(self.bytes.len());
+        if !self.memory.try_resize(self.buffered_bytes) {
+            return Err(JsonError::NoMemory);
+        }
+
         // Also parse whenever the buffer has doubled, so that malformed input fails early.
         if !self.scan_for_value_end() && self.bytes.len() < 2 * self.last_attempt_len {
             return Ok(None);
@@ -76,18 +103,28 @@ impl JsonReader {
             }
         }
 
+        if !self
+            .memory
+            .try_resize(self.buffered_bytes + self.decoded_bytes)
+        {
+            return Err(JsonError::NoMemory);
+        }
         let end = values.byte_offset();
         let value = self.bytes.split_to(end);
         *self = Self {
             bytes: std::mem::take(&mut self.bytes),
+            buffered_bytes: self.buffered_bytes,
+            memory: std::mem::take(&mut self.memory),
             ..Self::default()
         };
 
         let mut reader = serde_json::Deserializer::from_slice(&value);
         let options = DeserializeOptions::new().deny_unknown_fields(false);
-        DynamicMessage::deserialize_with_options(descriptor.clone(), &mut reader, &options)
-            .map(|message| Some(message.encode_to_vec()))
-            .map_err(malformed)
+        let encoded =
+            DynamicMessage::deserialize_with_options(descriptor.clone(), &mut reader, &options)
+                .map(|message| Some(message.encode_to_vec()));
+        self.memory.try_resize(self.buffered_bytes);
+        encoded.map_err(malformed)
     }
 
     /// Scans the new bytes for the end of the first value. Returns whether the end may have been
@@ -99,6 +136,11 @@ impl JsonReader {
                 self.is_in_string = *byte != b'"' || self.is_escaped;
                 self.is_escaped = *byte == b'\\' && !self.is_escaped;
             } else {
+                self.decoded_bytes += match byte {
+                    b'{' => OBJECT_BYTES,
+                    b',' => ELEMENT_BYTES,
+                    _ => 0,
+                };
                 match byte {
                     b'"' => self.is_in_string = true,
                     b'{' | b'[' => self.open_brackets += 1,

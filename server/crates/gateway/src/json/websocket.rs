@@ -1,6 +1,12 @@
 //! Websocket transport, as in etcd's `serveCtx.createMux`, which uses `wsproxy`: each websocket
 //! message carries one line of the request or response body.
 
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes, BytesMut};
@@ -11,8 +17,10 @@ use http_body_util::BodyExt;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use metastore_grpc::in_process::{LocalService, streamed};
+use metastore_grpc::memory::Reservation;
 use metastore_grpc::{RequestBody, ResponseBody, http_response};
 use sha1::{Digest, Sha1};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
@@ -24,7 +32,11 @@ use crate::header_values;
 /// The RFC 6455 GUID that is appended to the key to compute `Sec-WebSocket-Accept`.
 const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Capacity of the queue of client messages. When it is full, the client gets backpressure.
-const MESSAGE_QUEUE_CAPACITY: usize = 16;
+const MESSAGE_QUEUE_CAPACITY: usize = 1;
+/// The library's default is 128 KiB for each socket.
+const READ_BUFFER_BYTES: usize = 4 << 10;
+/// The socket and the queue each hold a message, and another is on its way between them.
+const MESSAGE_COPIES: usize = 3;
 /// The cookie that may hold a token.
 const TOKEN_COOKIE: &str = "token";
 
@@ -135,15 +147,71 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
     inner
 }
 
-type Socket = WebSocketStream<TokioIo<Upgraded>>;
+type Socket = WebSocketStream<MeteredIo>;
+
+/// Reserves memory for the largest message so far, because the buffers keep their size. Reading
+/// fails if there is none.
+struct MeteredIo {
+    io: TokioIo<Upgraded>,
+    memory: Reservation,
+    /// The bytes read since the end of the last message.
+    message_bytes: Arc<AtomicUsize>,
+    largest_bytes: usize,
+}
+
+impl AsyncRead for MeteredIo {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let filled = buffer.filled().len();
+        ready!(Pin::new(&mut self.io).poll_read(context, buffer))?;
+
+        let read = buffer.filled().len() - filled;
+        let bytes = self.message_bytes.fetch_add(read, Relaxed) + read;
+        if bytes > self.largest_bytes {
+            self.largest_bytes = bytes;
+            if !self.memory.try_resize(MESSAGE_COPIES * bytes) {
+                return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for MeteredIo {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(context)
+    }
+}
 
 async fn serve<S: LocalService>(gateway: Gateway<S>, request: Request<()>, upgraded: Upgraded) {
     let limit = gateway.json_bytes_max();
     let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(limit))
         .max_frame_size(Some(limit));
-    let socket =
-        WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
+    let message_bytes = Arc::new(AtomicUsize::new(0));
+    let io = MeteredIo {
+        io: TokioIo::new(upgraded),
+        memory: gateway.services.reserve(request.extensions()),
+        message_bytes: Arc::clone(&message_bytes),
+        largest_bytes: 0,
+    };
+    let socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
     let (mut outgoing, mut incoming) = socket.split();
 
     let (lines, requests) = mpsc::channel::<Bytes>(MESSAGE_QUEUE_CAPACITY);
@@ -156,7 +224,10 @@ async fn serve<S: LocalService>(gateway: Gateway<S>, request: Request<()>, upgra
                 // The library responds to pings.
                 _ => continue,
             };
+            message_bytes.store(0, Relaxed);
+
             let line = Bytes::from([&data[..], b"\n"].concat());
+            drop(data);
             if lines.send(line).await.is_err() {
                 // The call accepts no more requests, but the client may still read its responses.
                 std::future::pending::<()>().await;

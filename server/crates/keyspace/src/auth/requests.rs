@@ -211,7 +211,14 @@ impl Keyspace {
         name: &str,
         password: &str,
     ) -> Result<(String, i64), RequestError> {
-        self.linearize().await?;
+        // clientv3 ends its watches for good if a login fails. It logs in when a member leaves, which
+        // is just when the leader may change.
+        while let Err(error) = self.linearize().await {
+            if !matches!(error, RequestError::Etcd(EtcdError::LeaderChanged)) {
+                return Err(error);
+            }
+        }
+
         loop {
             let checked_revision = self.auth().check_password(name, password).await?;
             let prefix = match &self.auth().tokens {
@@ -236,6 +243,21 @@ impl Keyspace {
         }
     }
 
+    /// Hashes a password, unless the command would be denied. Otherwise anybody could keep logins
+    /// waiting for a thread.
+    async fn hash_for_admin(
+        &self,
+        password: String,
+        credentials: &Credentials,
+    ) -> Result<Bytes, RequestError> {
+        if self.check_admin(credentials).await.is_err() {
+            // This member may not have applied the change that permits the command.
+            self.linearize().await?;
+            self.check_admin(credentials).await?;
+        }
+        self.auth().hash(password).await
+    }
+
     /// Adds a user. The password is hashed first, so it never reaches the Raft log.
     ///
     /// # Errors
@@ -249,7 +271,7 @@ impl Keyspace {
     ) -> Result<AuthApplied, RequestError> {
         let password_hash = match options {
             Some(UserAddOptions { no_password: true }) => Bytes::new(),
-            _ => self.auth().hash(password).await?,
+            _ => self.hash_for_admin(password, credentials).await?,
         };
         let command = UserAddCommand {
             name,
@@ -278,7 +300,7 @@ impl Keyspace {
                 .map_err(|_| RequestError::Unknown(NO_PASSWORD_USER.to_owned()))?
                 .into()
         } else {
-            self.auth().hash(password).await?
+            self.hash_for_admin(password, credentials).await?
         };
         let command = UserChangePasswordCommand {
             name,

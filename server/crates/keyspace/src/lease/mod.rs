@@ -7,13 +7,14 @@ pub use self::manager::LeaseManager;
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use metastore_lease::{LeaseError, Renewal};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
-    LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseCheckpoint, LeaseCheckpointRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest};
+use metastore_proto::peer::{LeaseRenewRequest, LeaseRenewResponse, LeaseTtlRequest};
 use metastore_proto::{LeaseId, RequestError};
 use metastore_raft_client::{LeaderCallError, LeaderOnlyHandler};
 
@@ -22,17 +23,22 @@ use crate::auth::Credentials;
 
 /// How long to wait for this member to apply the committed entries; etcd's `applyTimeout`.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many renewals of a batch a mirror sends to its source at once.
+const SOURCE_RENEWALS_MAX: usize = 16;
 
 impl LeaderOnlyHandler<LeaseRenewRequest> for Keyspace {
     async fn handle(
         &self,
         request: &LeaseRenewRequest,
-    ) -> Result<LeaseKeepAliveResponse, LeaderCallError> {
-        Ok(LeaseKeepAliveResponse {
-            header: None,
-            id: request.id,
-            ttl: self.renew_lease_as_leader(LeaseId(request.id)).await?,
-        })
+    ) -> Result<LeaseRenewResponse, LeaderCallError> {
+        if self.replication.is_leader() && !self.options.fast_keep_alive {
+            self.wait_for_apply().await?;
+        }
+
+        // Concurrently, because the renewal of an expired lease waits for its revocation.
+        let renew = |id: &i64| self.renew_lease_as_leader(LeaseId(*id));
+        let ttls = try_join_all(request.ids.iter().map(renew)).await?;
+        Ok(LeaseRenewResponse { ttls })
     }
 }
 
@@ -77,9 +83,6 @@ impl Keyspace {
     /// unknown lease.
     async fn renew_lease_as_leader(&self, id: LeaseId) -> Result<i64, LeaderCallError> {
         let mut has_caught_up = false;
-        if self.replication.is_leader() && !self.options.fast_keep_alive {
-            self.wait_for_apply().await?;
-        }
         let leases = &self.state.leases;
         loop {
             let changed = leases.changed();
@@ -122,7 +125,10 @@ impl Keyspace {
     }
 
     /// Checks that a client may renew a lease, which requires write access to all its keys.
-    async fn check_lease_renew(
+    ///
+    /// # Errors
+    /// `no leader`, which is safe to retry, or an auth error such as `permission denied`.
+    pub async fn check_lease_renew(
         &self,
         id: LeaseId,
         credentials: &Credentials,
@@ -192,25 +198,25 @@ impl Keyspace {
         }
     }
 
-    /// Renews a lease. Returns the TTL in seconds, or 0 for an unknown lease.
+    /// Renews leases with one call to the leader. Returns their TTLs in seconds, with 0 for an
+    /// unknown lease. Call [`Self::check_lease_renew`] for each of them first.
     ///
     /// # Errors
-    /// `no leader` or `request timed out`, which are safe to retry; an auth error such as
-    /// `permission denied`.
-    pub async fn renew_lease(
-        &self,
-        id: LeaseId,
-        credentials: &Credentials,
-    ) -> Result<i64, RequestError> {
-        self.check_lease_renew(id, credentials).await?;
-        let request = LeaseRenewRequest { id: id.0 };
+    /// `no leader` or `request timed out`, which are safe to retry.
+    pub async fn renew_leases(&self, ids: Vec<i64>) -> Result<Vec<i64>, RequestError> {
+        let request = LeaseRenewRequest { ids };
         let timeout = self.replication.request_timeout();
         let local = || async {
             let call = self.replication.call_leader(&request, self, timeout);
-            Ok(call.await?.ttl)
+            Ok(call.await?.ttls)
         };
-        self.route_lease_request(local, |source| source.renew_lease(id))
-            .await
+
+        self.route_lease_request(local, |source| {
+            let ids = stream::iter(request.ids.clone());
+            let renewals = ids.map(|id| source.renew_lease(LeaseId(id)));
+            Box::pin(renewals.buffered(SOURCE_RENEWALS_MAX).try_collect())
+        })
+        .await
     }
 
     /// Returns a lease's TTL, which is -1 for an unknown lease.

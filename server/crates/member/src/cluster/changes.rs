@@ -271,6 +271,12 @@ impl Member {
             checked => checked?,
         };
 
+        if let Change::Remove(id) = change {
+            self.announce_removal(MemberId(*id)).await;
+            // That took a moment, in which another member may have failed.
+            self.check_change(change).await?;
+        }
+
         match self
             .replication
             .consensus
@@ -297,6 +303,35 @@ impl Member {
                 Err(RequestError::Unknown(error.to_string()).into())
             }
         }
+    }
+
+    /// Gives a member the chance to finish its clients' requests. Once it has been removed, it
+    /// cannot learn whether their writes were committed.
+    async fn announce_removal(&self, id: MemberId) {
+        if id == self.replication.member_id {
+            return self.prepare_for_removal().await;
+        }
+
+        if self.is_connected(id) {
+            let call = PeerCall::PrepareForRemoval as u32;
+            let timeout = 2 * self.replication.election_timeout();
+            let consensus = &self.replication.consensus;
+            // A member that does not respond is removed all the same.
+            let _ = consensus.call_peer(id, call, Bytes::new(), timeout).await;
+        }
+    }
+
+    /// Sends the clients to other members, and waits briefly for their requests in flight.
+    pub(crate) async fn prepare_for_removal(&self) {
+        let is_serving_clients = self.removal_announced.send(()).is_ok();
+        if !is_serving_clients {
+            return;
+        }
+
+        let timeout = self.replication.election_timeout();
+        tokio::time::sleep(timeout / 2).await;
+        // The removal goes ahead whatever the outcome.
+        let _ = tokio::time::timeout(timeout, self.replication.catch_up_with_leader()).await;
     }
 
     /// Validates a change and translates it into a Raft membership change.

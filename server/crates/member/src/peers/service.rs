@@ -96,6 +96,10 @@ async fn dispatch(
         PeerCall::RepairSource => {
             Ok(serde_json::to_vec(&member.report_as_repair_source().await)?.into())
         }
+        PeerCall::PrepareForRemoval => {
+            member.prepare_for_removal().await;
+            Ok(Bytes::new())
+        }
         PeerCall::MoveLeader => {
             let target: [u8; 8] = body[..].try_into().map_err(|_| "invalid body length")?;
             let result = member
@@ -174,6 +178,7 @@ impl PeerHandler for PeerService {
                 | PeerCall::RecentMetricsAndEvents
                 | PeerCall::Defragment
                 | PeerCall::RepairSource
+                | PeerCall::PrepareForRemoval
                 | PeerCall::MoveLeader
                 | PeerCall::HashKv
                 | PeerCall::LeaseRenew

@@ -38,7 +38,9 @@ use http_body_util::StreamBody;
 use metastore_client::{Cluster, DialOptions, forwarded_headers, trailers};
 use metastore_grpc::connection::{ClientEndpoint, ConnectionContext, ConnectionOptions, serve};
 use metastore_grpc::frame::framed;
+use metastore_grpc::memory::Reservation;
 use metastore_grpc::precheck::{is_grpc, rejection};
+use metastore_grpc::read_ahead::read_ahead;
 use metastore_grpc::{
     CallType, ConnectionService, RequestBody, ResponseBody, Rpc, Traffic, call, compression,
     counters, profiles, rpc,
@@ -65,6 +67,9 @@ use self::namespace::Namespace;
 use self::options::Options;
 use self::upstream_kv::UpstreamKv;
 use self::watch::{RECEIVE_BYTES_MAX, WatchProxy};
+
+/// The most that a client may send on a stream ahead of what the cluster has taken.
+const BACKLOG_BYTES_MAX: u64 = 64 << 20;
 use crate::command_line;
 use crate::srv_discovery::SrvDiscovery;
 
@@ -436,6 +441,12 @@ impl Proxy {
             return call::unknown_rpc(&path);
         };
         let log = self.logs_calls.then(|| CallLog::new(&path, remote));
+        let request = request.map(|body| match rpc.call_type() {
+            CallType::BidiStream => {
+                read_ahead(body, Reservation::new(|bytes| bytes <= BACKLOG_BYTES_MAX))
+            }
+            CallType::Unary | CallType::ServerStream => body,
+        });
         let request = request.map(|body| match &log {
             Some(log) => RequestBody::Local(log.request(Body::new(body))),
             None => body,

@@ -3,6 +3,9 @@
 //! Read from Linux's `/proc`, and omitted where that is unavailable.
 
 use std::fs;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::param::{clock_ticks_per_second, page_size};
@@ -66,6 +69,20 @@ fn redact_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
             }
         })
         .collect()
+}
+
+/// Resident memory that no file backs, in bytes. The kernel cannot reclaim it.
+pub fn anonymous_bytes() -> Option<u64> {
+    // Kept open, so that this also works without a free file descriptor.
+    static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
+
+    let mut buffer = [0; 256];
+    let length = STATM.as_ref()?.read_at(&mut buffer, 0).ok()?;
+    let text = str::from_utf8(&buffer[..length]).ok()?;
+
+    let mut pages = text.split(' ').skip(1).map(|it| it.parse::<u64>().ok());
+    let (resident, shared) = (pages.next()??, pages.next()??);
+    Some(resident.saturating_sub(shared) * page_size() as u64)
 }
 
 /// Resident memory in bytes.

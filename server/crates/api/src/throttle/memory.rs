@@ -1,0 +1,128 @@
+//! The memory for clients, which all pools of bytes share.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use metastore_telemetry::metrics::process;
+
+use super::ThrottleOptions;
+
+/// The bytes that clients may reserve, and those that they have reserved.
+pub(crate) struct Memory {
+    options: ThrottleOptions,
+    /// `client_bytes`, or less if the process is measured to be near its limit.
+    total: AtomicU64,
+    used: AtomicU64,
+}
+
+impl Memory {
+    pub fn new(options: &ThrottleOptions) -> Self {
+        Self {
+            options: *options,
+            total: AtomicU64::new(options.client_bytes),
+            used: AtomicU64::new(0),
+        }
+    }
+
+    /// The capacity of a pool that holds `held` and leaves `headroom` free for the other pools.
+    ///
+    /// It never shrinks below a few large requests, so every pool makes progress, also if a
+    /// measurement is wrong.
+    pub fn capacity(&self, held: u64, headroom: u64) -> u64 {
+        let others = self.used.load(Relaxed).saturating_sub(held);
+        let left = self.total.load(Relaxed).saturating_sub(others + headroom);
+        let large_requests = self.options.request_bytes_max.saturating_mul(4);
+        left.max(self.slack()).max(large_requests.min(1 << 50))
+    }
+
+    /// Records that a reservation went from `old` to `new`.
+    pub fn change(&self, old: u64, new: u64) {
+        self.used.fetch_add(new.wrapping_sub(old), Relaxed);
+    }
+
+    /// Whether the reservations exceed the total by more than the slack.
+    pub fn is_overdrawn(&self) -> bool {
+        self.used.load(Relaxed) > self.total.load(Relaxed) + self.slack()
+    }
+
+    fn slack(&self) -> u64 {
+        self.options.client_bytes / 16
+    }
+
+    /// Adapts the total to the memory that no reservation covers, such as leases or the store of
+    /// the memory engine.
+    pub fn measure(&self) {
+        if let Some(resident) = process::anonymous_bytes() {
+            self.observe(resident);
+        }
+    }
+
+    fn observe(&self, resident: u64) {
+        let unreserved = resident.saturating_sub(self.used.load(Relaxed));
+        let left = ceiling(self.options.limit_bytes).saturating_sub(unreserved);
+        self.total
+            .store(left.min(self.options.client_bytes), Relaxed);
+    }
+
+    /// Whether the process is about to be killed for lack of memory.
+    pub fn is_near_limit(&self) -> bool {
+        is_near(self.options.limit_bytes)
+    }
+
+    /// The same for the budget, which may be lower.
+    pub fn is_near_budget(&self) -> bool {
+        is_near(self.options.budget_bytes)
+    }
+}
+
+/// The rest is for the kernel, and for what is allocated between two measurements.
+const fn ceiling(limit: u64) -> u64 {
+    limit / 8 * 7
+}
+
+fn is_near(limit: u64) -> bool {
+    process::anonymous_bytes().is_some_and(|resident| resident > ceiling(limit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEBIBYTE: u64 = 1 << 20;
+
+    fn memory() -> Memory {
+        Memory::new(&ThrottleOptions {
+            budget_bytes: 256 * MEBIBYTE,
+            limit_bytes: 256 * MEBIBYTE,
+            client_bytes: 160 * MEBIBYTE,
+            request_bytes_max: 2 * MEBIBYTE,
+            write_bytes_max: 16 * MEBIBYTE,
+            cores: 2,
+        })
+    }
+
+    #[test]
+    fn a_pool_gets_what_the_others_leave() {
+        let memory = memory();
+        assert_eq!(memory.capacity(0, 0), 160 * MEBIBYTE);
+
+        memory.change(0, 100 * MEBIBYTE);
+        assert_eq!(memory.capacity(100 * MEBIBYTE, 0), 160 * MEBIBYTE);
+        assert_eq!(memory.capacity(0, 0), 60 * MEBIBYTE);
+        assert_eq!(memory.capacity(0, 40 * MEBIBYTE), 20 * MEBIBYTE);
+
+        memory.change(100 * MEBIBYTE, 0);
+        assert_eq!(memory.capacity(0, 0), 160 * MEBIBYTE);
+    }
+
+    #[test]
+    fn a_measurement_lowers_the_total_only_near_the_limit_and_never_to_nothing() {
+        let memory = memory();
+        memory.change(0, 100 * MEBIBYTE);
+
+        for (resident, capacity) in [(20, 160), (164, 160), (224, 100), (999, 10), (164, 160)] {
+            memory.observe(resident * MEBIBYTE);
+            let actual = memory.capacity(100 * MEBIBYTE, 0);
+            assert_eq!(actual, capacity * MEBIBYTE, "{resident} MiB");
+        }
+    }
+}
