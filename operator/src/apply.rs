@@ -1,6 +1,7 @@
 //! Executes the action that the decision logic chose. Every call is safe to retry.
 
 mod members;
+mod removal;
 mod tasks;
 
 use anyhow::{anyhow, bail};
@@ -63,6 +64,8 @@ pub(crate) struct Applier<'a> {
 impl Applier<'_> {
     /// Executes the action.
     pub(crate) async fn apply(&self, action: &Action) -> anyhow::Result<Progress> {
+        self.return_to_service(action).await;
+
         let result = match action {
             Action::Wait(_) => Ok(()),
             Action::CreateState { seed } => self.create_state(seed, None).await,
@@ -94,7 +97,7 @@ impl Applier<'_> {
             Action::MoveLeader { from, to } => {
                 Ok(self.client_by_id(*from)?.move_leader(*to).await?)
             }
-            Action::RemoveMember { id, .. } => Ok(self.leader()?.remove(*id).await?),
+            Action::RemoveMember { id, name } => self.remove_member(*id, name).await,
             Action::UpdatePeerUrl { id, peer_url, .. } => {
                 Ok(self.leader()?.update_peer_url(*id, peer_url).await?)
             }

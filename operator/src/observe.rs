@@ -53,6 +53,8 @@ pub(crate) struct ClusterView {
     /// StatefulSets without an owner reference, which would not be garbage-collected with the
     /// cluster.
     pub(crate) orphaned_stateful_sets: Vec<String>,
+    /// The Pods that the client Service does not select.
+    pub(crate) pods_out_of_service: Vec<String>,
     /// The backup from which the first member restores its data.
     pub(crate) restore: Option<SeedRestore>,
     /// The backup store of `spec.history`, if both exist.
@@ -235,6 +237,11 @@ pub(crate) async fn observe(
     }
 
     let mut view = ClusterView {
+        pods_out_of_service: pods
+            .iter()
+            .filter(|(_, pod)| !pod.labels().contains_key(names::SERVING_LABEL))
+            .map(|(name, _)| name.clone())
+            .collect(),
         claim_patches: claim_patches(cluster, claims, &observation.members),
         observation,
         passwords,

@@ -38,7 +38,7 @@ pub(crate) async fn redirect(
     };
 
     let message = format!("{name} now routes new connections to this cluster");
-    let selector = cluster.selector();
+    let selector = cluster.serving_selector();
     // Detect an earlier redirect by the selector rather than by our annotation. Reapplying etcd's
     // Helm chart resets the selector but leaves the annotation in place.
     if before.selector == selector {

@@ -7,6 +7,9 @@ pub const FIELD_MANAGER: &str = "metastore-operator";
 pub const CLUSTER_LABEL: &str = "metastore.io/cluster";
 /// Label: name of the member an object belongs to.
 pub const MEMBER_LABEL: &str = "metastore.io/member";
+/// Label on the Pods of members, by which the client Service selects them. The operator removes it
+/// before it removes a member.
+pub const SERVING_LABEL: &str = "metastore.io/serving";
 /// Label on backups: the schedule that created them.
 pub const SCHEDULE_LABEL: &str = "metastore.io/schedule";
 /// Label on Jobs and their Pods: their purpose (such as `backup`, `verify` or `undo`).

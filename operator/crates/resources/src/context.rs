@@ -229,6 +229,13 @@ impl Cluster<'_> {
         ])
     }
 
+    /// Labels that select the Pods to which clients should connect.
+    pub fn serving_selector(&self) -> StringMap {
+        let mut labels = self.selector();
+        labels.insert(names::SERVING_LABEL.to_owned(), "true".to_owned());
+        labels
+    }
+
     /// Labels that select the Pods of the archiver.
     pub(crate) fn archiver_selector(&self) -> StringMap {
         let mut labels = self.selector();

@@ -166,7 +166,9 @@ fn member_pod(cluster: &Cluster<'_>, member: &str) -> PodTemplateSpec {
 
 fn pod_template_from_spec(cluster: &Cluster<'_>, member: &str) -> PodTemplateSpec {
     let pods = &cluster.spec.pods;
-    let own_labels = cluster.member_labels(member);
+    let mut own_labels = cluster.member_labels(member);
+    own_labels.insert(names::SERVING_LABEL.to_owned(), "true".to_owned());
+
     let mut template = PodTemplateSpec {
         metadata: Some(pod_metadata(
             &pods.labels,

@@ -115,7 +115,7 @@ fn service_account(cluster: &Cluster<'_>) -> ServiceAccount {
     }
 }
 
-/// A Service that selects all members.
+/// A Service that selects all members, unless `spec` has a selector.
 fn service(cluster: &Cluster<'_>, name: &str, ports: &[(&str, u16)], spec: ServiceSpec) -> Service {
     let ports = ports.iter().map(|&(name, number)| ServicePort {
         name: Some(name.to_owned()),
@@ -125,7 +125,7 @@ fn service(cluster: &Cluster<'_>, name: &str, ports: &[(&str, u16)], spec: Servi
         ..Default::default()
     });
     let spec = ServiceSpec {
-        selector: Some(cluster.selector()),
+        selector: spec.selector.or_else(|| Some(cluster.selector())),
         ports: Some(ports.collect()),
         ..spec
     };
@@ -160,6 +160,7 @@ fn client_service(cluster: &Cluster<'_>) -> Service {
     let settings = &cluster.spec.service;
     let spec = ServiceSpec {
         type_: Some(service_type.into()),
+        selector: Some(cluster.serving_selector()),
         load_balancer_class: settings.load_balancer_class.clone(),
         load_balancer_source_ranges: non_empty(&settings.load_balancer_source_ranges),
         external_traffic_policy: settings.external_traffic_policy.clone(),

@@ -562,3 +562,34 @@ async fn recreating_a_cluster_resets_backoff() {
     harness.pass().await;
     assert!(!harness.get("services/c").is_null());
 }
+
+#[tokio::test]
+async fn a_member_leaves_the_service_before_its_removal_and_returns_if_that_is_abandoned() {
+    fn pods_in_service(world: &World) -> usize {
+        let selector = &world.object("services/c")["spec"]["selector"];
+        let is_selected = |pod: &Value| {
+            let mut labels = selector.as_object().unwrap().iter();
+            labels.all(|(name, value)| pod["metadata"]["labels"][name] == *value)
+        };
+        world
+            .all("pods")
+            .filter(|(_, pod)| is_selected(pod))
+            .count()
+    }
+
+    let harness = three_member_cluster().await;
+    assert_eq!(pods_in_service(&harness.world()), 3);
+
+    harness.world().failing_rpc = Some("MemberRemove");
+    harness.spec()["replicas"] = json!(1);
+    for _ in 0..MAX_PASSES {
+        if harness.try_pass().await.unwrap().is_err() {
+            break;
+        }
+    }
+    assert_eq!(pods_in_service(&harness.world()), 2);
+
+    harness.spec()["replicas"] = json!(3);
+    converge(&harness, "it returns", |world| pods_in_service(world) == 3).await;
+    assert_eq!(harness.world().state.members.len(), 3);
+}
