@@ -52,6 +52,7 @@ parts+=(
     'bench-one-member: make bench'
     'bench-large-cluster: make bench ARGUMENTS="--members 3 --nodes 2000"'
     'bench-cacher: make bench SUITE=cacher'
+    'bench-capacity: make bench SUITE=capacity'
     'bench-overload: make bench SUITE=overload'
     'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--cpu-limit 0.5"'
 )

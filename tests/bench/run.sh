@@ -4,6 +4,7 @@
 #   tests/bench/run.sh clientv3 [OPTION…]   MetaStore and etcd through etcd's Go client
 #   tests/bench/run.sh cacher [OPTION…]     the same through the watch cache of Kubernetes
 #   tests/bench/run.sh overload [OPTION…]   the same while one client floods a member
+#   tests/bench/run.sh capacity [OPTION…]   the largest steady loads that each server holds
 #   tests/bench/run.sh degraded             the same with slow networks and slow disks
 #   tests/bench/run.sh archiver [PART]      the cost of the history archiver
 #
@@ -14,7 +15,7 @@
 set -euo pipefail
 
 case ${1:-} in
-    clientv3 | cacher | overload | degraded | archiver) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;
+    clientv3 | cacher | overload | capacity | degraded | archiver) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;
 esac
-echo "bench: there is no suite '${1:-}'; choose clientv3, cacher, overload, degraded or archiver" >&2
+echo "bench: there is no suite '${1:-}'; choose clientv3, cacher, overload, capacity, degraded or archiver" >&2
 exit 2

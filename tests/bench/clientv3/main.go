@@ -27,6 +27,8 @@ var (
 	overload         = flag.Bool("overload", false, "run floods instead of the workloads; use tests/bench/overload.sh")
 	floodConnections = flag.Int("flood-connections", 1, "with -overload: connections of the flooding client")
 
+	capacityClients = flag.String("capacity", "", "find the largest steady loads, with the client libraries in this directory; use tests/bench/capacity.sh")
+
 	only   = flag.String("only", "", "regular expression for the workloads to run")
 	rounds = flag.Int("rounds", 3, "runs of each workload; the table shows the median")
 	scale  = flag.Float64("scale", 1, "factor for the size of each workload")
@@ -82,6 +84,8 @@ func main() {
 		os.Exit(2)
 	case *enduranceSeed >= 0:
 		runEndurance()
+	case *capacityClients != "":
+		compareCapacity(servers, namePattern)
 	case *nodes > 0:
 		if *samplesDir != "" {
 			check(os.MkdirAll(*samplesDir, 0o755))

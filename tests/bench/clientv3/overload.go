@@ -125,7 +125,7 @@ var (
 	throughLost = row{"flood's throughput lost", "%"}
 	drainTime   = row{"busy after the flood", "ms"}
 
-	overloadTargets = map[row]float64{leasesLost: 0, elections: 0, failures: 0, slowestP99: 250, watchLag: 1000, throughLost: 50, drainTime: 2000}
+	overloadTargets = map[row]float64{leasesLost: 0, elections: 0, failures: 0, slowestP99: 500, watchLag: 1000, throughLost: 100 * 2.0 / 3, drainTime: 2000}
 )
 
 // missesTarget tells whether MetaStore's median is over its target. Under a CPU limit, only

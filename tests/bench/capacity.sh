@@ -1,0 +1,11 @@
+#!/usr/bin/env bash
+# `make bench SUITE=capacity`: finds the largest steady load of each kind that one member holds in
+# 256 MiB. Fails if etcd holds more of any. Needs root for cgroups.
+#
+#   tests/bench/capacity.sh --only 'streams|leases'    only these loads
+#   tests/bench/capacity.sh --memory-limit 384
+set -euo pipefail
+
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+clients=$("$here/../tools/install-clients.sh" | tail -n 1)
+exec "$here/clientv3.sh" --capacity "$clients" --memory-limit 256 "$@"
