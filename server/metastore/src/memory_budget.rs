@@ -84,10 +84,10 @@ impl MemoryBudget {
             limit: bytes,
             target: bytes,
             clients: 0,
-            // Beyond `DEFAULT_BYTES`, only the caches benefit from more memory.
+            // A larger cache would leave clients less than etcd has for them.
             engine: to_usize(
                 share(if is_low_memory { 8 } else { 4 }, 80)
-                    + bytes.saturating_sub(DEFAULT_BYTES) / 2,
+                    + bytes.saturating_sub(DEFAULT_BYTES) / 4,
             ),
             metadata_cache: to_usize(share(32, 256)),
             deletions: to_usize(share(32, 256)),
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn budget_leaves_headroom_and_scales_the_cache() {
-        for mebibytes in [64, 128, 256, 512, 1024, 8192, 1 << 20] {
+        for mebibytes in [64, 128, 256, 512, 1024, 2048, 8192, 1 << 20] {
             let bytes = mebibytes * MEBIBYTE;
             let budget = MemoryBudget::new(bytes);
             let sum =
@@ -152,8 +152,9 @@ mod tests {
                 sum as u64 <= bytes / 100 * 55,
                 "{mebibytes} MiB: {budget:?}"
             );
+            assert!(budget.clients > bytes / 2, "{mebibytes} MiB: {budget:?}");
         }
-        assert!(MemoryBudget::new(8192 * MEBIBYTE).engine as u64 > 3072 * MEBIBYTE);
+        assert!(MemoryBudget::new(8192 * MEBIBYTE).engine as u64 > 1536 * MEBIBYTE);
         assert_eq!(MemoryBudget::new(1), MemoryBudget::new(BYTES_MIN));
     }
 

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 const MEBIBYTE: usize = 1 << 20;
 
-/// Its clients share 36 MiB, of which one connection gets at most three quarters.
+/// Its clients share 36 MiB, of which one connection gets at most seven eighths.
 async fn start_small_member() -> Member {
     MemberBuilder::new(Binary::MetaStore)
         .flag("--memory-budget-bytes=67108864")
@@ -139,7 +139,7 @@ async fn the_watches_of_one_connection_leave_memory_for_others() {
         assert!(stream.create(-1).await.unwrap_err().contains("compacted"));
         let first = stream.create(0).await.unwrap();
         let others = stream.fill().await;
-        assert!((23..27).contains(&others), "{others}");
+        assert!((27..32).contains(&others), "{others}");
 
         // The compaction has released that watch's memory already.
         stream.cancel(compacted).await;
@@ -317,7 +317,7 @@ async fn use_up_stream_memory(member: &Member, client: &Client) -> [WatchStream;
     let mut own = WatchStream::open(client).await;
     own.fill().await;
 
-    // A connection may hold three times what is free, so this takes the rest of its share.
+    // A connection may hold seven times what is free, so this takes the rest of its share.
     let mut other = WatchStream::open(&member.client()).await;
     for _ in 0..2 {
         other.create(0).await.unwrap();

@@ -1,6 +1,6 @@
 //! The Lease service.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashSet;
 use std::iter;
 use std::sync::Arc;
 
@@ -216,28 +216,26 @@ async fn renew(
     // lease's revocation.
     let header = Some(keyspace.header());
 
-    let (mut ids, mut permitted, mut denial) = (BTreeSet::new(), Vec::new(), None);
+    let (mut checked, mut permitted, mut denial) = (HashSet::new(), Vec::new(), None);
     for request in batch {
         let audit = call.audit(&request);
         let check = keyspace.check_lease_renew(LeaseId(request.id), &call.credentials);
-        if !ids.contains(&request.id)
+        if checked.insert(request.id)
             && let Err(error) = check.await
         {
             audit.end::<()>(Err(denial.insert(error.into())));
             break;
         }
-        ids.insert(request.id);
         permitted.push((request.id, audit));
     }
     if permitted.is_empty() {
         return (Vec::new(), denial);
     }
 
-    let ttls: HashMap<i64, i64> = match keyspace.renew_leases(Vec::from_iter(ids.clone())).await {
-        Ok(ttls) if ttls.len() == ids.len() => ids.into_iter().zip(ttls).collect(),
-        result => {
-            let malformed = || Status::internal("the leader's response is malformed");
-            let status = result.err().map_or_else(malformed, Status::from);
+    let ids = permitted.iter().map(|(id, _)| *id).collect();
+    let ttls = match keyspace.renew_leases(ids).await.map_err(Status::from) {
+        Ok(ttls) => ttls,
+        Err(status) => {
             for (_, audit) in permitted {
                 audit.end::<()>(Err(&status));
             }
@@ -245,8 +243,7 @@ async fn renew(
         }
     };
 
-    let responses = permitted.into_iter().map(|(id, audit)| {
-        let ttl = ttls[&id];
+    let responses = permitted.into_iter().zip(ttls).map(|((id, audit), ttl)| {
         let response = LeaseKeepAliveResponse { header, id, ttl };
         audit.end(Ok(&response));
         response

@@ -83,7 +83,7 @@ struct PlanWatcher {
 }
 
 struct PlanGroup {
-    selector: Selector,
+    selector: Arc<Selector>,
     /// The first revision that any of its watchers needs.
     from: i64,
     builder: ChunkBuilder,
@@ -189,7 +189,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         core.watchers[key].state = WatcherState::Reading { next, ticket };
         let group = *plan_groups
             .entry(group)
-            .or_insert_with(|| plan.add_group(core.groups[group].selector.clone(), next));
+            .or_insert_with(|| plan.add_group(Arc::clone(&core.groups[group].selector), next));
         plan.watchers.push(PlanWatcher {
             watcher: key,
             ticket,
@@ -201,7 +201,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
 }
 
 impl CatchUpPlan {
-    fn add_group(&mut self, selector: Selector, from: i64) -> usize {
+    fn add_group(&mut self, selector: Arc<Selector>, from: i64) -> usize {
         let group = self.groups.len();
         self.index.insert(&selector.range, group);
         self.groups.push(PlanGroup {
@@ -227,7 +227,7 @@ impl CatchUpPlan {
         };
         let events = revisions.iter().flat_map(|revision| &revision.events);
         let loads = events.filter(|event| {
-            must_load_previous(event, &self.index, |group| &self.groups[group].selector)
+            must_load_previous(event, &self.index, |group| &*self.groups[group].selector)
         });
         revisions.len() <= LOCKED_REVISIONS_MAX && loads.count() <= LOCKED_LOADS_MAX
     }

@@ -104,11 +104,12 @@ struct SyncedWatcher {
 /// Watchers that receive identical bytes.
 #[derive(Debug)]
 pub(crate) struct Group {
-    pub(crate) selector: Selector,
+    pub(crate) selector: Arc<Selector>,
     synced_watchers: Vec<SyncedWatcher>,
     /// The number of watchers, synced or not. The group is removed with the last one.
     watchers: usize,
-    builder: ChunkBuilder,
+    /// Only exists during a dispatch. There can be a million groups, most of them idle.
+    builder: Option<Box<ChunkBuilder>>,
 }
 
 #[derive(Debug)]
@@ -137,7 +138,7 @@ pub(crate) struct Core {
     pub(crate) ring: RevisionRing,
     pub(crate) watchers: SlotMap<WatcherKey, Watcher>,
     pub(crate) groups: SlotMap<GroupKey, Group>,
-    group_by_selector: HashMap<Selector, GroupKey>,
+    group_by_selector: HashMap<Arc<Selector>, GroupKey>,
     /// The groups that have synced watchers, by key range.
     index: RangeIndex<GroupKey>,
     streams: HashMap<StreamId, StreamState>,
@@ -588,7 +589,7 @@ impl Core {
         let events = revision.events.iter_mut();
         events
             .filter(|event| {
-                must_load_previous(event, &self.index, |key| &self.groups[key].selector)
+                must_load_previous(event, &self.index, |key| &*self.groups[key].selector)
             })
             .collect()
     }
@@ -607,10 +608,11 @@ impl Core {
                 }
                 match encoder.get(group.selector.prev_kv, self.history.as_ref()) {
                     Ok(encoded) => {
-                        if group.builder.is_empty() {
+                        let builder = group.builder.get_or_insert_with(|| {
                             self.dirty_groups.push(key);
-                        }
-                        group.builder.push(revision.revision, encoded);
+                            Box::default()
+                        });
+                        builder.push(revision.revision, encoded);
                     }
                     Err(error) => failure = Some(error),
                 }
@@ -636,7 +638,8 @@ impl Core {
 
         for key in std::mem::take(&mut self.dirty_groups) {
             let group = &mut self.groups[key];
-            let chunk = self.unsent_chunks.track(group.builder.finish());
+            let mut builder = group.builder.take().unwrap_or_default();
+            let chunk = self.unsent_chunks.track(builder.finish());
             for entry in &group.synced_watchers {
                 let mut next = first.max(entry.min_revision);
                 for (revision, events) in chunk.responses(next, UNBATCHED_REVISIONS_MAX) {
@@ -728,11 +731,12 @@ impl Core {
         let key = match self.group_by_selector.get(&selector) {
             Some(key) => *key,
             None => {
+                let selector = Arc::new(selector);
                 let key = self.groups.insert(Group {
-                    selector: selector.clone(),
+                    selector: Arc::clone(&selector),
                     synced_watchers: Vec::new(),
                     watchers: 0,
-                    builder: ChunkBuilder::default(),
+                    builder: None,
                 });
                 self.group_by_selector.insert(selector, key);
                 key
@@ -770,6 +774,8 @@ impl Core {
         let group = &mut self.groups[watcher.group];
         if group.synced_watchers.is_empty() {
             self.index.insert(&group.selector.range, watcher.group);
+            // Most groups have one watcher.
+            group.synced_watchers.reserve_exact(1);
         }
         watcher.had_events = false;
         watcher.state = WatcherState::Synced {

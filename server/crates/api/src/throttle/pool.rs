@@ -1,6 +1,6 @@
 //! A weighted semaphore that is fair between clients, and between the connections of a client.
 //!
-//! No connection can hold more than three quarters of a pool. Waiting connections are served by
+//! No connection can hold all of a pool. Waiting connections are served by
 //! self-clocked fair queueing: the first waiter of each connection gets a virtual finish time,
 //! which grows with its amount and with the number of its client's waiting connections. So small
 //! requests overtake large ones, and more connections do not give a client a larger share.
@@ -21,6 +21,8 @@ pub(crate) type Connection = Option<SocketAddr>;
 
 /// A connection may hold this many times what it leaves free.
 const CONNECTION_FACTOR: u64 = 3;
+/// The same for a pool without headroom. It has steady loads, which often come from one connection.
+const STEADY_CONNECTION_FACTOR: u64 = 7;
 /// The same for all connections from one address, unless they wait for their turn.
 const ADDRESS_FACTOR: u64 = 15;
 /// A connection that holds less than one of this many parts is exempt from its address's limit.
@@ -247,9 +249,17 @@ impl State {
         }
     }
 
+    fn connection_factor(&self) -> u64 {
+        match self.capacity {
+            Capacity::Shared { headroom: 0, .. } => STEADY_CONNECTION_FACTOR,
+            _ => CONNECTION_FACTOR,
+        }
+    }
+
     /// The most that one permit can get. A larger waiter gets this amount.
     fn amount_max(&self) -> u64 {
-        (self.capacity() * CONNECTION_FACTOR / (CONNECTION_FACTOR + 1)).max(1)
+        let factor = self.connection_factor();
+        (self.capacity() * factor / (factor + 1)).max(1)
     }
 
     fn held(&self, connection: Connection) -> u64 {
@@ -339,7 +349,7 @@ impl State {
             if self.fits(
                 held,
                 waiter.amount.min(self.amount_max()),
-                CONNECTION_FACTOR,
+                self.connection_factor(),
             ) {
                 next = Some((finish_time, connection, ticket));
                 break;
@@ -426,7 +436,7 @@ impl Permit {
         let is_allowed = state.is_within_allowance(self.connection, more) || {
             (self.has_waited || state.queues.is_empty())
                 && amount <= state.amount_max()
-                && state.fits(held, more, CONNECTION_FACTOR)
+                && state.fits(held, more, state.connection_factor())
                 && (held + more <= state.capacity() / LIGHT_CONNECTION_PARTS
                     || state.fits(state.held_by_address(self.connection), more, ADDRESS_FACTOR))
         };
