@@ -21,18 +21,18 @@ pub(super) fn doubt(
     }
     let of_member = |id: u64| directories.iter().filter(move |it| it.member_id.0 == id);
 
+    // A member saves its own vote before it asks for those of the others.
+    let own_term = |id: u64| of_member(id).filter_map(|it| Some(it.vote()?.term)).max();
+    let has_campaigned_later = |id: &u64| {
+        let mut votes = directories.iter().filter_map(|directory| directory.vote());
+        votes.any(|vote| vote.member == *id && Some(vote.term) > own_term(*id))
+    };
+
     let members = directories.iter().map(|directory| directory.member_id.0);
-    let known: BTreeSet<u64> = members
+    let (outdated, known): (BTreeSet<u64>, BTreeSet<u64>) = members
         // An intact copy says nothing about a later directory whose end is lost.
         .filter(|id| of_member(*id).all(|directory| directory.has_intact_end))
-        // A member saves its own vote before it asks for those of the others.
-        .filter(|id| {
-            let own = of_member(*id).filter_map(|directory| directory.vote());
-            let term = own.map(|vote| vote.term).max();
-            let mut votes = directories.iter().filter_map(|directory| directory.vote());
-            votes.all(|vote| vote.member != *id || Some(vote.term) <= term)
-        })
-        .collect();
+        .partition(has_campaigned_later);
 
     for voters in voter_sets {
         let unknown: Vec<_> = voters
@@ -48,6 +48,14 @@ pub(super) fn doubt(
                 unknown.join(", ")
             ));
         }
+    }
+
+    // The others are then likely to be copies too, which nothing would show.
+    if let Some(id) = outdated.iter().find(|id| own_term(**id).is_some()) {
+        return Some(format!(
+            "the directory of member {id:x} is an old copy, since that member has campaigned in a \
+             later term; if the others are current, leave it out"
+        ));
     }
 
     let lacks_commit = |id: &&u64| {

@@ -270,8 +270,23 @@ async fn old_directories_do_not_pass_for_current_ones() {
         lab.restart(&[2]).await;
         lab.keep(1, false).await;
         lab.restart(&[1]).await;
-        // Enough for a snapshot, which proves that these entries were committed.
-        lab.write(40).await;
+        // A snapshot proves that entries after the old copies were committed.
+        let copied = lab.cluster.members[0]
+            .client()
+            .status()
+            .await
+            .unwrap()
+            .raft_index;
+        let snapshots = lab.cluster.members[0].data_dir().join("member/snapshot");
+        let is_later = |entry: std::io::Result<fs::DirEntry>| {
+            let name = entry.unwrap().file_name();
+            name.to_string_lossy()
+                .parse()
+                .is_ok_and(|index: u64| index > copied)
+        };
+        while !fs::read_dir(&snapshots).unwrap().any(is_later) {
+            lab.write(10).await;
+        }
         lab.keep_all(true).await;
 
         let across_the_restore =
