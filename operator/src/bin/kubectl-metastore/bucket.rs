@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Secret;
 use metastore_object_stores::Location;
 use metastore_operator::backup_store;
@@ -55,13 +55,76 @@ pub(crate) async fn open_store(
         None => Vec::new(),
     };
 
-    let location = backup_store::location(&store, "")?;
-    let endpoint = endpoint.unwrap_or(location.endpoint);
-    Location {
-        endpoint,
+    let stored = backup_store::location(&store, "")?;
+    let location = Location {
+        endpoint: endpoint.unwrap_or(stored.endpoint),
         ca_bundle: &ca_bundle,
         credentials: &credentials,
-        ..location
+        ..stored
+    };
+    if !location.has_key() {
+        check_host(&location, endpoint.is_some()).with_context(|| {
+            format!("{name} has no credentials, and may not use this machine's")
+        })?;
     }
-    .open()
+    location.open()
+}
+
+/// Checks that the author of a backup store has not chosen the host that gets the requests.
+fn check_host(location: &Location<'_>, is_endpoint_typed: bool) -> anyhow::Result<()> {
+    if !is_endpoint_typed && !location.endpoint.is_empty() {
+        bail!(
+            "its endpoint is {:?}. If you trust that server with your credentials, pass its URL \
+             with --endpoint",
+            location.endpoint
+        );
+    }
+
+    // These become part of the provider's host names.
+    let regions = location.credentials.iter();
+    let regions = regions.filter_map(|(key, value)| key.ends_with("_REGION").then_some(*value));
+    let is_label = |text: &str| {
+        text.chars()
+            .all(|it| it.is_ascii_alphanumeric() || it == '-')
+    };
+    let mut labels = regions.chain([location.region, location.account]);
+    match labels.find(|label| !is_label(label)) {
+        Some(label) => bail!("{label:?} is not the name of a region or an account"),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_author_of_a_store_cannot_choose_who_gets_local_credentials() {
+        let own = Location {
+            region: "eu-west-1",
+            ..Location::default()
+        };
+        let elsewhere = Location {
+            endpoint: "http://evil.example",
+            ..own
+        };
+        assert!(check_host(&own, false).is_ok() && check_host(&elsewhere, true).is_ok());
+
+        let host = "evil.example/";
+        let credentials = &[("AWS_REGION", host)];
+        for location in [
+            elsewhere,
+            Location {
+                region: host,
+                ..own
+            },
+            Location {
+                account: host,
+                ..own
+            },
+            Location { credentials, ..own },
+        ] {
+            assert!(check_host(&location, false).is_err(), "{location:?}");
+        }
+    }
 }

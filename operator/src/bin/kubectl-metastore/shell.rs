@@ -70,6 +70,10 @@ pub(crate) async fn run_connected(
 
     let mut child = Command::new(binary);
     child.args(arguments);
+    // The user's own credentials are for another cluster, and this one may be a tenant's.
+    for option in ["USER", "PASSWORD", "AUTH_JWT_TOKEN", "CERT", "KEY"] {
+        child.env_remove(format!("ETCDCTL_{option}"));
+    }
     for (option, value) in &options {
         child.env(format!("ETCDCTL_{option}"), value);
     }

@@ -7,6 +7,9 @@ use tokio::process::Command;
 use super::lifecycle::three_member_cluster;
 use super::*;
 
+/// A cloud credential in the plugin's environment.
+const LOCAL_TOKEN: &str = "token-of-the-administrator";
+
 /// Runs `kubectl metastore` and returns its stdout. The operator keeps reconciling until the
 /// command exits.
 async fn plugin(harness: &Harness, arguments: &[&str]) -> String {
@@ -38,6 +41,7 @@ async fn run_plugin(harness: &Harness, arguments: &[&str], input: &str) -> std::
     let child = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
         .env("PATH", dir.path())
         .env("KUBECONFIG", &config)
+        .env("AZURE_STORAGE_TOKEN", LOCAL_TOKEN)
         .args(arguments)
         .stdin(std::fs::File::open(file).unwrap())
         .stdout(Stdio::piped())
@@ -117,6 +121,50 @@ async fn restore_under_another_name_warns_about_provided_certificates() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{stderr}");
         assert_eq!(stderr.contains("tls.issuer.secrets"), warns, "{stderr}");
+    }
+}
+
+#[tokio::test]
+async fn local_credentials_go_only_to_an_endpoint_that_the_user_has_typed() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, requests) = std::sync::mpsc::channel();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut request = Vec::with_capacity(8192);
+            stream.read_buf(&mut request).await.unwrap();
+            sender.send(String::from_utf8(request).unwrap()).unwrap();
+            stream
+                .write_all(b"HTTP/1.0 403 Forbidden\r\n\r\n")
+                .await
+                .unwrap();
+        }
+    });
+
+    let harness = three_member_cluster().await;
+    let data = json!({"AZURE_STORAGE_ACCOUNT_KEY": k8s_openapi::ByteString(b"a2V5".to_vec())});
+    harness.insert(
+        "secrets/key",
+        json!({"metadata": {"name": "key"}, "data": data}),
+    );
+    for (secret, flags, sends_token) in [
+        (None, &[][..], None),
+        (Some(json!({"name": "key"})), &[], Some(false)),
+        (None, &["--endpoint", &endpoint], Some(true)),
+    ] {
+        let spec = json!({"azure": {
+            "account": "a", "container": "c", "endpoint": endpoint, "credentialsSecretRef": secret,
+        }});
+        harness.insert(
+            "metastorebackupstores/tenant",
+            store_object("tenant", &spec),
+        );
+
+        let output = run_plugin(&harness, &[&["backups", "tenant"], flags].concat(), "").await;
+        let has_token = requests.try_iter().map(|it| it.contains(LOCAL_TOKEN)).max();
+        assert_eq!(has_token, sends_token, "{output:?}");
     }
 }
 

@@ -62,7 +62,8 @@ pub struct Location<'a> {
     /// The CAs of a private S3 endpoint, in PEM format. If empty, the file in `AWS_CA_BUNDLE` is
     /// used.
     pub ca_bundle: &'a [u8],
-    /// Credentials by the name of their environment variable. They override the environment.
+    /// Credentials by the name of their environment variable. If they include a key, the
+    /// environment is not used.
     pub credentials: &'a [(&'a str, &'a str)],
 }
 
@@ -100,6 +101,18 @@ impl<'a> Location<'a> {
             prefix,
             ..Self::default()
         })
+    }
+
+    /// Whether `credentials` has a key for the provider. Without one, requests carry the
+    /// credentials of this machine.
+    pub fn has_key(&self) -> bool {
+        let keys: &[_] = match self.service {
+            Service::S3 => &["AWS_ACCESS_KEY_ID"],
+            Service::Gcs => &["GOOGLE_SERVICE_ACCOUNT_KEY"],
+            Service::Azure => &["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_SAS_KEY"],
+            Service::Directory => &[],
+        };
+        self.credentials.iter().any(|(name, _)| keys.contains(name))
     }
 
     /// The credentials that the provider with the configuration keys `K` knows.
@@ -141,7 +154,11 @@ impl<'a> Location<'a> {
         let store: Arc<dyn ObjectStore> = match self.service {
             Service::S3 => self.open_s3()?,
             Service::Gcs => {
-                let mut builder = GoogleCloudStorageBuilder::from_env();
+                let mut builder = if self.has_key() {
+                    GoogleCloudStorageBuilder::new()
+                } else {
+                    GoogleCloudStorageBuilder::from_env()
+                };
                 for (key, value) in self.credentials() {
                     builder = builder.with_config(key, value);
                 }
@@ -174,12 +191,7 @@ impl<'a> Location<'a> {
             (Endpoint, self.endpoint),
         ];
 
-        // A token or an endpoint in the environment belongs to other credentials.
-        let has_key = self
-            .credentials
-            .iter()
-            .any(|(name, _)| *name == "AWS_ACCESS_KEY_ID");
-        let mut builder = if has_key {
+        let mut builder = if self.has_key() {
             AmazonS3Builder::new()
         } else {
             AmazonS3Builder::from_env()
@@ -218,7 +230,11 @@ impl<'a> Location<'a> {
     fn open_azure(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         use AzureConfigKey::{AccountName, Client, Endpoint};
         let settings = [(AccountName, self.account), (Endpoint, self.endpoint)];
-        let mut builder = MicrosoftAzureBuilder::from_env();
+        let mut builder = if self.has_key() {
+            MicrosoftAzureBuilder::new()
+        } else {
+            MicrosoftAzureBuilder::from_env()
+        };
         for (key, value) in self.credentials() {
             builder = builder.with_config(key, value);
         }
