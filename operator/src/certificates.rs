@@ -16,8 +16,8 @@ use metastore_operator_resources::{
     Cluster, annotate, peer_alt_names, server_alt_names, string_map,
 };
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
 };
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -741,11 +741,15 @@ pub fn sign(
         ));
     }
 
-    // With client certificate auth, the common name is the user name. Do not use `root`, or the
-    // certificate would grant root access without root's password.
-    parameters
-        .distinguished_name
-        .push(DnType::CommonName, "metastore");
+    // With client certificate auth, the common name is a user name. The shared client certificate
+    // has none, or the JSON gateway and the web UI would reject it.
+    let field = if leaf.is_server {
+        DnType::CommonName
+    } else {
+        DnType::OrganizationName
+    };
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.distinguished_name.push(field, "metastore");
 
     let now = OffsetDateTime::now_utc();
     parameters.not_before = now - CLOCK_SKEW;

@@ -384,7 +384,8 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
         let (ip_addresses, dns_names) = alt_names.into_iter().partition(is_address);
         let spec = CertificateSpec {
             secret_name: secret,
-            common_name: secret,
+            // The JSON gateway and the web UI reject a client certificate with a common name.
+            common_name: (secret != secrets.client).then_some(secret),
             duration: &duration,
             // cert-manager requires `renewBefore` < `duration`, and defaults to a third of
             // `duration`.
@@ -408,7 +409,8 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
         certificate(&secrets.server, server_alt_names(cluster), &server_usages),
         certificate(
             &secrets.client,
-            Vec::new(),
+            // cert-manager requires some name.
+            vec![format!("client.{}.{}", cluster.name, cluster.namespace)],
             &["digital signature", "client auth"],
         ),
     ]

@@ -38,7 +38,8 @@ pub(crate) fn object<S: Serialize>(kind: Kind, metadata: ObjectMeta, spec: Optio
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CertificateSpec<'a> {
     pub(crate) secret_name: &'a str,
-    pub(crate) common_name: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) common_name: Option<&'a str>,
     pub(crate) duration: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) renew_before: Option<&'a str>,
