@@ -263,6 +263,7 @@ spec:
                   extraConfig: {}
                   extraEnvironment: {}
                   heartbeatInterval: 100ms
+                  httpApi: false
                   logLevel: info
                 description: Server configuration. Mutable; triggers a rolling restart.
                 properties:
@@ -335,27 +336,29 @@ spec:
                       rule: "!('log-level' in self)"
                     - message: set config.auditLevel instead of audit-level
                       rule: "!('audit-level' in self)"
+                    - message: set config.httpApi instead of enable-http-api
+                      rule: "!('enable-http-api' in self)"
                     - message: >-
                         extraConfig has a key that is unknown, has no effect, or is set by the operator
                         (identity, addresses, certificates, bootstrap)
                       rule: >-
                         self.all(key, key in ["quota-backend-bytes", "auto-compaction-mode",
                         "auto-compaction-retention", "heartbeat-interval", "election-timeout", "log-level",
-                        "audit-level", "auth-token", "auth-token-ttl", "bcrypt-cost",
-                        "bootstrap-defrag-threshold-megabytes", "cipher-suites", "client-threads", "compact-hash-check-time",
-                        "compaction-batch-limit", "compaction-sleep-interval", "corrupt-check-time", "cors",
-                        "distributed-tracing-address", "distributed-tracing-instance-id",
-                        "distributed-tracing-sampling-rate", "distributed-tracing-service-name", "downgrade-check-time",
-                        "enable-distributed-tracing", "enable-early-watch-progress",
-                        "enable-grpc-gateway", "enable-http-api", "enable-log-rotation", "enable-pprof", "enable-ui",
-                        "engine", "feature-gates", "grpc-keepalive-interval", "grpc-keepalive-min-time",
-                        "grpc-keepalive-timeout", "host-whitelist", "log-format", "log-outputs",
-                        "log-rotation-config-json", "logger", "max-concurrent-streams", "max-learners",
-                        "max-request-bytes", "max-txn-ops", "memory-budget-bytes", "memory-mlock", "metrics", "pre-vote",
-                        "scrub-bytes-per-second", "scrub-interval", "snapshot-catchup-entries",
-                        "snapshot-count", "strict-reconfig-check", "tls-max-version", "tls-min-version",
-                        "ui-read-only", "warning-apply-duration", "warning-unary-request-duration",
-                        "watch-progress-notify-interval"])
+                        "audit-level", "enable-http-api", "auth-token", "auth-token-ttl", "bcrypt-cost",
+                        "bootstrap-defrag-threshold-megabytes", "cipher-suites", "client-threads",
+                        "compact-hash-check-time", "compaction-batch-limit", "compaction-sleep-interval",
+                        "corrupt-check-time", "cors", "distributed-tracing-address",
+                        "distributed-tracing-instance-id", "distributed-tracing-sampling-rate", "distributed-tracing-service-name",
+                        "downgrade-check-time", "enable-distributed-tracing", "enable-early-watch-progress",
+                        "enable-grpc-gateway", "enable-http-cert-auth", "enable-log-rotation",
+                        "enable-pprof", "enable-ui", "engine", "feature-gates", "grpc-keepalive-interval",
+                        "grpc-keepalive-min-time", "grpc-keepalive-timeout", "host-whitelist", "log-format",
+                        "log-outputs", "log-rotation-config-json", "logger", "max-concurrent-streams",
+                        "max-learners", "max-request-bytes", "max-txn-ops", "memory-budget-bytes",
+                        "memory-mlock", "metrics", "pre-vote", "scrub-bytes-per-second", "scrub-interval",
+                        "snapshot-catchup-entries", "snapshot-count", "strict-reconfig-check", "tls-max-version",
+                        "tls-min-version", "ui-read-only", "warning-apply-duration",
+                        "warning-unary-request-duration", "watch-progress-notify-interval"])
                   extraEnvironment:
                     additionalProperties:
                       type: string
@@ -370,6 +373,13 @@ spec:
                     minLength: 1
                     pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
+                  httpApi:
+                    default: false
+                    description: |-
+                      Whether the client port also serves the plain HTTP API, under `/kv` and `/leases`. A reverse
+                      proxy's rules for etcd may not cover these paths. Changing it restarts the members one by
+                      one.
+                    type: boolean
                   logLevel:
                     default: info
                     description: Log level.

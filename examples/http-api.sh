@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The plain HTTP API with curl, against a member on port 2379 (`make run`).
+# The plain HTTP API with curl, against a member with --enable-http-api on port 2379 (`make run`).
 set -euo pipefail
 
 url=${METASTORE_URL:-http://127.0.0.1:2379}

@@ -29,3 +29,5 @@ log-outputs: [stderr]
 
 # MetaStore only: rocksdb or memory.
 engine: rocksdb
+# MetaStore only: keys under /kv, for curl.
+enable-http-api: true

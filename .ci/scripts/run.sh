@@ -5,7 +5,7 @@
 #
 #   .ci/scripts/run.sh [members] [flags for every member…]
 #
-# A single member runs with the default options: clients on port 2379, data in ./default.metastore.
+# A single member runs with the default addresses: clients on port 2379, data in ./default.metastore.
 # In a cluster, client ports are 2379, 2389, …, peer ports 2380, 2390, …, and data is in target/run.
 # Logs always go to target/run.
 set -euo pipefail
@@ -79,7 +79,7 @@ peer_url() { echo "http://127.0.0.1:$((2380 + 10 * ($1 - 1)))"; }
 start() {
     local number=$1 cluster=$2
     shift 2
-    local flags=(--log-format console)
+    local flags=(--log-format console --enable-http-api)
     if [ "$members" != 1 ]; then
         flags+=(--name "member-$number" --data-dir "$data/member-$number"
             --listen-client-urls "$(client_url "$number")" --advertise-client-urls "$(client_url "$number")"

@@ -8,6 +8,7 @@ services:
       - --data-dir=/var/lib/etcd
       - --listen-client-urls=http://0.0.0.0:2379
       - --advertise-client-urls=http://metastore:2379
+      - --enable-http-api
     ports: ["127.0.0.1:2379:2379"]
     volumes: [data:/var/lib/etcd]
     healthcheck:

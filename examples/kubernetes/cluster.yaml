@@ -1,4 +1,4 @@
-# Three members with default settings.
+# Three members with default settings, and the plain HTTP API.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:
@@ -8,3 +8,5 @@ spec:
   replicas: 3
   storage:
     size: 1Gi
+  config:
+    httpApi: true

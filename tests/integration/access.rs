@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
+mod proxies;
 mod samples;
 mod walk;
 
@@ -207,13 +208,14 @@ async fn start_with_secrets(flags: &[&str]) -> Member {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn by_default_a_foreign_page_can_neither_read_nor_write() {
     with_test_timeout(async {
-        let member = start_with_secrets(&[]).await;
+        let member = start_with_secrets(&["--enable-http-api"]).await;
         let address = member.address();
         let delete = HttpRequest::new("POST", "/v3/kv/deleterange").body(samples::JSON_RANGE);
-        let reads = ["/kv/secret/known", "/kv?prefix=", "/names.json"];
+        let reads = ["/kv/secret/known", "/kv?prefix="];
+        let names = HttpRequest::new("POST", "/v3/kv/range?view=names");
         let reads = reads.map(|path| HttpRequest::new("GET", path));
 
-        for request in reads.iter().chain(&[range_request(), delete]) {
+        for request in reads.iter().chain(&[range_request(), delete, names]) {
             let foreign = request.clone().header("Origin", "http://evil.example");
             let response = foreign.send(&address).await;
             assert_eq!(response.status, 403, "{}", request.target);
@@ -260,6 +262,26 @@ async fn by_default_a_foreign_page_can_neither_read_nor_write() {
     .await;
 }
 
+/// A proxy may allow a request because of its body.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_query_does_not_override_the_body_of_a_range() {
+    with_test_timeout(async {
+        let member = start_with_secrets(&[]).await;
+        let names = HttpRequest::new("POST", "/v3/kv/range?view=names");
+        assert!(reveals_secret(&names.send(&member.address()).await.text()));
+
+        let response = names
+            .body(r#"{"key":"YQ=="}"#)
+            .send(&member.address())
+            .await;
+        assert!(
+            response.status == 200 && !reveals_secret(&response.text()),
+            "{response:?}"
+        );
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wildcards_let_every_page_in_as_etcd_does() {
     with_test_timeout(async {
@@ -276,12 +298,12 @@ async fn wildcards_let_every_page_in_as_etcd_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_web_ui_can_use_a_browsers_certificate() {
+async fn a_foreign_page_cannot_use_a_browsers_certificate() {
     with_test_timeout(async {
         let tls = MutualTls::new();
         let member = tls
             .add_to(MemberBuilder::new(Binary::MetaStore))
-            .flag("--cors=*")
+            .flags(&["--cors=*", "--enable-http-api", "--enable-http-cert-auth"])
             .start()
             .await;
         store_secrets(&member.client()).await;
@@ -305,7 +327,6 @@ async fn only_the_web_ui_can_use_a_browsers_certificate() {
 
         let foreign = |request: HttpRequest| request.header("Origin", "https://evil.example");
         for (request, error) in [
-            (range_request(), "CommonName of client"),
             (foreign(range_request()), "CommonName of client"),
             (
                 foreign(HttpRequest::new("GET", "/kv/secret/known")),

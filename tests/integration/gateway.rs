@@ -17,7 +17,7 @@ mod concurrency;
 mod grpc_headers;
 mod health;
 mod json;
-mod nginx;
+pub mod nginx;
 mod paths;
 mod rest;
 mod websocket;

@@ -488,8 +488,10 @@ async fn enable_auth(member: &Member) {
         .unwrap();
 }
 
-fn get_recent_json(member: &Member) -> serde_json::Value {
-    serde_json::from_str(&http::get(&member.address(), "/recent.json").text()).unwrap()
+pub const RECENT_PATH: &str = "/v3/cluster/member/list?view=recent";
+
+pub fn get_recent_json(member: &Member) -> serde_json::Value {
+    http::request(&member.address(), "POST", RECENT_PATH, "").json()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -1334,7 +1336,7 @@ async fn the_tree_indicates_a_truncated_prefix_list() {
         page.click("Overview").await;
         page.wait_for_text("All is well.").await;
         let block_prefixes = "const original = window.fetch;
-            window.fetch = (...request) => (request[0].includes('prefixes.json') ? new Promise(() => {}) : original(...request));";
+            window.fetch = (...request) => (request[0].includes('range?view=prefixes') ? new Promise(() => {}) : original(...request));";
         page.run_script(block_prefixes).await;
         page.navigate("#/keys?key=/many/0500/key").await;
         page.wait_for_text("version 1").await;
@@ -1611,19 +1613,19 @@ async fn users_log_in_and_see_only_permitted_keys() {
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/keys?key=secret").await;
         for (name, password, expected_text) in [
-            ("guest", "wrong", "authentication failed"),
-            ("guest", "pass", "permission denied"),
+            ("guest", "wrong", "The name or the password is wrong."),
+            ("guest", "pass", "does not have permission"),
             ("root", "pass", "hidden"),
         ] {
             if name == "root" {
                 // A login survives a reload.
                 page.client.refresh().await.unwrap();
-                page.wait_for_text("permission denied").await;
-                page.click("Log out guest").await;
+                page.wait_for_text("does not have permission").await;
+                page.click("Log out").await;
             }
             page.submit(&[("name", name), ("password", password)]).await;
             page.wait_for_text(expected_text).await;
-            if expected_text == "permission denied" {
+            if expected_text == "does not have permission" {
                 // The guest can read only the prefix `own/` and the key `single`.
                 page.click("Maintenance").await;
                 page.wait_for_text("requires a user with the root role")
@@ -1638,7 +1640,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
                 page.click_list_item("single").await;
                 page.wait_for_text("only this one").await;
                 page.click("Users").await;
-                page.wait_for_text("You are logged in as guest.").await;
+                page.wait_for_text("You are guest.").await;
                 page.wait_for_text("read own/…").await;
                 page.click("Leases").await;
                 page.wait_for_text("You cannot see the leases.").await;
@@ -1652,7 +1654,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
         page.wait_for_text("2 users have access.").await;
         page.wait_for_text("read and write all keys").await;
         page.assert_accessible().await;
-        page.click("Log out root").await;
+        page.click("Log out").await;
         page.submit(&[("name", "root"), ("password", "pass")]).await;
         page.wait_for_text("2 users have access.").await;
 

@@ -7,12 +7,13 @@ use std::time::{Duration, SystemTime};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, Version, header};
+use http_body::Body as _;
 use metastore_api::http_endpoints::HttpEndpoints;
-use metastore_api::routes::{self, Flag, Handler, Listener, Route};
+use metastore_api::routes::{self, Flag, Flags, Handler, Listener, Route};
 use metastore_api::{Audit, Services};
 use metastore_gateway::access::{self, AccessRules};
-use metastore_gateway::clean_path::clean_path;
-use metastore_gateway::json::Gateway;
+use metastore_gateway::json::{self, Gateway};
+use metastore_gateway::path;
 use metastore_gateway::plain::{self, PlainApi};
 use metastore_gateway::ui::Ui;
 use metastore_grpc::connection::ClientAddress;
@@ -43,6 +44,8 @@ pub struct Routes {
     pub plain: PlainApi<Services>,
     /// The files of the web UI.
     pub ui: Ui,
+    /// `--enable-http-cert-auth`.
+    pub accepts_certificates: bool,
 }
 
 impl ConnectionService for Routes {
@@ -127,12 +130,10 @@ impl Routes {
 
         let mut response = match traffic {
             Traffic::Grpc => return non_grpc_response(&request),
-            Traffic::Metrics => {
-                clean_path(&mut request);
-                self.http_endpoints
-                    .serve(Listener::Metrics, &request.map(drop))
-                    .await
-            }
+            Traffic::Metrics => match self.find_route(Listener::Metrics, &mut request) {
+                Ok(route) => self.serve(route, request).await,
+                Err(response) => *response,
+            },
             Traffic::Both | Traffic::Http => self.handle_client(request).await,
         };
 
@@ -144,20 +145,66 @@ impl Routes {
         response
     }
 
-    /// Normalises the request's path, and returns its route.
-    fn find_route(&self, request: &mut Request<RequestBody>) -> Option<&'static Route> {
+    /// Returns the request's route, or the response to a path that has none.
+    fn find_route(
+        &self,
+        listener: Listener,
+        request: &mut Request<RequestBody>,
+    ) -> Result<&'static Route, Box<HttpResponse>> {
         let flags = self.services.options().flags;
-        let find = |request: &Request<_>| routes::find(Listener::Http, request.uri().path(), flags);
-        // The path of a key may hold any bytes.
-        if !find(request).is_some_and(|route| matches!(route.handler, Handler::Plain)) {
-            clean_path(request);
-            access::rewrite_beta_path(request);
+        let find = |path: &str| routes::find(listener, path, flags);
+        let sent = request.uri().path();
+        if listener == Listener::Http
+            && flags.enable(Flag::HttpApi)
+            && let Some(rejection) = plain::reject_ambiguous_key(sent)
+        {
+            return Err(rejection.into());
         }
-        find(request)
+
+        // A proxy's rules for etcd do not know the other routes, which have only one spelling.
+        let find_own = |path: &str| find(path).filter(|route| !route.is_etcds());
+        let parameter = request
+            .uri()
+            .query()
+            .and_then(|query| query.split('&').next());
+        // A request with a body means what it means to etcd: a proxy may have approved that body.
+        let parameter = parameter.filter(|_| request.body().size_hint().exact() == Some(0));
+        let view = parameter.and_then(|parameter| find_own(&format!("{sent}?{parameter}")));
+        if path::clean(sent) == sent
+            && let Some(route) = view.or_else(|| find_own(sent))
+        {
+            return Ok(route);
+        }
+
+        let expanded = path::expand_synonyms(sent).ok_or_else(path::bad_request)?;
+        let canonical = path::clean(&expanded);
+        if canonical != expanded {
+            return Err(path::redirect(request, &canonical).into());
+        }
+
+        let find_etcds = |path: &str| find(path).filter(|route| route.is_etcds());
+        if let Some(route) = find_etcds(&canonical) {
+            path::replace(request, &canonical);
+            return Ok(route);
+        }
+
+        let directory = format!("{canonical}/");
+        let with_http_api = Flags {
+            http_api: true,
+            ..flags
+        };
+        Err(Box::new(if find_etcds(&directory).is_some() {
+            path::redirect(request, &directory)
+        } else if !flags.http_api && routes::find(listener, sent, with_http_api).is_some() {
+            plain::disabled()
+        } else {
+            not_found()
+        }))
     }
 
     async fn handle_client(&self, mut request: Request<RequestBody>) -> HttpResponse {
-        let route = self.find_route(&mut request);
+        let found = self.find_route(Listener::Http, &mut request);
+        let route = found.as_ref().ok().copied();
         if !route.is_some_and(|route| route.is_early)
             && let Some(failure) = self.wait_until_ready().await
         {
@@ -176,17 +223,17 @@ impl Routes {
         }
 
         let origin = request.headers().get(header::ORIGIN).cloned();
-        let mut response = match route {
+        let mut response = match found {
             _ if request.method() == Method::OPTIONS => preflight(route),
-            Some(route) => {
+            Ok(route) => {
                 let audit = Audit::for_http(&self.services, route.audit, &mut request);
                 let response = self.serve(route, request).await;
                 audit.end_http(response.status());
                 response
             }
-            None => {
+            Err(response) => {
                 request.into_body().drain_if_small().await;
-                not_found()
+                *response
             }
         };
         self.access
@@ -196,23 +243,20 @@ impl Routes {
 
     /// Removes a client certificate that must not identify a user, or rejects the request.
     ///
-    /// A browser sends its certificate whichever page makes the request, so only the web UI may use
-    /// it. etcd's gateway never does, and reports that.
+    /// The certificate may be that of a reverse proxy, so it counts only with a flag. Even then, a
+    /// foreign page cannot use a browser's. etcd's gateway reports that it ignores a name.
     fn check_certificate(
         &self,
         route: &Route,
         request: &mut Request<RequestBody>,
     ) -> Option<(String, HttpResponse)> {
-        let is_gateway = matches!(route.handler, Handler::Gateway);
-        let may_be_foreign = access::may_be_foreign(request);
-        let is_web_ui =
-            self.services.options().flags.enable(Flag::Ui) && access::is_same_origin(request);
         let certificate = request.extensions_mut().remove::<PeerCertificate>()?;
-        let has_name = certificate.common_name.is_some();
+        certificate.common_name.as_ref()?;
 
-        if !is_gateway && !may_be_foreign || is_web_ui && has_name {
+        let is_gateway = route.path.starts_with(json::PREFIX);
+        if self.accepts_certificates && !access::may_be_foreign(request) {
             request.extensions_mut().insert(certificate);
-        } else if is_gateway && has_name && self.services.member().keyspace.auth().is_enabled() {
+        } else if is_gateway && self.services.member().keyspace.auth().is_enabled() {
             let response = http_response::error(StatusCode::BAD_REQUEST, CERTIFICATE_IGNORED);
             return Some((CERTIFICATE_IGNORED.to_owned(), response));
         }

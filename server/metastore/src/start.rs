@@ -637,6 +637,7 @@ fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) ->
         ui: Ui {
             is_read_only: config.ui_read_only,
         },
+        accepts_certificates: config.enable_http_cert_auth,
         services,
     }
 }

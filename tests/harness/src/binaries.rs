@@ -70,6 +70,12 @@ pub fn promtool() -> PathBuf {
     run_installer("tools/install-promtool.sh").join("promtool")
 }
 
+/// Returns the path of HAProxy, which `tests/tools/install-haproxy.sh` finds or installs on first
+/// use.
+pub fn haproxy() -> PathBuf {
+    run_installer("tools/install-haproxy.sh").join("haproxy")
+}
+
 /// Returns the path of nginx, which `tests/tools/install-nginx.sh` finds or installs on first use.
 pub fn nginx() -> PathBuf {
     run_installer("tools/install-nginx.sh").join("nginx")

@@ -114,7 +114,16 @@ pub fn http(route: &Route) -> Vec<HttpRequest> {
         "/debug/pprof/*" => each_method(&["GET"], "/debug/pprof/"),
         path => {
             assert!(!path.contains('*'), "add a sample for {path}");
-            each_method(&["GET"], &format!("{path}?prefix=secret/&key=secret/known"))
+            let separator = if path.contains('?') { '&' } else { '?' };
+            let method = if path.starts_with("/v3/") {
+                "POST"
+            } else {
+                "GET"
+            };
+            each_method(
+                &[method],
+                &format!("{path}{separator}prefix=secret/&key=secret/known"),
+            )
         }
     }
 }

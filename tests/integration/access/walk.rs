@@ -12,6 +12,7 @@ use crate::support::{peers, wait_for_log};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a member that has reason to delay its response.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
+const EXTENSIONS: [&str; 2] = ["--enable-http-api", "--enable-http-cert-auth"];
 const DENIALS: [&str; 4] = [
     "permission denied",
     "user name is empty",
@@ -183,7 +184,9 @@ impl Target {
                     // Root shows that the samples find the secrets, and must leave them in place.
                     let is_read = match &sample {
                         Some(request) => {
-                            request.method == "GET" || request.target.ends_with("/range")
+                            request.method == "GET"
+                                || request.target.contains("/range")
+                                || request.target.contains("/list?")
                         }
                         // This stream would stay silent.
                         None if route.path == rpc::ARCHIVER_LOOKUPS.path() => false,
@@ -269,7 +272,10 @@ fn check_served(attempts: &[Attempt], enabled: &[Flag]) {
             .listeners
             .iter()
             .any(|listener| listeners.contains(listener));
-        let is_served = is_listed && (*flag == Flag::Always || enabled.contains(flag));
+        // The gateway ignores a query, as etcd's does.
+        let is_ignored_view = attempt.route.path.contains('?') && enabled.contains(&Flag::Gateway);
+        let is_served =
+            is_listed && (is_ignored_view || *flag == Flag::Always || enabled.contains(flag));
         attempt.check(
             attempt.response.is_some() == is_served,
             "served exactly where its row says",
@@ -278,8 +284,12 @@ fn check_served(attempts: &[Attempt], enabled: &[Flag]) {
 }
 
 /// Checks the column for callers, on a member that can respond to everything.
-fn check_callers(attempts: &[Attempt]) {
-    for attempt in attempts.iter().filter(|attempt| attempt.response.is_some()) {
+fn check_callers(attempts: &[Attempt], enabled: &[Flag]) {
+    let is_enabled = |flag| flag == Flag::Always || enabled.contains(&flag);
+    let served = attempts
+        .iter()
+        .filter(|it| it.response.is_some() && is_enabled(it.route.flag));
+    for attempt in served {
         let is_denied = match (attempt.credentials, attempt.route.callers) {
             (Credentials::Root, _) | (_, Callers::Anyone) => false,
             // As in etcd's `electionServer.Observe`, the stream ends without an error.
@@ -309,7 +319,7 @@ async fn check_ready_member(target: &Target, enabled: &[Flag]) {
     let before = target.state().await;
     let attempts = target.walk(&CREDENTIALS, TIMEOUT).await;
     check_served(&attempts, enabled);
-    check_callers(&attempts);
+    check_callers(&attempts, enabled);
     check_secrets(&attempts);
 
     assert!(
@@ -331,7 +341,9 @@ async fn every_route_follows_its_row_under_any_flags() {
             ("--enable-ui=false", false, &[Gateway, HttpApi]),
             ("--enable-grpc-gateway=false", true, &[]),
         ] {
-            let builder = MemberBuilder::new(Binary::MetaStore).flag(flag);
+            let builder = MemberBuilder::new(Binary::MetaStore)
+                .flags(&EXTENSIONS)
+                .flag(flag);
             let mut target = Target::spawn(builder, has_http_port);
             target.protect().await;
             check_ready_member(&target, enabled).await;
@@ -369,7 +381,12 @@ async fn whatever_etcd_denies_or_hides_is_denied_and_hidden() {
                 let etcd = same_client
                     .find(|etcd| etcd.description == ours.description)
                     .unwrap();
-                ours.check(!etcd.is_denied() || ours.is_denied(), "etcd denies this");
+                // Without a login, this shows only what /metrics and /health do.
+                let is_status = ours.route.path == crate::ui::RECENT_PATH;
+                ours.check(
+                    !etcd.is_denied() || ours.is_denied() || is_status,
+                    "etcd denies this",
+                );
             }
         }
     })
@@ -405,13 +422,13 @@ async fn no_route_opens_up_without_a_quorum_at_startup_or_during_a_repair() {
         let initial_cluster = peers(&builders);
         let [first, others @ ..] = builders.map(|it| it.initial_cluster(initial_cluster.clone()));
         let mut others = others.map(MemberBuilder::spawn);
-        let mut target = Target::spawn(first, false);
+        let mut target = Target::spawn(first.flags(&EXTENSIONS), false);
         target.protect().await;
         let before = target.state().await;
         let check = async |target: &Target| {
             let attempts = target.walk(&CREDENTIALS, SHORT_TIMEOUT).await;
             check_secrets(&attempts);
-            let recent = HttpRequest::new("GET", "/recent.json")
+            let recent = HttpRequest::new("POST", crate::ui::RECENT_PATH)
                 .send(&target.member.address())
                 .await;
             assert_eq!(recent.json()["is_anonymous"], true);
@@ -459,7 +476,7 @@ async fn no_route_lends_the_root_password_of_a_mirror() {
             "--mirror-allow-anonymous-clients".to_owned(),
             format!("--mirror-password-file={}", password_file.display()),
         ]);
-        let mut target = Target::spawn(builder, false);
+        let mut target = Target::spawn(builder.flags(&EXTENSIONS), false);
         target.member.wait_for_ready_log().await;
         target.log_in().await;
         check_ready_member(&target, &[Flag::Gateway, Flag::HttpApi, Flag::Ui]).await;

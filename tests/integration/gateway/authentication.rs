@@ -197,7 +197,7 @@ async fn gateway_authorization_matches_etcd() {
 async fn the_http_api_authorizes_requests() {
     with_test_timeout(async {
         let member = MemberBuilder::new(Binary::MetaStore)
-            .flag("--bcrypt-cost=4")
+            .flags(&["--bcrypt-cost=4", "--enable-http-api"])
             .start()
             .await;
         set_up_auth(&member).await;
@@ -223,13 +223,21 @@ async fn the_http_api_authorizes_requests() {
             ("DELETE", "/kv?prefix=b", [401, 401, 403, 200, 200]),
             ("DELETE", "/kv?prefix=s", [401, 401, 403, 403, 200]),
             ("GET", lease_path, [401, 401, 200, 200, 200]),
-            ("GET", "/deletion.json?key=r1", [401, 401, 403, 200, 200]),
             (
-                "GET",
-                "/deletion.json?key=secret",
+                "POST",
+                "/v3/kv/range?view=deletion&key=r1",
+                [401, 401, 403, 200, 200],
+            ),
+            (
+                "POST",
+                "/v3/kv/range?view=deletion&key=secret",
                 [401, 401, 403, 403, 200],
             ),
-            ("GET", "/history.json?key=secret", [401, 401, 403, 403, 503]),
+            (
+                "POST",
+                "/v3/kv/range?view=history&key=secret",
+                [401, 401, 403, 403, 503],
+            ),
             ("GET", "/openapi.json", [200, 200, 200, 200, 200]),
         ];
 

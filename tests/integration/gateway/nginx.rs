@@ -1,5 +1,6 @@
 //! The gateway and the HTTP API behind nginx with default settings.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -13,13 +14,35 @@ use tokio::net::TcpStream;
 use super::json::post;
 use super::rest::next_event;
 use super::{TEST_TIMEOUT, with_test_timeout};
-use crate::support::{KillOnDrop, retry};
+use crate::support::{KillOnDrop, retry, start_with_flags};
 
 /// Above about 3 KB, an event no longer fits into nginx's first buffer.
 const VALUE_SIZES: [usize; 6] = [100, 2_500, 3_000, 5_000, 20_000, 300_000];
 
 /// Must be shorter than the 15 s between server-sent keep-alives, which could flush nginx's buffer.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Starts nginx with these settings in its `http` block, and its files in `directory`.
+pub fn start(directory: &Path, http_settings: &str) -> KillOnDrop {
+    let path = directory.display();
+    let temp_paths: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .iter()
+        .map(|name| format!("{name}_temp_path {path}/{name};\n"))
+        .collect();
+    let settings = format!(
+        "daemon off;\nmaster_process off;\npid {path}/pid;\nerror_log {path}/errors;\n\
+         events {{}}\nhttp {{\naccess_log off;\n{temp_paths}{http_settings}\n}}\n"
+    );
+    let file = directory.join("nginx.conf");
+    std::fs::write(&file, settings).unwrap();
+
+    let process = Command::new(nginx())
+        .args(["-e", &format!("{path}/errors"), "-c"])
+        .arg(&file)
+        .stdin(Stdio::null())
+        .spawn();
+    KillOnDrop(process.unwrap())
+}
 
 /// nginx in front of a member.
 struct Proxy {
@@ -31,32 +54,13 @@ struct Proxy {
 impl Proxy {
     async fn start(member: &Member) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().display();
-        let address = format!("127.0.0.1:{}", free_port());
-
-        let temp_paths: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-            .iter()
-            .map(|name| format!("{name}_temp_path {path}/{name};\n"))
-            .collect();
-        let upstream = member.address();
+        let (address, upstream) = (format!("127.0.0.1:{}", free_port()), member.address());
         let settings = format!(
-            "daemon off;\nmaster_process off;\npid {path}/pid;\nerror_log {path}/errors;\n\
-             events {{}}\n\
-             http {{\naccess_log off;\n{temp_paths}\
-             server {{\nlisten {address};\n\
-             location / {{ proxy_pass http://{upstream}; proxy_http_version 1.1; }}\n}}\n}}\n"
+            "server {{ listen {address};\n\
+             location / {{ proxy_pass http://{upstream}; proxy_http_version 1.1; }} }}"
         );
-        let file = dir.path().join("nginx.conf");
-        std::fs::write(&file, settings).unwrap();
-
-        let process = Command::new(nginx())
-            .args(["-e", &format!("{path}/errors"), "-c"])
-            .arg(&file)
-            .stdin(Stdio::null())
-            .spawn()
-            .unwrap();
         let proxy = Self {
-            _process: KillOnDrop(process),
+            _process: start(dir.path(), &settings),
             address,
             _dir: dir,
         };
@@ -95,7 +99,7 @@ async fn nginx_does_not_buffer_large_watch_events() {
 #[ignore = "needs external tools"]
 async fn nginx_does_not_buffer_large_server_sent_events() {
     with_test_timeout(async {
-        let member = Member::start(Binary::MetaStore).await;
+        let member = start_with_flags(Binary::MetaStore, &["--enable-http-api"]).await;
         let proxy = Proxy::start(&member).await;
         let subscribe = HttpRequest::new("GET", "/kv/a").header("Accept", "text/event-stream");
         let mut events = subscribe.open(&proxy.address).await;

@@ -1,11 +1,10 @@
-//! Non-canonical paths. etcd redirects to the canonical path, and MetaStore responds directly.
+//! Paths that are not canonical.
 
 use metastore_tests::raw_http::HttpRequest;
 
 use super::json::describe_response;
 use super::*;
-
-const REDIRECTS_MAX: usize = 5;
+use crate::support::start_with_flags;
 
 const PATHS: &[&str] = &[
     "/",
@@ -29,53 +28,86 @@ const PATHS: &[&str] = &[
     "/nothing/../nothing",
     "/a//(b)!*;,:@&=+$-_.~",
     "/a/./%C3%A4",
+    "/v3",
+    "/v3?a=b&c",
+    "/v3beta//kv/range",
+    "/v3bet%61/kv/r%61nge",
+    "/v3/kv%2frange",
+    "/v3%2fkv/range",
+    "/v3/%2e%2e/v3/kv/range",
+    "/metrics/../kv?prefix=&values=true",
+    "/metrics%2f..%2fv3/kv/range",
+    "/metrics/%2e%2e/version",
+    "/metrics/../v3/kv/deleterange",
 ];
-
-async fn get_following_redirects(member: &Member, path: &str) -> String {
-    let address = member.address();
-    let mut path = path.to_owned();
-    for _ in 0..REDIRECTS_MAX {
-        let response = HttpRequest::new("GET", &path).send(&address).await;
-        match response.header("location") {
-            Some(location) => path = location.to_owned(),
-            None => return describe_response(&response, &address),
-        }
-    }
-    panic!("too many redirects, the last one to {path}");
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn non_canonical_paths_match_etcd_after_redirects() {
+async fn non_canonical_paths_get_the_response_of_etcd() {
     with_test_timeout(async {
-        let [etcd, ours] = start_both(&[]).await;
-        for path in PATHS {
-            let actual = HttpRequest::new("GET", path).send(&ours.address()).await;
-            let actual = describe_response(&actual, &ours.address());
-            assert_eq!(actual, get_following_redirects(&etcd, path).await, "{path}");
+        let members = start_both(&[]).await;
+        for (path, method) in PATHS
+            .iter()
+            .flat_map(|path| [(path, "GET"), (path, "POST")])
+        {
+            let mut responses = Vec::new();
+            for address in members.iter().map(Member::address) {
+                let response = HttpRequest::new(method, path).send(&address).await;
+                let location = response.header("location").map(str::to_owned);
+                responses.push((describe_response(&response, &address), location));
+            }
+            assert_eq!(responses[1], responses[0], "{method} {path}");
         }
     })
     .await;
 }
 
-/// Keys in the HTTP API can contain anything, so their paths must not be normalized.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn http_api_keys_are_not_normalized() {
+async fn an_ambiguous_key_is_rejected_with_a_spelling_that_works() {
     with_test_timeout(async {
-        let ours = Member::start(Binary::MetaStore).await;
-        for key in ["//registry//pods", "a/../b", "./c/", "d%2F..%2Fe"] {
-            let target = format!("/kv/{key}");
-            let put = HttpRequest::new("PUT", &target).body(key);
-            assert_eq!(put.send(&ours.address()).await.status, 201, "{target}");
-            let response = HttpRequest::new("GET", &target).send(&ours.address()).await;
+        let ours = start_with_flags(Binary::MetaStore, &["--enable-http-api"]).await;
+        let address = ours.address();
+        for (path, key) in [
+            ("/kv//registry//pods", "/registry//pods"),
+            ("/kv/a/../b", "a/../b"),
+            ("/kv/./c/", "./c/"),
+            ("/kv/d%2F..%2F%2e%2e%2Fmetrics", "d/../../metrics"),
+            ("/kv/%2Fe+f%26", "/e+f&"),
+            ("//kv/g//h", "g//h"),
+        ] {
+            let rejection = HttpRequest::new("PUT", path).send(&address).await;
+            assert_eq!(rejection.status, 400, "{path}");
+            let problem = rejection.json();
+            let (_, target) = problem["detail"]
+                .as_str()
+                .unwrap()
+                .rsplit_once(' ')
+                .unwrap();
+
+            let created = HttpRequest::new("PUT", target)
+                .body(key)
+                .send(&address)
+                .await;
             assert_eq!(
-                (response.status, response.text().as_str()),
-                (200, key),
-                "{target}"
+                (created.status, created.header("location")),
+                (201, Some(target))
+            );
+            assert!(ours.client().get(key).await.unwrap().0.is_some(), "{key}");
+            let read = HttpRequest::new("GET", &format!("{target}&serializable"));
+            assert_eq!(read.send(&address).await.text(), key);
+            assert_eq!(
+                HttpRequest::new("DELETE", target)
+                    .send(&address)
+                    .await
+                    .status,
+                204
             );
         }
-        let (pair, _) = ours.client().get("//registry//pods").await.unwrap();
-        assert!(pair.is_some());
+
+        for target in ["/kv?key=a&prefix=a", "/kv/a?key=b", "/kv?key="] {
+            let response = HttpRequest::new("DELETE", target).send(&address).await;
+            assert_eq!(response.status, 400, "{target}");
+        }
     })
     .await;
 }

@@ -7,6 +7,7 @@ use metastore_tests::raw_http::{HttpRequest, HttpResponse};
 use metastore_tests::{Binary, Member, eventually};
 
 use super::*;
+use crate::support::start_with_flags;
 
 struct Api {
     member: Member,
@@ -15,7 +16,7 @@ struct Api {
 impl Api {
     async fn start() -> Self {
         Self {
-            member: Member::start(Binary::MetaStore).await,
+            member: start_with_flags(Binary::MetaStore, &["--enable-http-api"]).await,
         }
     }
 
@@ -443,13 +444,17 @@ async fn bad_requests_get_problem_details() {
         assert_eq!(openapi["openapi"], "3.1.0");
         assert!(openapi["paths"]["/kv/{key}"]["put"].is_object());
 
-        let builder = MemberBuilder::new(Binary::MetaStore).flag("--enable-http-api=false");
-        let member_without_api = builder.start().await;
-        let request = HttpRequest::new("GET", "/kv/k");
-        assert_eq!(
-            request.send(&member_without_api.address()).await.text(),
-            "404 page not found\n"
-        );
+        let by_default = Member::start(Binary::MetaStore).await;
+        for path in ["/kv/k", "/kv?prefix=", "/leases/1"] {
+            let response = HttpRequest::new("GET", path)
+                .send(&by_default.address())
+                .await;
+            assert_eq!(response.status, 404);
+            assert!(
+                response.text().contains("--enable-http-api"),
+                "{response:?}"
+            );
+        }
     })
     .await;
 }
@@ -459,7 +464,7 @@ async fn bad_requests_get_problem_details() {
 #[ignore = "needs external tools"]
 async fn the_examples_run_as_written() {
     with_test_timeout(async {
-        let member = Member::start(Binary::MetaStore).await;
+        let member = start_with_flags(Binary::MetaStore, &["--enable-http-api"]).await;
         let tools = metastorectl().parent().unwrap().to_owned();
         let path = format!("{}:{}", tools.display(), std::env::var("PATH").unwrap());
 

@@ -763,11 +763,9 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
         let setup = ArchiveFixture::with_member(cluster.members.pop().unwrap());
         // This member is not among the archiver's endpoints.
         let other_address = cluster.members[0].address();
-        let get = |path: &str| {
-            serde_json::from_str::<Value>(&metastore_tests::http::get(&other_address, path).text())
-                .unwrap()
-        };
-        assert_eq!(get("/recent.json?seconds=0")["history"], Value::Null);
+        let get =
+            |path: &str| metastore_tests::http::request(&other_address, "POST", path, "").json();
+        assert_eq!(get(crate::ui::RECENT_PATH)["history"], Value::Null);
         let _archiver = setup.start_synced_archiver(&[]).await;
         let lease = setup.grant(600).await;
         setup.put("a", "1").await;
@@ -779,20 +777,22 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
             .await;
 
         let plan = eventually("the archiver serves this member", TIMEOUT, || async {
-            Some(get("/history.json?key=a"))
+            Some(get("/v3/kv/range?view=history&key=a"))
                 .filter(|plan| plan["deleted_revision"] == last_put_revision + 1)
                 .ok_or(String::new())
         })
         .await;
         assert_contains(plan["plan"].as_str().unwrap(), "the lease has expired");
         assert_eq!(plan["can_undo"], false);
-        let older = get(&format!("/history.json?key=a&before={last_put_revision}"));
+        let older = get(&format!(
+            "/v3/kv/range?view=history&key=a&before={last_put_revision}"
+        ));
         assert!(
             older["versions"][0]["value"] == "MQ==" && older["versions"][0]["time_ms"].is_i64(),
             "{older}"
         );
         assert!(
-            get("/recent.json?seconds=0")["history"]["lag_seconds"]
+            get(crate::ui::RECENT_PATH)["history"]["lag_seconds"]
                 .as_f64()
                 .unwrap()
                 < 30.0

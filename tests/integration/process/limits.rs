@@ -10,7 +10,7 @@ use metastore_proto::v3electionpb::election_client::ElectionClient;
 use metastore_proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use metastore_proto::v3lockpb::LockRequest;
 use metastore_proto::v3lockpb::lock_client::LockClient;
-use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, http, scaled_timeout};
+use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, scaled_timeout};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -202,7 +202,7 @@ async fn a_flood_of_writes_is_shed_reported_and_not_applied() {
         );
         assert!(member.metric("metastore_throttled_requests_total") >= f64::from(rejected));
         assert!(member.log().contains(r#""heaviest-client":"127.0.0.1:"#));
-        let events = http::get(&member.address(), "/recent.json").text();
+        let events = crate::ui::get_recent_json(&member).to_string();
         assert!(
             events.contains("the heaviest client is 127.0.0.1:"),
             "{events}"
@@ -319,9 +319,7 @@ async fn use_up_stream_memory(member: &Member, client: &Client) -> [WatchStream;
 
     // A connection may hold seven times what is free, so this takes the rest of its share.
     let mut other = WatchStream::open(&member.client()).await;
-    for _ in 0..2 {
-        other.create(0).await.unwrap();
-    }
+    other.fill().await;
     [own, other]
 }
 

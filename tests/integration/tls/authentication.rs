@@ -233,7 +233,11 @@ async fn the_http_api_authenticates_by_certificate() {
     let certificates = Certificates::new();
     let member = certificates
         .mtls_member()
-        .flag("--bcrypt-cost=4")
+        .flags(&[
+            "--bcrypt-cost=4",
+            "--enable-http-api",
+            "--enable-http-cert-auth",
+        ])
         .start()
         .await;
     add_users(&member, &certificates, &certificates.client("root")).await;
@@ -243,7 +247,7 @@ async fn the_http_api_authenticates_by_certificate() {
         ("alice", "secret", "HTTP/1.1 403"),
         ("bob", "r", "HTTP/1.1 403"),
         ("eve", "r", "HTTP/1.1 403"),
-        ("", "r", "HTTP/1.1 403"),
+        ("", "r", "HTTP/1.1 401"),
         ("root", "secret", "HTTP/1.1 200"),
     ] {
         let file = format!("http-{name}");

@@ -116,6 +116,7 @@ async fn a_mirror_with_mutual_tls_stays_closed_and_restarts_after_the_cutover() 
         let mut mirror = certificates
             .with_peer_tls(certificates.mtls_member(), &certificates.server)
             .flags(&mirror_flags)
+            .flag("--enable-http-api")
             .flag(format!(
                 "--listen-metrics-urls=http://127.0.0.1:{}",
                 free_port()
@@ -161,7 +162,7 @@ async fn a_flag_opens_a_mirror_to_anonymous_clients() {
 
     let builder = MemberBuilder::new(Binary::MetaStore).flags(&mirror_flags);
     let mirror = builder
-        .flag("--mirror-allow-anonymous-clients")
+        .flags(&["--mirror-allow-anonymous-clients", "--enable-http-api"])
         .start()
         .await;
     wait_for_log(&mirror, &["warn", WARNING, "--listen-client-urls"]).await;

@@ -69,7 +69,13 @@ fn the_mutual_tls_guide_works_as_written() {
     assert!(output.iter().any(|line| line == "hello"), "{output:#?}");
 
     let (address, path) = url.split_at(url.find('/').unwrap());
-    let status = http::get(address, &path.replace("/ui/", "/recent.json")).json();
+    let status = http::request(
+        address,
+        "POST",
+        &path.replace("/ui/", crate::ui::RECENT_PATH),
+        "",
+    )
+    .json();
     assert_eq!(status["is_admin"], true, "{status}");
     assert_eq!(status["members"].as_array().unwrap().len(), 3, "{status}");
 

@@ -17,13 +17,16 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
-use super::{PAGE_TIMEOUT, Page, TEST_TIMEOUT, enable_auth, run_browser_test, start_member};
+use super::{
+    PAGE_TIMEOUT, Page, RECENT_PATH, TEST_TIMEOUT, enable_auth, run_browser_test, start_member,
+};
 use crate::support::{RunningCommand, retry};
 
 /// A busy machine needs longer than the defaults.
 const TIMEOUT_FLAGS: [&str; 2] = ["--dial-timeout=30s", "--command-timeout=60s"];
-/// The common name of the operator's client certificates. It is not a user.
-const OPERATOR_NAME: &str = "metastore";
+/// The operator's client certificate has no common name.
+const NO_NAME: &str = "";
+const CERTIFICATE_USERS: &[&str] = &["--enable-http-cert-auth"];
 /// A request for the key `secret`, and its value `hidden` in base64.
 const SECRET_KEY: &str = r#"{"key":"c2VjcmV0"}"#;
 const SECRET_VALUE: &str = "aGlkZGVu";
@@ -36,13 +39,14 @@ struct SecureMember {
 }
 
 impl SecureMember {
-    async fn start() -> Self {
+    async fn start(flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ca = TestCa::new("etcd-ca");
         let ca_file = ca.write(&dir.path().join("ca.pem"));
         let server = ca.issue(dir.path(), "server", request("server"));
         let mut member = MemberBuilder::new(Binary::MetaStore)
             .client_tls()
+            .flags(flags)
             .flag("--client-cert-auth")
             .flag(format!("--trusted-ca-file={}", ca_file.display()))
             .flag(format!("--cert-file={}", server.cert.display()))
@@ -57,8 +61,8 @@ impl SecureMember {
 
     /// Also enables authentication, as in `examples/kubernetes/secure-cluster.yaml`. The user
     /// `guest` may read only `own/`.
-    async fn start_with_users() -> Self {
-        let secure = Self::start().await;
+    async fn start_with_users(flags: &[&str]) -> Self {
+        let secure = Self::start(flags).await;
         for line in [
             "put own/key mine",
             "role add own",
@@ -77,7 +81,7 @@ impl SecureMember {
     fn certificate(&self, common_name: &str) -> CertPair {
         self.ca.issue(
             self.dir.path(),
-            common_name,
+            &format!("client-{common_name}"),
             request(common_name).hosts(&[]),
         )
     }
@@ -182,7 +186,7 @@ impl Proxy {
 #[ignore = "needs external tools"]
 async fn the_proxy_opens_the_browser_with_the_certificates_of_kubeadm() {
     run_browser_test(TEST_TIMEOUT, async {
-        let secure = SecureMember::start().await;
+        let secure = SecureMember::start(&[]).await;
         let bin = tempfile::tempdir().unwrap();
         let opener = bin.path().join("xdg-open");
         // Another thread's fork could keep a script open for writing, so let `install` write it.
@@ -249,12 +253,8 @@ async fn the_proxy_opens_the_browser_with_the_certificates_of_kubeadm() {
 #[ignore = "needs external tools"]
 async fn the_proxy_works_with_a_certificate_and_a_password() {
     run_browser_test(TEST_TIMEOUT, async {
-        let secure = SecureMember::start_with_users().await;
-        let proxy = Proxy::start(
-            secure
-                .command(OPERATOR_NAME)
-                .env("ETCDCTL_USER", "root:pass"),
-        );
+        let secure = SecureMember::start_with_users(&[]).await;
+        let proxy = Proxy::start(secure.command(NO_NAME).env("ETCDCTL_USER", "root:pass"));
         let page = Page::open(&proxy.base_url()).await;
         page.wait_for_text("All is well.").await;
         page.navigate("#/keys?key=secret").await;
@@ -265,13 +265,13 @@ async fn the_proxy_works_with_a_certificate_and_a_password() {
         page.wait_for_text("2 users have access.").await;
 
         // A login in the browser replaces the proxy's, until the user logs out.
-        page.click("Log in").await;
+        page.click("Switch user").await;
         page.submit(&[("name", "guest"), ("password", "pass")])
             .await;
-        page.wait_for_text("You are logged in as guest.").await;
+        page.wait_for_text("You are guest.").await;
         page.client.refresh().await.unwrap();
-        page.wait_for_text("You are logged in as guest.").await;
-        page.click("Log out guest").await;
+        page.wait_for_text("You are guest.").await;
+        page.click("Log out").await;
         page.wait_for_element("button#session").await;
         page.wait_for_text("2 users have access.").await;
         page.close().await;
@@ -283,17 +283,16 @@ async fn the_proxy_works_with_a_certificate_and_a_password() {
 #[ignore = "needs external tools"]
 async fn a_browser_with_a_certificate_is_its_user_until_it_logs_in() {
     run_browser_test(TEST_TIMEOUT, async {
-        let secure = SecureMember::start_with_users().await;
+        let secure = SecureMember::start_with_users(CERTIFICATE_USERS).await;
         let page = Page::open(&secure.tunnel("guest").await).await;
         page.navigate("#/keys?prefix=own/&key=own/key").await;
         page.wait_for_text("mine").await;
-        page.click("Users").await;
-        page.wait_for_text("Your user does not have the root role.")
-            .await;
+        page.click("User: guest").await;
+        page.wait_for_text("read own/…").await;
         page.navigate("#/keys?key=secret").await;
-        page.wait_for_text("permission denied").await;
+        page.wait_for_text("does not have permission").await;
 
-        page.click("Log in").await;
+        page.click("Switch user").await;
         page.submit(&[("name", "root"), ("password", "pass")]).await;
         page.wait_for_text("hidden").await;
 
@@ -302,7 +301,38 @@ async fn a_browser_with_a_certificate_is_its_user_until_it_logs_in() {
         page.client.refresh().await.unwrap();
         page.click_on(Locator::Css("dialog [value=yes]")).await;
         page.wait_for_text("Download a snapshot: done").await;
-        page.wait_for_text("Log out root").await;
+        page.wait_for_text("User: root").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn the_page_names_the_user_and_tells_a_lost_member_from_a_lost_proxy() {
+    run_browser_test(TEST_TIMEOUT, async {
+        let mut secure = SecureMember::start_with_users(&[]).await;
+        let mut proxy = Proxy::start(secure.command(NO_NAME).args(["--user", "guest:pass"]));
+        let page = Page::open(&proxy.base_url()).await;
+        page.wait_for_text("User: guest").await;
+        page.click("Keys").await;
+        page.wait_for_text("own/…").await;
+        page.click("Watch").await;
+        page.wait_for_text("does not have permission").await;
+        assert!(!page.text().await.contains("rpc error"));
+
+        page.click("Overview").await;
+        page.wait_for_text("All is well.").await;
+        secure.member.kill();
+        page.wait_for_text("stopped responding at").await;
+
+        proxy.command.interrupt();
+        assert_eq!(proxy.command.exit_code().await, Some(0));
+        page.wait_for_text("The proxy on your machine stopped")
+            .await;
+        page.click("Leases").await;
+        page.wait_for_text("The proxy on your machine has stopped.")
+            .await;
         page.close().await;
     })
     .await;
@@ -311,7 +341,7 @@ async fn a_browser_with_a_certificate_is_its_user_until_it_logs_in() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_proxy_rejects_other_users_and_web_pages() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let secure = SecureMember::start().await;
+        let secure = SecureMember::start(&[]).await;
         let proxy = Proxy::start(&mut secure.command("client"));
         let other = Proxy::start(&mut secure.command("other"));
         let (address, secret) = (&proxy.address, &proxy.secret);
@@ -342,7 +372,7 @@ async fn the_proxy_rejects_other_users_and_web_pages() {
             (post(&format!("/{secret}0/v3/kv/range")), 403),
             (HttpRequest::new("GET", "/"), 403),
             (HttpRequest::new("GET", "/ui/"), 403),
-            (HttpRequest::new("GET", "/recent.json"), 403),
+            (post(RECENT_PATH), 403),
             // Web pages, even if they know the secret.
             (range().header("Host", "attacker.example"), 421),
             (range().header("Host", "127.0.0.1.attacker.example"), 421),
@@ -355,7 +385,7 @@ async fn the_proxy_rejects_other_users_and_web_pages() {
             (range().header("Sec-Fetch-Site", "same-site"), 403),
             (
                 proxy
-                    .request("GET", "/names.json")
+                    .request("POST", "/v3/kv/range?view=names")
                     .header("Sec-Fetch-Site", "cross-site"),
                 403,
             ),
@@ -408,14 +438,14 @@ async fn the_proxy_forwards_neither_its_secret_nor_cookies_nor_cors_headers() {
         });
         let proxy = Proxy::start(&mut plain_command(&upstream));
 
-        let request = proxy.request("GET", "/names.json?prefix=a");
+        let request = proxy.request("GET", "/ui/api.js?a");
         let request = request.header("Referer", &proxy.base_url()).header("Cookie", "private=1");
         let response = request.send(&proxy.address).await;
 
         let mut received: Vec<_> = response.text().trim().lines().map(str::to_owned).collect();
         received.sort();
         let host = format!("host: {upstream}");
-        let expected = ["GET /names.json?prefix=a HTTP/1.1", &host, "sec-fetch-site: same-origin"];
+        let expected = ["GET /ui/api.js?a HTTP/1.1", &host];
         assert_eq!(received, expected);
         assert_eq!(response.header("access-control-allow-origin"), None);
         assert_eq!(response.header("set-cookie"), None);
@@ -427,7 +457,7 @@ async fn the_proxy_forwards_neither_its_secret_nor_cookies_nor_cors_headers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_proxy_renews_its_token_and_never_falls_back_to_the_certificate() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let secure = SecureMember::start_with_users().await;
+        let secure = SecureMember::start_with_users(CERTIFICATE_USERS).await;
         secure.run_as_root("role grant-permission own read secret");
         let proxy = Proxy::start(secure.command("root").args(["--user", "guest:pass"]));
         let put = proxy.request("POST", "/v3/kv/put").body(SECRET_KEY);
@@ -494,7 +524,7 @@ async fn the_proxy_serves_the_overview_without_a_quorum_and_logs_in_later() {
             .join(",");
         let proxy = Proxy::start(plain_command(&endpoints).args(["--user", "root:pass"]));
         let status = proxy
-            .request("GET", "/recent.json")
+            .request("POST", RECENT_PATH)
             .send(&proxy.address)
             .await;
         assert_eq!(status.json()["is_anonymous"], true, "{}", status.text());
@@ -516,17 +546,18 @@ async fn the_proxy_serves_the_overview_without_a_quorum_and_logs_in_later() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_proxy_reports_why_it_cannot_start() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let secure = SecureMember::start_with_users().await;
+        let secure = SecureMember::start_with_users(&[]).await;
         let without_ui = start_member(&["--enable-ui=false"]).await;
-        let mut wrong_password = secure.command("root");
+        let mut wrong_password = secure.command(NO_NAME);
         wrong_password.args(["--user", "root:wrong"]);
         secure.run_as_root("user add robot --no-password");
-        let mut no_password = secure.command("root");
+        let mut no_password = secure.command(NO_NAME);
         no_password.args(["--user", "robot:any"]);
 
         for (mut command, reason) in [
             (wrong_password, "authentication failed"),
             (no_password, "no password user"),
+            (secure.command("root"), "--enable-http-cert-auth"),
             (plain_command(&secure.member.endpoint()), "--cacert"),
             (plain_command(&without_ui.endpoint()), "--enable-ui"),
         ] {

@@ -562,6 +562,10 @@ pub struct ServerConfig {
     pub log_level: LogLevel,
     /// Which calls get a line in the members' logs. Changing it restarts the members one by one.
     pub audit_level: AuditLevel,
+    /// Whether the client port also serves the plain HTTP API, under `/kv` and `/leases`. A reverse
+    /// proxy's rules for etcd may not cover these paths. Changing it restarts the members one by
+    /// one.
+    pub http_api: bool,
     /// Additional keys for the server's config file. Keys that are unknown, have no effect or are
     /// set by the operator are rejected.
     #[schemars(schema_with = "extra_config::schema")]
@@ -580,6 +584,7 @@ impl Default for ServerConfig {
             election_timeout: "1s".into(),
             log_level: LogLevel::default(),
             audit_level: AuditLevel::default(),
+            http_api: false,
             extra_config: BTreeMap::new(),
             extra_environment: BTreeMap::new(),
         }

@@ -3,7 +3,7 @@
 use schemars::{Schema, SchemaGenerator, json_schema};
 
 /// The keys that the operator renders from a field of the spec, and that field.
-pub const KEYS_WITH_FIELDS: [(&str, &str); 7] = [
+pub const KEYS_WITH_FIELDS: [(&str, &str); 8] = [
     ("quota-backend-bytes", "config.quota"),
     ("auto-compaction-mode", "config.compaction.mode"),
     ("auto-compaction-retention", "config.compaction.retention"),
@@ -11,6 +11,7 @@ pub const KEYS_WITH_FIELDS: [(&str, &str); 7] = [
     ("election-timeout", "config.electionTimeout"),
     ("log-level", "config.logLevel"),
     ("audit-level", "config.auditLevel"),
+    ("enable-http-api", "config.httpApi"),
 ];
 
 /// The keys that `config.extraConfig` may have: the options that have an effect, except for
@@ -35,7 +36,7 @@ pub const ALLOWED_KEYS: &[&str] = &[
     "enable-distributed-tracing",
     "enable-early-watch-progress",
     "enable-grpc-gateway",
-    "enable-http-api",
+    "enable-http-cert-auth",
     "enable-log-rotation",
     "enable-pprof",
     "enable-ui",

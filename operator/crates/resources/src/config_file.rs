@@ -115,6 +115,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         ),
         ("log-level".to_owned(), json!(config.log_level)),
         ("audit-level".to_owned(), json!(config.audit_level)),
+        ("enable-http-api".to_owned(), json!(config.http_api)),
     ]);
 
     if config.compaction.retention != "0" {

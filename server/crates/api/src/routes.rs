@@ -51,7 +51,7 @@ pub enum Handler {
 
 /// A row of the table.
 pub struct Route {
-    /// The path. A final `*` matches any rest.
+    /// The path. A final `*` matches any rest. A query must be the first parameter of the request.
     pub path: &'static str,
     /// Where the route is served.
     pub listeners: &'static [Listener],
@@ -90,9 +90,14 @@ impl Route {
         }
     }
 
+    /// Whether etcd has this route too.
+    pub const fn is_etcds(&self) -> bool {
+        !matches!(self.flag, Flag::HttpApi | Flag::Ui)
+    }
+
     /// Whether this is an HTTP route that etcd lacks, and that serves more than static files.
     pub const fn is_extension(&self) -> bool {
-        matches!(self.flag, Flag::HttpApi | Flag::Ui) && !matches!(self.handler, Handler::Ui)
+        !self.is_etcds() && !matches!(self.handler, Handler::Ui)
     }
 }
 
@@ -228,6 +233,12 @@ pub static ROUTES: &[Route] = &[
     rpc!(unary RESIGN, voters_only, Delegated, WRITES => election::resign),
 
     // Path, listeners, flag, callers, audit level, handler.
+    // The web UI's data has the path at which etcd shows the same, so a proxy's rules cover it.
+    http("/v3/cluster/member/list?view=recent", &[Http], Flag::Ui, Anyone, READS, Handler::Endpoint(Endpoint::Recent)).early(),
+    http("/v3/kv/range?view=prefixes", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::Prefixes)),
+    http("/v3/kv/range?view=names", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::Names)),
+    http("/v3/kv/range?view=deletion", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::Deletion)),
+    http("/v3/kv/range?view=history", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::History)),
     http("/v3/*", &[Http], Flag::Gateway, Delegated, None, Handler::Gateway),
     http("/kv", &[Http], Flag::HttpApi, Delegated, READS, Handler::Plain),
     http("/kv/*", &[Http], Flag::HttpApi, Delegated, READS, Handler::Plain),
@@ -237,11 +248,6 @@ pub static ROUTES: &[Route] = &[
     http("/", &[Http], Flag::Ui, Anyone, None, Handler::Ui).early(),
     http("/ui", &[Http], Flag::Ui, Anyone, None, Handler::Ui).early(),
     http("/ui/*", &[Http], Flag::Ui, Anyone, None, Handler::Ui).early(),
-    http("/recent.json", &[Http], Flag::Ui, Anyone, READS, Handler::Endpoint(Endpoint::Recent)).early(),
-    http("/prefixes.json", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::Prefixes)),
-    http("/names.json", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::Names)),
-    http("/deletion.json", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::Deletion)),
-    http("/history.json", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::History)),
     http("/metrics", &[Http, Metrics], Flag::Always, Anyone, None, Handler::Endpoint(Endpoint::Metrics)),
     http("/health", &[Http, Metrics], Flag::Always, Anyone, None, Handler::Endpoint(Endpoint::Health)),
     http("/livez", &[Http, Metrics], Flag::Always, Anyone, None, Handler::Endpoint(Endpoint::Health)),

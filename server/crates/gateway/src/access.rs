@@ -7,11 +7,9 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use metastore_grpc::connection::TlsMarker;
 use metastore_grpc::http_response::{self, HttpResponse};
-
-use crate::json;
 
 const WILDCARD: &str = "*";
 /// Top-level domains in which nobody can register a name.
@@ -200,7 +198,7 @@ pub fn may_be_foreign<B>(request: &Request<B>) -> bool {
 
 /// Whether a request comes from a page that this member has served. A page can forge neither
 /// header.
-pub fn is_same_origin<B>(request: &Request<B>) -> bool {
+fn is_same_origin<B>(request: &Request<B>) -> bool {
     // Browsers send this only with TLS or to localhost. It survives a proxy that rewrites `Host`.
     if let Some(site) = request.headers().get("sec-fetch-site") {
         return site == "same-origin";
@@ -245,23 +243,6 @@ fn unknown_host_message(host: &str) -> String {
          store from the browser of a visitor (\"DNS rebinding\", CVE-2018-5702). Add this host to\n\
          --host-whitelist, use a name that the member accepts, or use TLS.\n"
     )
-}
-
-/// Rewrites `/v3beta/` to `/v3/`.
-pub fn rewrite_beta_path<B>(request: &mut Request<B>) {
-    let Some(rest) = request.uri().path().strip_prefix(json::BETA_PREFIX) else {
-        return;
-    };
-    let path = format!("{}{rest}", json::PREFIX);
-    let path = match request.uri().query() {
-        Some(query) => format!("{path}?{query}"),
-        None => path,
-    };
-    let mut parts = request.uri().clone().into_parts();
-    parts.path_and_query = path.parse().ok();
-    if let Ok(uri) = Uri::from_parts(parts) {
-        *request.uri_mut() = uri;
-    }
 }
 
 #[cfg(test)]

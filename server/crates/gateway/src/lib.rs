@@ -4,14 +4,14 @@
 //! * [`plain`]: keys as resources, under `/kv/` and `/leases/`.
 //! * [`ui`]: the web UI, under `/ui/`.
 //! * [`access`]: the host whitelist and CORS.
-//! * [`clean_path`]: path normalisation.
+//! * [`path`]: paths that are not canonical.
 //!
 //! This crate only translates: every request becomes an in-process call of a
 //! [`LocalService`](metastore_grpc::in_process::LocalService), with the HTTP client's credentials.
 
 pub mod access;
-pub mod clean_path;
 pub mod json;
+pub mod path;
 pub mod plain;
 pub mod ui;
 

@@ -1,6 +1,6 @@
 //! The static files of the web UI, under `/ui/`.
 //!
-//! The UI uses the JSON gateway, `/recent.json` and similar endpoints, so it has exactly the
+//! The UI uses the JSON gateway, and a few more POSTs under `/v3/`, so it has exactly the
 //! permissions of its user.
 
 use std::io::Write;

@@ -21,10 +21,31 @@ function setLogin(login) {
   }
 }
 
+// Whether the page comes from `metastorectl ui` or `kubectl metastore ui`.
+export let isProxied = false;
+
+// What to say instead of the server's errors. The first match applies.
+const EXPLANATIONS = [
+  ["permission denied", "Your user does not have permission for this."],
+  ["authentication failed", "The name or the password is wrong."],
+  ["no leader", "This member has no leader. Try again in a few seconds."],
+  ["timed out|deadline exceeded", "The cluster did not respond in time."],
+  ["too many requests", "This member is overloaded. Try again in a few seconds."],
+  ["space exceeded", "The store is full. The Overview says what to do."],
+  ["^CommonName", "This member accepts a certificate that names a user only with --enable-http-cert-auth."],
+];
+
+function explain(reason) {
+  const text = reason.replace(/^(rpc error: code = \w+ desc = )?(etcdserver: |metastore: )?(mvcc: )?/, "");
+  const [, explanation] = EXPLANATIONS.find(([pattern]) => new RegExp(pattern).test(text)) ?? [];
+  return explanation ?? (text === reason ? text : `${text[0].toUpperCase()}${text.slice(1)}.`);
+}
+
 export class CallError extends Error {
-  constructor(status, message, options) {
-    super(message, options);
+  constructor(status, reason, options) {
+    super(explain(reason), options);
     this.status = status;
+    this.reason = reason;
   }
 
   // Whether the outcome is unknown: the request may still be executed.
@@ -34,34 +55,53 @@ export class CallError extends Error {
 
   get needsLogin() {
     const texts = ["user name is empty", "invalid auth token", "revision of auth store is old"];
-    return this.status === 401 || texts.some((text) => this.message.includes(text));
+    return this.status === 401 || texts.some((text) => this.reason.includes(text));
   }
 }
+
+// Returns the error for a failed connection. Browsers do not expose its cause. The proxy reports a
+// lost member with a response, so without one it is gone itself.
+function connectionError(cause) {
+  if (cause instanceof CallError || cause.name === "AbortError") return cause;
+  const isProxyLost = isProxied && cause.name !== "TimeoutError";
+  const message = isProxyLost ? "The proxy on your machine has stopped." : "This member is not responding.";
+  return Object.assign(new CallError(0, message, { cause }), { isProxyLost });
+}
+
+export const failConnection = (cause) => {
+  throw connectionError(cause);
+};
+
+// A response that breaks off does not show who is gone.
+const failResponse = (cause) => {
+  throw cause.name === "AbortError" ? cause : new CallError(0, "The connection to this member was lost.", { cause });
+};
 
 // Paths are relative, because a proxy may serve the member under a path prefix.
-async function send(path, options) {
+async function post(path, message, signal) {
   const headers = token ? { Authorization: token } : {};
-  const response = await fetch(`../${path}`, { headers, cache: "no-store", ...options }).catch((error) => {
-    if (error.name !== "TimeoutError") options.signal?.throwIfAborted();
-    // Browsers do not expose the cause of a network error.
-    throw new CallError(0, "This member is not responding.", { cause: error });
-  });
+  const request = { method: "POST", headers, body: JSON.stringify(message), signal };
+  const response = await fetch(`../v3/${path}`, request).catch(failConnection);
+  isProxied = Boolean(response.headers.get("via")?.includes("metastore-ui-proxy"));
   if (response.ok) return response;
-  const text = await response.text();
-  let problem = text;
+
+  const text = await response.text().catch(failResponse);
+  let reason = text.trim();
   try {
-    problem = JSON.parse(text).message;
+    reason = JSON.parse(text).message;
   } catch {
-    // Not JSON: the response came from a proxy.
+    // The error page of a reverse proxy is of no use here.
+    if (reason.startsWith("<")) reason = "";
   }
-  throw new CallError(response.status, problem || `${response.status} ${response.statusText}`);
+  if (response.status === 502) reason = "The proxy cannot reach this member.";
+  throw new CallError(response.status, reason || `A proxy rejected the request with the status ${response.status}.`);
 }
 
-export const read = async (path, signal) => (await send(path, { signal })).json();
+export const call = async (path, message = {}, signal = undefined) =>
+  (await post(path, message, signal)).json().catch(failResponse);
 
-const post = (path, message, signal) => send(`v3/${path}`, { method: "POST", body: JSON.stringify(message), signal });
-
-export const call = async (path, message = {}, signal = undefined) => (await post(path, message, signal)).json();
+// Reads data that etcd's API does not have. The parameters are in the query, and there is no body.
+export const read = async (path, signal) => (await post(path, undefined, signal)).json().catch(failResponse);
 
 // An error within a stream has only a gRPC code. These are the HTTP statuses for the codes that the
 // UI handles: DeadlineExceeded, PermissionDenied, Unavailable and Unauthenticated.
@@ -74,7 +114,7 @@ export async function* stream(path, message, signal) {
   let parts = [];
   try {
     for (;;) {
-      const { done, value } = await reader.read();
+      const { done, value } = await reader.read().catch(failResponse);
       if (done) return;
       parts.push(value);
       if (!value.includes("\n")) continue;

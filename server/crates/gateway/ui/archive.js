@@ -5,7 +5,8 @@ import { parse, percentEncode } from "./bytes.js";
 import { openDialog, h } from "./elements.js";
 import * as store from "./store.js";
 
-const lookUp = (key, before, signal) => read(`history.json?key=${percentEncode(parse(key))}&before=${before}`, signal);
+const lookUp = (key, before, signal) =>
+  read(`kv/range?view=history&key=${percentEncode(parse(key))}&before=${before}`, signal);
 const toVersion = (version) => ({ ...store.toVersion(version), time: version.time_ms });
 
 // Returns the versions older than `revision`, newest first.

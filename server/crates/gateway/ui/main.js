@@ -1,7 +1,7 @@
 // The application shell: navigation, the cluster's status at a glance, the login, and keyboard
 // shortcuts.
 
-import { call, logIn, logOut, user } from "./api.js";
+import { call, failConnection, isProxied, logIn, logOut, user } from "./api.js";
 import { openDialog, h, table } from "./elements.js";
 import { update } from "./recent.js";
 
@@ -26,6 +26,7 @@ const main = document.querySelector("main");
 const errorBanner = document.querySelector("#problem");
 const notice = document.querySelector("#notice");
 const session = document.querySelector("#session");
+const identity = document.querySelector("#identity");
 const settings = fetch("settings.json").then((response) => response.json());
 let currentView = { controller: new AbortController() };
 let latest = null;
@@ -48,14 +49,20 @@ function reportError(error) {
 
 function renderSession() {
   session.hidden = !user && !isAuthEnabled;
-  const text = user ? `Log out ${user}` : "Log in";
-  if (session.textContent !== text) session.textContent = text;
+  // A certificate or the proxy's login can name a user too.
+  const name = latest?.user ?? user;
+  identity.hidden = !name;
+  for (const [element, text] of [
+    [identity, `User: ${name}`],
+    [session, user ? "Log out" : name ? "Switch user" : "Log in"],
+  ])
+    if (element.textContent !== text) element.textContent = text;
 }
 
 // A client with a certificate is not anonymous, but may still want to log in with a password.
 async function detectAuthentication() {
   if (!latest.isReady) return;
-  if (latest.is_anonymous) isAuthEnabled = true;
+  if (latest.is_anonymous || latest.user) isAuthEnabled = true;
   if (isAuthEnabled !== undefined || !latest.isAvailable) return;
   isAuthEnabled = false;
   const { enabled } = await call("auth/status").catch((error) => ({ enabled: error.status === 403 }));
@@ -140,7 +147,7 @@ async function open() {
     if (link.ariaCurrent) link.scrollIntoView({ block: "nearest", inline: "nearest" });
   }
   render();
-  const [{ show }, { readOnly }] = await Promise.all([VIEWS[name][1](), settings]);
+  const [{ show }, { readOnly }] = await Promise.all([VIEWS[name][1](), settings]).catch(failConnection);
   if (signal.aborted) return;
   main.replaceChildren();
   main.className = name;
@@ -156,7 +163,7 @@ async function open() {
     signal,
     status: latest,
     isReadOnly: readOnly,
-    user,
+    user: latest.user ?? user,
     reportError: (error) => {
       if (!signal.aborted) reportError(error);
     },
@@ -204,7 +211,9 @@ function clusterName(members) {
   const [first, ...others] = members.map(({ name }) => name);
   const end = [...first].findIndex((char, at) => others.some((name) => name[at] !== char));
   const common = first.slice(0, Math.max(0, end)).replace(/[-_.]?\d*$/, "");
-  return common.length > 2 ? common : location.host;
+  // The proxy's address says nothing about the cluster.
+  const address = isProxied && members.find(({ isLocal }) => isLocal).address;
+  return common.length > 2 ? common : address ? address.replace(/^\w+:\/\//, "") : location.host;
 }
 
 function render() {
@@ -225,7 +234,9 @@ function render() {
   const downCount = members.filter(({ isUp }) => !isUp).length;
   const corruption = members.find(({ corruption }) => corruption)?.corruption;
   const badge = isUnresponsive
-    ? "no response"
+    ? latest.isProxyLost
+      ? "proxy stopped"
+      : "no response"
     : !hasQuorum
       ? "no quorum"
       : !isReady
@@ -264,7 +275,7 @@ async function poll() {
     if (error.needsLogin || !latest || currentView.name !== "overview") reportError(error);
     // Drop the invalid token, so that polling continues anonymously.
     if (error.needsLogin) logOut();
-    else latest &&= { ...latest, isUnresponsive: true };
+    else latest &&= { ...latest, isUnresponsive: true, isProxyLost: error.isProxyLost };
   }
   if (latest && !previous) {
     await openAndReportErrors();

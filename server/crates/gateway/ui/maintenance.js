@@ -235,8 +235,8 @@ export async function show({ main, parameters, signal, reportError, status, isRe
         ),
       ]),
     );
-    if (!status.is_admin) next.createCaption().append("Maintenance requires a user with the root role.");
-    if (list.textContent !== next.textContent) list.replaceChildren(next);
+    const content = status.is_admin ? next : h("p", "Maintenance requires a user with the root role.");
+    if (list.textContent !== content.textContent) list.replaceChildren(content);
     renderState();
   };
   render();

@@ -1,5 +1,6 @@
 // The cluster's health. For each problem: its effect on clients, and how to fix it.
 
+import { isProxied } from "./api.js";
 import {
   bar,
   command,
@@ -35,17 +36,33 @@ function restartStep({ name, host }) {
     : [`If ${name} is down, restart it${host ? ` on ${host}` : ""}. It catches up automatically.`];
 }
 
-// Links to the web UIs of other members. Their addresses are hidden until the user logs in.
-export const memberLinks = (members) =>
-  members
-    .filter(({ address }) => /^https?:/.test(address))
-    .map(({ name, address }) => h("a", { href: `${address}/ui/` }, name));
+// Returns ways to see other members. Their addresses are hidden until the user logs in. A browser
+// that needs the proxy for this member cannot open the others directly.
+export function memberLinks(members) {
+  const reachable = members.filter(({ address }) => /^https?:/.test(address));
+  if (!isProxied) return reachable.map(({ name, address }) => h("a", { href: `${address}/ui/` }, name));
+  const [, namespace] = members[0]?.host?.match(/^[^.]+\.[^.]+\.([^.]+)\.svc/) ?? [];
+  if (namespace) return [command(`kubectl get metastoreclusters,pods -n ${namespace}`)];
+  return [
+    h("span", "Run the proxy for each of them, with your other flags:"),
+    ...(reachable.length ? reachable : [{ address: "URL" }]).map(({ address }) =>
+      command(`metastorectl ui --endpoints ${address}`),
+    ),
+  ];
+}
 
 // Each rule detects one problem, and returns its severity, a headline, the effect on clients, and
 // the steps to fix it. The first rule that applies provides the view's headline.
 // A rule states only what this member knows: it cannot tell a member that is down from a network
 // partition. The thresholds are those of the alerts in charts/metastore-operator/files/rules.yaml.
 const RULES = [
+  ({ isProxyLost, now }) =>
+    isProxyLost && [
+      "warn",
+      `The proxy on your machine stopped at ${time(now, false)}.`,
+      "This says nothing about the cluster. This page shows the last known state.",
+      [["Close this tab. Run metastorectl ui or kubectl metastore ui again, and open the new URL."]],
+    ],
   ({ isUnresponsive, now, local, up }) =>
     isUnresponsive && [
       "bad",
@@ -86,7 +103,7 @@ const RULES = [
       "This member cannot reach a quorum.",
       `It gets no response from ${names(down)}, so it serves ${isReady ? "only serializable reads, which may be stale" : "no clients yet"}. The other members may still be serving.`,
       [
-        ["First open the web UI of the other members.", ...memberLinks(down)],
+        ["First check the other members.", ...memberLinks(down)],
         [
           "If they are serving, this member is cut off: fix the network. Do not force a new cluster, which would cause a split brain.",
         ],

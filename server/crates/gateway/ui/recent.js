@@ -1,6 +1,6 @@
 // The cluster's status, and its members' measurements and events of the last 15 minutes.
 
-import { read, user } from "./api.js";
+import { read } from "./api.js";
 
 const WINDOW_SECONDS = 900;
 // Time between two measurements of a member.
@@ -124,9 +124,8 @@ const sortKey = ({ name }) => (name || "~").replace(/\d+/g, (digits) => digits.p
 export async function update() {
   // The first request fetches all measurements, later ones only the new ones.
   const seconds = Math.ceil((performance.now() - lastPolled) / 1000) + 2 * STEP_SECONDS;
-  // index.html preloads the URL without a query, and without the token.
-  const query = seconds < WINDOW_SECONDS ? `?seconds=${seconds}` : user ? "?login" : "";
-  const response = await read(`recent.json${query}`, AbortSignal.timeout(TIMEOUT_MILLISECONDS));
+  const query = seconds < WINDOW_SECONDS ? `&seconds=${seconds}` : "";
+  const response = await read(`cluster/member/list?view=recent${query}`, AbortSignal.timeout(TIMEOUT_MILLISECONDS));
   // After a login, the next request fetches the other members' earlier samples, too.
   lastPolled = wasAnonymous && !response.is_anonymous ? -Infinity : performance.now();
   wasAnonymous = response.is_anonymous;

@@ -16,7 +16,7 @@ const decodeKey = (key) => show(percentDecode(key));
 
 // Returns the prefixes directly below a prefix, with the number and the size of their keys.
 export async function prefixes(prefix, signal) {
-  const { prefixes: children } = await get(`prefixes.json?prefix=${percentEncode(parse(prefix))}`, signal);
+  const { prefixes: children } = await get(`kv/range?view=prefixes&prefix=${percentEncode(parse(prefix))}`, signal);
   return children.map(({ prefix: id, keys, bytes, is_estimate: isEstimate, has_children: hasChildren }) => ({
     id: decodeKey(id),
     keys,
@@ -30,7 +30,7 @@ export async function prefixes(prefix, signal) {
 // of matches.
 export async function names(prefix, words, after, signal) {
   const [start, query, afterKey] = [prefix, words, after].map((text) => percentEncode(parse(text)));
-  const { count, items } = await get(`names.json?prefix=${start}&words=${query}&after=${afterKey}`, signal);
+  const { count, items } = await get(`kv/range?view=names&prefix=${start}&words=${query}&after=${afterKey}`, signal);
   return { count, items: items.map(({ key, bytes }) => ({ key: decodeKey(key), bytes })) };
 }
 
@@ -64,7 +64,7 @@ export async function read(key, revision, signal) {
 // Returns a deleted key's last version and its deletion revision (`deleted`), or null if no
 // deletion is in the history.
 export async function readDeleted(key, signal) {
-  const { revision: deleted } = await get(`deletion.json?key=${percentEncode(parse(key))}`, signal);
+  const { revision: deleted } = await get(`kv/range?view=deletion&key=${percentEncode(parse(key))}`, signal);
   return deleted && { ...(await read(key, deleted - 1, signal)), deleted };
 }
 
@@ -178,7 +178,11 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
             yield next;
             continue watching;
           }
-          if (canceled) throw new Error(reason || "The member canceled the watch.");
+          if (canceled)
+            throw new CallError(
+              reason?.includes("permission denied") ? 403 : 500,
+              reason || "The member canceled the watch.",
+            );
           if (hasFailed) reportError();
           hasFailed = false;
           if (next === 0n) next = BigInt(header.revision) + 1n;

@@ -60,8 +60,6 @@ export async function show({ main, signal, isReadOnly, user }) {
   const [{ users = [] }, { roles = [] }] = await Promise.all([read("user/list"), read("role/list")]).catch(
     async (error) => {
       if (error.status !== 403) throw error;
-      // The API does not tell a client which user its certificate names.
-      if (!user) throw new Error("Your user does not have the root role. Log in to see your own permissions.");
       isRoot = false;
       return [{ users: [user] }, await read("user/get", { name: user })];
     },
@@ -111,9 +109,7 @@ export async function show({ main, signal, isReadOnly, user }) {
   main.append(
     h(
       "h1",
-      isRoot
-        ? `${count(users.length, "user")} ${users.length === 1 ? "has" : "have"} access.`
-        : `You are logged in as ${user}.`,
+      isRoot ? `${count(users.length, "user")} ${users.length === 1 ? "has" : "have"} access.` : `You are ${user}.`,
     ),
     h(
       "p",
@@ -127,7 +123,9 @@ export async function show({ main, signal, isReadOnly, user }) {
       table(
         "Roles",
         ["Role", "Permissions"],
-        [...permissions].map(([role, grants]) => [h("strong", role), list(grants)]),
+        [...permissions]
+          .filter(([role]) => isRoot || roles.includes(role))
+          .map(([role, grants]) => [h("strong", role), list(grants)]),
       ),
     ),
   );

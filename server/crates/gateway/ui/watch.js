@@ -208,7 +208,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     const headRevision = BigInt((await call("maintenance/status", {}, watchSignal)).header.revision);
     const next = BigInt(Math.max(1, Number(headRevision) - EARLIER_REVISIONS));
     const onError = (error) => {
-      if (error?.message.includes("permission denied")) emptyText = FORBIDDEN_MESSAGE;
+      if (error?.status === 403) emptyText = FORBIDDEN_MESSAGE;
       reportError(error);
       render();
     };

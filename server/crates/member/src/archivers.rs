@@ -73,7 +73,7 @@ impl Archivers {
         }
     }
 
-    /// Returns the `history` field of `/recent.json`, or `None` if there is no archiver.
+    /// Returns the `history` field of the web UI's status, or `None` if there is no archiver.
     pub(crate) fn status_json(&self) -> Option<Value> {
         let state = self.0.lock();
         let (report, at) = state

@@ -1,6 +1,6 @@
 //! Recent metrics and events of all members, sampled every five seconds.
 //!
-//! Each member stores its own samples. The member that serves `/recent.json` collects them from its
+//! Each member stores its own samples. The member that serves the web UI collects them from its
 //! peers.
 
 use std::collections::VecDeque;

@@ -7,7 +7,7 @@ use http::uri::Authority;
 use http::{Method, StatusCode, Uri, header};
 use subtle::ConstantTimeEq;
 
-use crate::message::Failure;
+use crate::message::{Failure, STATUS_PATH};
 
 /// The path of the login.
 pub const AUTHENTICATE_PATH: &str = "/v3/auth/authenticate";
@@ -49,17 +49,15 @@ pub enum Route {
 }
 
 impl Route {
-    fn find(method: &Method, path: &str) -> Option<Self> {
-        // The member normalises paths, so `/ui/../kv` and its encoded forms must not match.
+    fn find(method: &Method, uri: &Uri) -> Option<Self> {
+        let (path, target) = (uri.path(), uri.path_and_query()?.as_str());
+        // The web UI never spells a path like this.
         if path.contains("..") || path.contains('%') {
             return None;
         }
 
         match (method.as_str(), path) {
-            ("GET", "/recent.json") => Some(Self::Status),
-            ("GET", "/prefixes.json" | "/names.json" | "/deletion.json" | "/history.json") => {
-                Some(Self::Unary)
-            }
+            ("POST", _) if target.split('&').next() == Some(STATUS_PATH) => Some(Self::Status),
             ("GET", _) if path.starts_with("/ui/") => Some(Self::Public),
             ("POST", AUTHENTICATE_PATH) => Some(Self::Public),
             ("POST", "/v3/watch" | "/v3/maintenance/snapshot") => Some(Self::Stream),
@@ -91,7 +89,7 @@ pub fn check(secret: &Secret, request: &Parts) -> Result<(Route, Uri), Failure> 
         return Err(Failure::new(StatusCode::FORBIDDEN, message));
     }
 
-    match Route::find(&request.method, uri.path()) {
+    match Route::find(&request.method, &uri) {
         Some(route) => Ok((route, uri)),
         None => Err(Failure::new(
             StatusCode::NOT_FOUND,

@@ -49,6 +49,11 @@ pub enum Error {
     Dial(#[from] DialError),
     #[error("cannot load the web UI from {endpoint}: {reason}")]
     NoUi { endpoint: String, reason: String },
+    #[error(
+        "the member rejects a certificate with a common name over HTTP, as etcd does. Use a \
+         certificate without one and log in, or start the member with --enable-http-cert-auth"
+    )]
+    CommonName,
     #[error("{0}")]
     Login(String),
     #[error("cannot listen on 127.0.0.1:{0}: {1}")]
@@ -93,6 +98,9 @@ async fn serve(
     options: Options,
 ) -> Result<Infallible, Error> {
     let (endpoint, member) = find_member(endpoints, &dial).await?;
+    if rejects_certificate(&member, dial.dial_timeout).await {
+        return Err(Error::CommonName);
+    }
     let login = Login::new(member.clone(), dial.credentials);
 
     // A login needs a quorum, but the Overview does not.
@@ -158,6 +166,19 @@ async fn find_member<'a>(
         };
     }
     Err(last_error)
+}
+
+/// Whether the member says that it will not serve this certificate. The web UI reports any other
+/// problem itself.
+async fn rejects_certificate(member: &Cluster, timeout: Duration) -> bool {
+    let upstream = Upstream::new(member.clone());
+    match tokio::time::timeout(timeout, upstream.send(message::status_probe())).await {
+        Ok(Ok(response)) if response.status() == StatusCode::BAD_REQUEST => {
+            let failure = Failure::from_response(response).await;
+            failure.message.starts_with("CommonName")
+        }
+        _ => false,
+    }
 }
 
 struct Proxy {

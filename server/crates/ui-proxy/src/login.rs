@@ -78,7 +78,7 @@ impl Login {
 
         // A stream cannot be retried once it has started, so test the token with another request.
         if route == Route::Stream {
-            let probe = message::get("/recent.json?seconds=0");
+            let probe = message::status_probe();
             message::read_text(self.send_with_retry(upstream, route, probe).await?).await?;
         }
         self.send_with_retry(upstream, route, request).await

@@ -7,6 +7,8 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use serde_json::{Value, json};
 
+/// The path and query of the Overview's data.
+pub const STATUS_PATH: &str = "/v3/cluster/member/list?view=recent";
 /// `Referer` contains the secret, and `Cookie` belongs to other servers on this machine. Without
 /// `Upgrade`, there are no WebSockets, which the web UI does not use.
 const REQUEST_HEADERS: &[&str] = &["accept-encoding", "authorization", "content-type"];
@@ -96,6 +98,12 @@ pub fn get(path: &'static str) -> Request<Bytes> {
     request
 }
 
+/// Returns the cheapest request that needs valid credentials, and no quorum.
+pub fn status_probe() -> Request<Bytes> {
+    let request = Request::post(format!("{STATUS_PATH}&seconds=0"));
+    request.body(Bytes::new()).expect("a valid request")
+}
+
 /// Returns what the member gets of a browser's request.
 pub fn for_member(head: &Parts, uri: Uri, body: Bytes) -> Request<Bytes> {
     let mut request = Request::new(body);
@@ -113,6 +121,8 @@ pub fn for_browser(mut response: Response<Body>) -> Response<Body> {
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        // The web UI then knows what it has lost if a connection fails.
+        (header::VIA, "1.1 metastore-ui-proxy"),
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }

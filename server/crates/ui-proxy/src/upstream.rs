@@ -35,15 +35,10 @@ impl Upstream {
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, Failure> {
         let mut connection = self.connection().await?;
 
-        // The proxy has checked the origin. The member accepts a client certificate at its gateway
-        // only in a same-origin request.
         let mut request = request.map(Full::new);
         request
             .headers_mut()
             .insert(header::HOST, connection.host.clone());
-        request
-            .headers_mut()
-            .insert("sec-fetch-site", HeaderValue::from_static("same-origin"));
 
         let response = connection
             .sender

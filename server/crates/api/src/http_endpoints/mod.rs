@@ -117,14 +117,24 @@ impl HttpEndpoints {
                 text(StatusCode::OK, PLAIN_TEXT, body + "\n")
             }
 
-            _ if request.method() != Method::GET => method_not_allowed("GET"),
-            Endpoint::Version => self.version(),
-            Endpoint::Variables => debug::variables(member),
+            Endpoint::Recent
+            | Endpoint::Prefixes
+            | Endpoint::Names
+            | Endpoint::Deletion
+            | Endpoint::History
+                if request.method() != Method::POST =>
+            {
+                method_not_allowed("POST")
+            }
             Endpoint::Recent => ui_data::respond(ui_data::recent(member, request).await),
             Endpoint::Prefixes => ui_data::respond(ui_data::browse(member, request, true).await),
             Endpoint::Names => ui_data::respond(ui_data::browse(member, request, false).await),
             Endpoint::Deletion => ui_data::respond(ui_data::deletion(member, request).await),
             Endpoint::History => ui_data::respond(ui_data::history(member, request).await),
+
+            _ if request.method() != Method::GET => method_not_allowed("GET"),
+            Endpoint::Version => self.version(),
+            Endpoint::Variables => debug::variables(member),
             Endpoint::DowngradeEnabled => self.downgrade_enabled(),
             Endpoint::Members if request.headers().contains_key(LINEARIZABLE_HEADER) => {
                 self.linearizable_members().await

@@ -1,5 +1,4 @@
-//! Data for the web UI that no etcd RPC provides: `/recent.json`, `/prefixes.json`, `/names.json`,
-//! `/deletion.json` and `/history.json`.
+//! Data for the web UI that no etcd RPC provides.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -75,6 +74,10 @@ pub(super) async fn recent<B>(
     recent["is_anonymous"] = is_anonymous.into();
     let is_admin = !is_anonymous && member.keyspace.check_admin(&credentials).await.is_ok();
     recent["is_admin"] = is_admin.into();
+    let auth = member.keyspace.auth();
+    let has_user = !is_anonymous && auth.is_enabled();
+    let user = auth.try_resolve_user(&credentials).filter(|_| has_user);
+    recent["user"] = user.as_deref().into();
     Ok(recent)
 }
 

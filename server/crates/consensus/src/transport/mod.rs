@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | append | pipelined entries, and one more connection for heartbeats | [`append`] |
 //! | control | votes, leadership transfer, read index | [`rpc`], [`control`] |
-//! | snapshot | one snapshot, which the leader sends or a damaged member fetches | [`snapshot`] |
+//! | snapshot | one snapshot, which the leader sends; nobody can request one | [`snapshot`] |
 //! | application | forwarded proposals and other calls; separate connections for small and large ones | [`rpc`] |
 //!
 //! [`Connector`] and [`Listener`] abstract the network. [`tcp`] implements plain TCP, the

@@ -27,6 +27,7 @@ use metastore_grpc::frame::framed;
 use metastore_grpc::in_process::{InProcessClient, LocalService, Responses, streamed};
 use metastore_grpc::{CallType, RequestBody, ResponseBody, call, http_response};
 use metastore_proto::error_text::EtcdError;
+use percent_encoding::percent_decode_str;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::{Code, Status};
 
@@ -285,7 +286,9 @@ fn internal_error(error: prost::DecodeError) -> Status {
 }
 
 fn find_route(parts: &request::Parts) -> Result<&'static Route, Status> {
-    let route = routes::find(parts.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
+    // etcd's gateway accepts escaped slashes after its prefix.
+    let path = percent_decode_str(parts.uri.path()).decode_utf8_lossy();
+    let route = routes::find(&path).ok_or_else(|| Status::not_found("Not Found"))?;
     if parts.method != Method::POST {
         return Err(Status::unimplemented("Method Not Allowed"));
     }

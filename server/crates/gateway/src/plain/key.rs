@@ -12,7 +12,6 @@ use metastore_proto::etcdserverpb::{
     LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RequestOp,
     TxnRequest, TxnResponse, request_op, response_op,
 };
-use metastore_revision_model::key_encoding;
 use tonic::Code;
 
 use super::conditions::{Conditions, compare_mod_revision, entity_tag};
@@ -52,7 +51,7 @@ impl<S: LocalService> RequestContext<S> {
             Method::PUT => self.put(key, body).await,
             Method::DELETE => self.delete(key).await,
             _ if self.accepts_event_stream() => {
-                let query = Query::parse(&self.parts.uri, &["since"])?;
+                let query = self.key_query(&["since"])?;
                 self.stream_events(key, Bytes::new(), &query).await
             }
             _ => self.get(key).await,
@@ -60,7 +59,7 @@ impl<S: LocalService> RequestContext<S> {
     }
 
     async fn get(&self, key: Bytes) -> HandlerResult {
-        let query = Query::parse(&self.parts.uri, &["revision", "serializable", "wait"])?;
+        let query = self.key_query(&["revision", "serializable", "wait"])?;
         let conditions = Conditions::parse(&self.parts.headers)?;
         let request = RangeRequest {
             key: key.clone(),
@@ -148,7 +147,7 @@ impl<S: LocalService> RequestContext<S> {
     }
 
     async fn put(&self, key: Bytes, body: RequestBody) -> HandlerResult {
-        let query = Query::parse(&self.parts.uri, &["ttl", "lease"])?;
+        let query = self.key_query(&["ttl", "lease"])?;
         let conditions = Conditions::parse(&self.parts.headers)?;
         let value = self.read_body(body).await?;
         let put_lease = self.resolve_lease(&query).await?;
@@ -180,9 +179,7 @@ impl<S: LocalService> RequestContext<S> {
 
         let mut response = if created {
             let mut response = empty_response(StatusCode::CREATED);
-            if let Ok(location) =
-                format!("{}{}", super::KEY_PREFIX, key_encoding::encode(&key)).parse()
-            {
+            if let Ok(location) = super::key_target(&key).parse() {
                 response.headers_mut().insert(header::LOCATION, location);
             }
             response
@@ -300,7 +297,7 @@ impl<S: LocalService> RequestContext<S> {
     }
 
     async fn delete(&self, key: Bytes) -> HandlerResult {
-        Query::parse(&self.parts.uri, &[])?;
+        self.key_query(&[])?;
         let conditions = Conditions::parse(&self.parts.headers)?;
         let request = DeleteRangeRequest {
             key: key.clone(),

@@ -29,7 +29,8 @@ use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_revision_model::key_encoding;
 
 use self::problem::Problem;
-use crate::{Limits, content_length, header_values};
+use self::query::Query;
+use crate::{Limits, content_length, header_values, path};
 
 const KEYS_PATH: &str = "/kv";
 const KEY_PREFIX: &str = "/kv/";
@@ -59,6 +60,43 @@ pub fn add_cors_headers(headers: &mut HeaderMap) {
         header::ACCESS_CONTROL_EXPOSE_HEADERS,
         HeaderValue::from_static(EXPOSED_HEADERS),
     );
+}
+
+/// The response to a request for this API while it is off. Its status is etcd's.
+pub fn disabled() -> Response<ResponseBody> {
+    let message = "404 page not found: the plain HTTP API is off. Start the member with \
+                   --enable-http-api, or set spec.config.httpApi of its MetaStoreCluster.";
+    http_response::error(StatusCode::NOT_FOUND, message)
+}
+
+/// Rejects a path that names a key, and that a proxy may have read as another path. A redirect
+/// would name another key.
+pub fn reject_ambiguous_key(sent: &str) -> Option<Response<ResponseBody>> {
+    let expanded = path::expand_synonyms(sent)?;
+    if !expanded.starts_with(KEY_PREFIX) && !path::clean(&expanded).starts_with(KEY_PREFIX) {
+        return None;
+    }
+
+    let (before, key) = expanded.split_once(KEY_PREFIX)?;
+    let key = key_encoding::decode(key).ok()?;
+    let target = key_target(&key);
+    if before.is_empty() && target.starts_with(KEY_PREFIX) {
+        return None;
+    }
+
+    let detail = format!("proxies change paths with empty segments or dot segments: use {target}");
+    Some(Problem::bad_request(&detail).into_response())
+}
+
+/// The path and query that name a key.
+fn key_target(key: &[u8]) -> String {
+    let key = key_encoding::encode(key);
+    let in_path = format!("{KEY_PREFIX}{key}");
+    if path::clean(&in_path) == in_path {
+        in_path
+    } else {
+        format!("{KEYS_PATH}?key={key}")
+    }
 }
 
 /// The plain HTTP API of a member.
@@ -122,9 +160,7 @@ impl<S: LocalService> RequestContext<S> {
             self.check_method(&[Method::GET, Method::HEAD])?;
             return Ok(json(StatusCode::OK, OPENAPI_SPEC.into()));
         }
-        if let Some(key) = path.strip_prefix(KEY_PREFIX) {
-            let key = key_encoding::decode(key)
-                .map_err(|error| Problem::bad_request(&error.to_string()))?;
+        if let Some(key) = self.key()? {
             if key.is_empty() {
                 return Err(Problem::bad_request(
                     "the key is empty: list keys with /kv?prefix=",
@@ -136,6 +172,27 @@ impl<S: LocalService> RequestContext<S> {
             return self.handle_keys().await;
         }
         self.handle_leases(path).await
+    }
+
+    /// The single key that the request names, as `/kv/KEY` or as `/kv?key=KEY`.
+    fn key(&self) -> Result<Option<Bytes>, Problem> {
+        let uri = &self.parts.uri;
+        if uri.path() == KEYS_PATH {
+            return Ok(Query::read(uri)?.bytes("key").map(Bytes::copy_from_slice));
+        }
+
+        let key = uri
+            .path()
+            .strip_prefix(KEY_PREFIX)
+            .map(key_encoding::decode);
+        key.transpose()
+            .map_err(|error| Problem::bad_request(&error.to_string()))
+    }
+
+    /// Reads the query of a request for a single key.
+    fn key_query(&self, known: &[&str]) -> Result<Query, Problem> {
+        let key = (self.parts.uri.path() == KEYS_PATH).then_some("key");
+        Query::parse(&self.parts.uri, &[known, key.as_slice()].concat())
     }
 
     /// Rejects a method that the resource does not support.

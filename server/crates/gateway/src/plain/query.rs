@@ -5,6 +5,9 @@ use metastore_revision_model::key_encoding;
 
 use super::problem::Problem;
 
+/// More than any resource has.
+const PARAMETERS_MAX: usize = 16;
+
 /// The parameters of one request.
 pub struct Query(Vec<(String, Vec<u8>)>);
 
@@ -14,18 +17,28 @@ impl Query {
     /// # Errors
     /// 400 if a parameter is not in `known`, is repeated, or has invalid percent-encoding.
     pub fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
+        let query = Self::read(uri)?;
+        let mut names = query.0.iter().map(|(name, _)| name.as_str());
+        match names.find(|name| !known.contains(name)) {
+            Some(name) => Err(Problem::bad_request(&format!(
+                "unknown query parameter {name:?}; known: {}",
+                known.join(", ")
+            ))),
+            None => Ok(query),
+        }
+    }
+
+    /// Like [`Query::parse`], but accepts any parameter.
+    pub fn read(uri: &Uri) -> Result<Self, Problem> {
         let mut parameters: Vec<(String, Vec<u8>)> = Vec::new();
         for pair in uri.query().unwrap_or_default().split('&') {
+            if parameters.len() > PARAMETERS_MAX {
+                return Err(Problem::bad_request("too many query parameters"));
+            }
             if pair.is_empty() {
                 continue;
             }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if !known.contains(&name) {
-                return Err(Problem::bad_request(&format!(
-                    "unknown query parameter {name:?}; known: {}",
-                    known.join(", ")
-                )));
-            }
             if parameters.iter().any(|(other, _)| other == name) {
                 return Err(Problem::bad_request(&format!(
                     "query parameter {name:?} is given twice"
