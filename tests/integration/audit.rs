@@ -10,6 +10,7 @@ use std::time::Duration;
 use metastore_grpc::in_process::one_message;
 use metastore_grpc::rpc;
 use metastore_proto::etcdserverpb as pb;
+use metastore_proto::v3electionpb::{LeaderKey, ResignRequest};
 use metastore_proto::v3lockpb::{LockRequest, UnlockRequest};
 use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::access::{MutualTls, PASSWORD, call, enable_authentication, log_in, send};
 use crate::gateway::with_test_timeout;
-use crate::support::{delete, put_txn, start_with_flags, wait_for_log};
+use crate::support::{delete, grant, put_txn, start_with_flags, wait_for_log};
 
 const DROPPED: &str = "metastore_audit_lines_dropped_total";
 const VALUE: &str = "classified";
@@ -89,7 +90,7 @@ fn put(key: &'static str) -> tonic::body::Body {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn by_default_administrative_calls_failed_logins_and_denials_are_logged() {
     with_test_timeout(async {
-        let member = start_with_flags(Binary::MetaStore, &["--bcrypt-cost=4"]).await;
+        let member = start_with_flags(Binary::MetaStore, &["--bcrypt-cost=4", "--enable-http-api"]).await;
         let client = member.client();
         enable_authentication(&client).await;
         let mut log = AuditLog::skipping_earlier_lines(&member).await;
@@ -105,8 +106,8 @@ async fn by_default_administrative_calls_failed_logins_and_denials_are_logged() 
         let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
         let watch = one_message(&pb::WatchRequest::create(create));
         call(&client, &rpc::WATCH, Some(&nobody), watch).await.unwrap();
-        for path in ["/kv/key", "/deletion.json?key=key"] {
-            let request = HttpRequest::new("GET", path).header("Authorization", &nobody);
+        for (method, path) in [("GET", "/kv/key"), ("POST", "/v3/kv/range?view=deletion&key=key")] {
+            let request = HttpRequest::new(method, path).header("Authorization", &nobody);
             assert_eq!(request.send(&member.address()).await.status, 403);
         }
         let denied = |op| {
@@ -145,7 +146,7 @@ async fn each_write_has_one_line_whichever_way_it_arrives() {
     with_test_timeout(async {
         let tls = MutualTls::new();
         let builder = tls.add_to(MemberBuilder::new(Binary::MetaStore));
-        let member = builder.flags(&["--audit-level=writes", "--log-format=console"]).start().await;
+        let member = builder.flags(&["--audit-level=writes", "--log-format=console", "--enable-http-api"]).start().await;
         let mut log = AuditLog::skipping_earlier_lines(&member).await;
         let certificate = tls.config("alice");
         let client = Client::tls(&tls.address, certificate.clone());
@@ -251,7 +252,7 @@ async fn a_client_cannot_choose_what_its_line_says() {
         call(&client, &rpc::UNLOCK, None, one_message(&unlock))
             .await
             .unwrap();
-        let deleted = json!({"keys": [{"op": "delete", "key": "any key"}]});
+        let deleted = json!({"keys": [{"op": "delete", "key": "any key", "deleted": 0}]});
         log.expect(&[json!({"request": {"name": "role"}}), deleted])
             .await;
     })
@@ -285,22 +286,241 @@ async fn anonymous_clients_can_neither_flood_the_log_nor_hide_other_denials() {
     .await;
 }
 
-/// The deletion may be applied when the quorum returns.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_is_logged_even_if_its_client_gives_up() {
-    with_test_timeout(async {
-        let mut cluster =
-            Cluster::start_with(Binary::MetaStore, 2, &["--audit-level=writes"]).await;
-        cluster.members[1].pause();
-        let member = &cluster.members[0];
+/// Sends a request to the JSON gateway, which cancels it after `timeout`.
+async fn give_up(member: &Member, path: &str, body: &str, token: &str, timeout: &str) {
+    let request = HttpRequest::new("POST", path).header("Grpc-Timeout", timeout);
+    let request = request.header("Authorization", token).body(body);
+    request.send(&member.address()).await;
+}
 
-        let client = Client::with_timeout(&member.endpoint(), Duration::from_secs(2));
-        let request = pb::DeleteRangeRequest {
-            key: "abandoned".into(),
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_line_says_what_became_of_a_deletion_whose_client_gave_up() {
+    with_test_timeout(async {
+        let flags = ["--election-timeout=3000", "--heartbeat-interval=100"];
+        let mut cluster = Cluster::start_with(Binary::MetaStore, 2, &flags).await;
+        let keys = ["a1", "a2", "b1", "b2"].map(str::to_owned).into_iter();
+        cluster.members[0]
+            .client()
+            .kv
+            .txn(put_txn(keys, 0))
+            .await
+            .unwrap();
+
+        let path = "/v3/kv/deleterange";
+        cluster.members[1].pause();
+        give_up(
+            &cluster.members[0],
+            path,
+            r#"{"key":"YQ==","range_end":"Yg=="}"#,
+            "",
+            "200m",
+        )
+        .await;
+        cluster.members[1].resume();
+        wait_for_log(
+            &cluster.members[0],
+            &[r#""deleted":2,"key":"a""#, r#""result":"OK""#],
+        )
+        .await;
+
+        // This one may be applied when the quorum returns.
+        cluster.members[1].pause();
+        give_up(
+            &cluster.members[0],
+            path,
+            r#"{"key":"Yg==","range_end":"Yw=="}"#,
+            "",
+            "200m",
+        )
+        .await;
+        wait_for_log(
+            &cluster.members[0],
+            &[r#"[{"key":"b""#, r#""outcome":"unknown""#],
+        )
+        .await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flood_of_denials_hides_neither_other_users_nor_cancelled_changes() {
+    with_test_timeout(async {
+        let tls = MutualTls::new();
+        let member = tls
+            .add_to(MemberBuilder::new(Binary::MetaStore))
+            .start()
+            .await;
+        let client = member.client();
+        enable_authentication(&client).await;
+        let (root, nobody) = (
+            log_in(&client, "root").await,
+            log_in(&client, "nobody").await,
+        );
+        let other = Client::tls(&tls.address, tls.config("other"));
+
+        let large = put_txn((0..16).map(|number| format!("{number:01000}")), 0);
+        let flood = async || call(&client, &rpc::TXN, Some(&nobody), one_message(&large)).await;
+        while member.metric(DROPPED) == 0.0 {
+            flood().await.unwrap_err();
+        }
+
+        let mut log = AuditLog::skipping_earlier_lines(&member).await;
+        for number in 0..30 {
+            flood().await.unwrap_err();
+            other.put("key", VALUE).await.unwrap_err();
+            let role = format!(r#"{{"name":"role-{number}"}}"#);
+            give_up(&member, "/v3/auth/role/add", &role, &root, "100u").await;
+        }
+
+        let roles = call(&client, &rpc::ROLE_LIST, Some(&root), one_message(&())).await;
+        let roles = pb::AuthRoleListResponse::decode(roles.unwrap())
+            .unwrap()
+            .roles;
+        let lines = log.take().await;
+        assert_eq!(
+            lines.iter().filter(|line| line["user"] == "other").count(),
+            30
+        );
+        assert!(!roles.is_empty());
+        for role in roles {
+            assert!(
+                lines.iter().any(|line| line["request"]["name"] == role),
+                "{role}"
+            );
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_each_deletion_of_several_keys_is_logged_in_a_short_line() {
+    with_test_timeout(async {
+        let member = start_with_flags(Binary::MetaStore, &["--enable-http-api"]).await;
+        let mut client = member.client();
+        let long = |number: usize| format!("long/{number:02}{}", "\x01".repeat(2000));
+        let keys = ["a1", "a2", "b", "c1", "c2", "z"]
+            .map(str::to_owned)
+            .into_iter();
+        client
+            .kv
+            .txn(put_txn(keys.chain((0..50).map(long)), 0))
+            .await
+            .unwrap();
+        grant(&client, 7, 600).await;
+        client
+            .kv
+            .txn(put_txn(["l1", "l2"].map(str::to_owned).into_iter(), 7))
+            .await
+            .unwrap();
+        let mut log = AuditLog::skipping_earlier_lines(&member).await;
+
+        delete(&client, "a", "b").await;
+        delete(&client, "a", "b").await;
+        delete(&client, "b", "c").await;
+        HttpRequest::new("DELETE", "/kv?prefix=c")
+            .send(&member.address())
+            .await;
+        client
+            .lease
+            .lease_revoke(pb::LeaseRevokeRequest { id: 7 })
+            .await
+            .unwrap();
+        let range =
+            |key, end| json!([{"op": "delete", "key": key, "range_end": end, "deleted": 2}]);
+        let leased = |key| json!({"op": "delete", "key": key, "lease": "7", "deleted": 1});
+        log.expect(&[
+            json!({"keys": range("a", "b")}),
+            json!({"keys": range("c", "d"), "via": "http"}),
+            json!({"keys": [leased("l1"), leased("l2")]}),
+        ])
+        .await;
+
+        // A lease with more keys than a line lists.
+        grant(&client, 8, 600).await;
+        client
+            .kv
+            .txn(put_txn((0..120).map(|it| format!("m/{it:03}")), 8))
+            .await
+            .unwrap();
+        client
+            .lease
+            .lease_revoke(pb::LeaseRevokeRequest { id: 8 })
+            .await
+            .unwrap();
+        let line = log.take().await.remove(0);
+        let rest = json!({
+            "op": "delete", "key": "m/099", "range_end": "m/119\0", "lease": "8", "deleted": 21,
+            "merged": true,
+        });
+        assert_eq!(line["keys"][99], rest);
+
+        // The last deletion does not fit into the line, and is still covered by it.
+        let success = (0..50)
+            .map(long)
+            .chain(["z".to_owned()])
+            .map(|key| pb::RequestOp {
+                request: Some(pb::request_op::Request::RequestDeleteRange(
+                    pb::DeleteRangeRequest {
+                        key: key.into(),
+                        ..Default::default()
+                    },
+                )),
+            });
+        let txn = pb::TxnRequest {
+            success: success.collect(),
             ..Default::default()
         };
-        client.kv.clone().delete_range(request).await.unwrap_err();
-        wait_for_log(member, &[r#""msg":"audit""#, "abandoned", "Canceled"]).await;
+        client.kv.txn(txn).await.unwrap();
+        let line = log.take().await.remove(0);
+        let keys = line["keys"].as_array().unwrap();
+        assert_eq!(
+            keys.iter()
+                .map(|it| it["deleted"].as_i64().unwrap())
+                .sum::<i64>(),
+            51
+        );
+        assert_eq!(keys.last().unwrap()["range_end"], "z\0");
+        assert!(line.to_string().len() < 32 << 10);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_logins_with_long_names_write_little() {
+    with_test_timeout(async {
+        let member = start_with_flags(Binary::MetaStore, &["--bcrypt-cost=4"]).await;
+        let client = member.client();
+        enable_authentication(&client).await;
+
+        let login = pb::AuthenticateRequest {
+            name: "\x01".repeat(100_000),
+            ..Default::default()
+        };
+        for _ in 0..600 {
+            call(&client, &rpc::AUTHENTICATE, None, one_message(&login))
+                .await
+                .unwrap_err();
+        }
+        let log = member.log();
+        assert!(log.len() < 1 << 20, "{} bytes", log.len());
+        assert!(log.lines().all(|line| line.len() < 32 << 10));
+        assert!(member.metric("metastore_log_lines_dropped_total") > 0.0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_line_that_does_not_fit_on_the_disk_is_counted() {
+    with_test_timeout(async {
+        let flags = ["--audit-level=writes", "--log-outputs=stderr,/dev/full"];
+        let member = start_with_flags(Binary::MetaStore, &flags).await;
+        member.client().put("key", VALUE).await.unwrap();
+        eventually("the line is counted", Duration::from_secs(30), || async {
+            (member.metric(DROPPED) >= 1.0)
+                .then_some(())
+                .ok_or_else(String::new)
+        })
+        .await;
     })
     .await;
 }
@@ -326,13 +546,12 @@ async fn a_stalled_output_drops_lines_and_reports_it() {
         let outputs = format!("--log-outputs=stderr,{}", path.display());
         let member = start_with_flags(Binary::MetaStore, &["--audit-level=writes", &outputs]).await;
 
-        // Each of these characters is logged as six.
-        let txn = put_txn(
-            (0..128).map(|number| format!("{number}{}", "\x01".repeat(1000))),
-            0,
-        );
+        // Each of these characters is logged as six, so twelve keys fill a line.
+        let keys = (0..12).map(|number| format!("{number}{}", "\x01".repeat(160)));
+        let (client, txn) = (member.client(), put_txn(keys, 0));
         while member.metric(DROPPED) == 0.0 {
-            member.client().kv.txn(txn.clone()).await.unwrap();
+            let write = |_| async { client.kv.clone().txn(txn.clone()).await.unwrap() };
+            futures::future::join_all((0..50).map(write)).await;
         }
 
         let read = tokio::task::spawn_blocking(move || {
@@ -355,6 +574,40 @@ async fn the_guide_finds_who_deleted_a_prefix() {
         let client = |name| Client::tls(&tls.address, tls.config(name));
         client("alice").put("/app/config", VALUE).await.unwrap();
         delete(&client("bob"), "/api/", "/api0").await;
+
+        // These ask for the deletion, and do not get it.
+        let leader = LeaderKey {
+            key: "/app/config".into(),
+            rev: 99,
+            ..Default::default()
+        };
+        let resign = one_message(&ResignRequest {
+            leader: Some(leader),
+        });
+        call(&client("not the leader"), &rpc::RESIGN, None, resign)
+            .await
+            .unwrap();
+        let deletion = pb::DeleteRangeRequest {
+            key: "/app/config".into(),
+            ..Default::default()
+        };
+        let mut txn = put_txn(["a".to_owned()].into_iter(), 99);
+        txn.success.push(pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestDeleteRange(deletion)),
+        });
+        client("no lease").kv.txn(txn).await.unwrap_err();
+        enable_authentication(&member.client()).await;
+        let unlock = one_message(&UnlockRequest {
+            key: "/app/config".into(),
+        });
+        call(&client("nobody"), &rpc::UNLOCK, None, unlock)
+            .await
+            .unwrap_err();
+        wait_for_log(&member, &["Unlock", r#""result":"PermissionDenied""#]).await;
+        call(&client("root"), &rpc::AUTH_DISABLE, None, one_message(&()))
+            .await
+            .unwrap();
+
         delete(&client("mallory"), "/app/con", "/app/coo").await;
         delete(&client("too late"), "/app/", "/app0").await;
         wait_for_log(&member, &["too late"]).await;

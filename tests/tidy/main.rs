@@ -131,7 +131,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("gateway", "proto revision-model grpc"),
     (
         "api",
-        "proto telemetry revision-model store watch lease auth network etcd-convert keyspace mirror member grpc",
+        "proto telemetry revision-model store watch lease auth network etcd-convert raft-client keyspace mirror member grpc",
     ),
     // Binaries.
     (

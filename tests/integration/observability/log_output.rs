@@ -29,6 +29,8 @@ async fn a_log_pipe_that_is_not_read_does_not_stall_the_member() {
             .unwrap();
         let mut member = MemberBuilder::new(Binary::MetaStore)
             .flag(format!("--log-outputs=stderr,{}", path.display()))
+            // Otherwise the rate limit would drop lines first.
+            .flag("--log-level=debug")
             .flag("--warning-unary-request-duration=1ns")
             .start()
             .await;

@@ -250,7 +250,7 @@ pub struct Call {
     request_memory: Permit,
     response_memory: Mutex<Option<Permit>>,
     request_bytes: u64,
-    audit: Audit,
+    pub(crate) audit: Audit,
     metrics: CallMetrics,
     rpc: &'static Rpc,
     remote: Option<SocketAddr>,
@@ -392,7 +392,10 @@ impl Call {
 
     /// Waits until a write may be proposed.
     pub(crate) async fn admit_write(&self, cost: WriteCost) -> Result<InFlight, RequestError> {
-        let (in_flight, memory) = self.client().admit_write(cost, self.request_bytes).await?;
+        let admission = self.client().admit_write(cost, self.request_bytes).await;
+        self.audit.record_admission(admission.is_ok());
+
+        let (in_flight, memory) = admission?;
         *self.response_memory.lock() = memory;
         Ok(in_flight)
     }

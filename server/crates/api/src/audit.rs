@@ -10,14 +10,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap, Request, StatusCode};
+use metastore_auth::Identity;
 use metastore_grpc::connection::{ClientAddress, TlsMarker};
 use metastore_grpc::counters::CODE_NAMES;
 use metastore_grpc::{Rpc, rpc};
 use metastore_keyspace::auth::Credentials;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::AuthenticateRequest;
-use metastore_telemetry::audit::{self, AuditLevel, RateLimit};
+use metastore_raft_client::without_new_proposals;
+use metastore_store::RevokedKeys;
+use metastore_telemetry::audit::{self, AuditLevel, Client};
 use parking_lot::Mutex;
 use prost::Message;
 use serde_json::Value;
@@ -27,13 +31,26 @@ use self::subject::{AnyMessage, Subject, truncate};
 use crate::Services;
 use crate::policy::{RpcPolicy, credentials};
 
-const DENIALS: [EtcdError; 3] = [
-    EtcdError::PermissionDenied,
-    EtcdError::UserEmpty,
-    EtcdError::InvalidAuthToken,
+/// The errors after which a proposal may still be applied.
+const INDETERMINATE_ERRORS: [EtcdError; 6] = [
+    EtcdError::Stopped,
+    EtcdError::Timeout,
+    EtcdError::TimeoutDueToLeaderFail,
+    EtcdError::TimeoutDueToConnectionLost,
+    EtcdError::Canceled,
+    EtcdError::DeadlineExceeded,
 ];
-/// How many key ranges are listed for a call that has certainly changed nothing.
-const REJECTED_RANGES_MAX: usize = 16;
+/// The RPCs at the level `writes` that leave nothing behind if they are cancelled.
+const UNDONE_IF_CANCELLED: [&Rpc; 3] = [&rpc::LOCK, &rpc::CAMPAIGN, &rpc::AUTHENTICATE];
+
+/// What a call has done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Succeeded,
+    /// It has certainly changed nothing.
+    Failed,
+    Unknown,
+}
 
 /// Request extension that says what has made an in-process call.
 #[derive(Clone)]
@@ -62,16 +79,16 @@ impl Services {
     }
 
     /// Whether a call at this level could end up in the log. Only authentication denies calls.
-    fn may_log(&self, level: AuditLevel) -> bool {
-        self.logs(level)
-            || self.logs(AuditLevel::Admin) && self.member().keyspace.auth().is_enabled()
+    fn may_log(&self, level: AuditLevel, may_delete_many: bool) -> bool {
+        let may_be_denied = || self.member().keyspace.auth().is_enabled();
+        self.logs(level) || self.logs(AuditLevel::Admin) && (may_delete_many || may_be_denied())
     }
 
     /// Logs an HTTP request that was rejected before it reached its route.
     pub fn audit_rejection<B>(&self, request: &Request<B>, reason: String) {
         if self.logs(AuditLevel::Admin) {
             let mut line = Line::for_http(self, request, AuditLevel::Reads);
-            line.write(&Status::permission_denied(reason));
+            line.write(Some(&Status::permission_denied(reason)));
         }
     }
 }
@@ -106,8 +123,7 @@ impl Caller {
     }
 }
 
-/// A line that is being collected. If it is dropped first, the call is logged as cancelled: a write
-/// may be applied even though its client is gone.
+/// A line that is being collected. If it is dropped first, the call is logged as cancelled.
 pub(crate) struct Line {
     caller: Caller,
     started: Instant,
@@ -118,7 +134,12 @@ pub(crate) struct Line {
     level: AuditLevel,
     user: Option<Arc<str>>,
     subject: Subject,
+    may_delete_many: bool,
     revision: Option<i64>,
+    /// Whether a write of keys was let through to be proposed, once that is decided.
+    is_admitted: Option<bool>,
+    /// The status of the RPC, once it has ended.
+    status: Option<Status>,
     is_written: bool,
 }
 
@@ -132,7 +153,10 @@ impl Line {
             level,
             user: None,
             subject: Subject::default(),
+            may_delete_many: false,
             revision: None,
+            is_admitted: None,
+            status: None,
             is_written: false,
         }
     }
@@ -152,36 +176,82 @@ impl Line {
         line
     }
 
-    fn write(&mut self, status: &Status) {
+    fn is_rpc(&self, rpc: &Rpc) -> bool {
+        self.rpc.is_some_and(|own| own.path() == rpc.path())
+    }
+
+    fn is_undone_if_cancelled(&self) -> bool {
+        UNDONE_IF_CANCELLED.iter().any(|rpc| self.is_rpc(rpc))
+    }
+
+    fn outcome(&self, user: Option<&Arc<str>>) -> Outcome {
+        let is_indeterminate = match &self.status {
+            Some(status) if status.code() == Code::Ok => return Outcome::Succeeded,
+            _ if self.is_admitted == Some(false) => false,
+            // Such as an error of the source cluster, while this one mirrors it.
+            Some(status) if logged_code(status) == Code::Unknown => {
+                self.is_admitted.is_some() && EtcdError::from_text(status.message()).is_none()
+            }
+            Some(status) => INDETERMINATE_ERRORS.iter().any(|it| it.matches(status)),
+            None => !self.is_undone_if_cancelled(),
+        };
+
+        // Otherwise anyone could write lines without a limit, by cancelling calls.
+        let auth = self.caller.services.member().keyspace.auth().state();
+        let identity = user.map(|name| Identity {
+            username: Arc::clone(name),
+            revision: auth.revision,
+        });
+        let may_be_permitted = match self.level {
+            AuditLevel::Admin => auth.check_admin(identity.as_ref()).is_ok(),
+            AuditLevel::Writes => auth.check_authenticated(identity.as_ref()).is_ok(),
+            AuditLevel::Reads => false,
+        };
+
+        if is_indeterminate && may_be_permitted && !self.is_rpc(&rpc::AUTHENTICATE) {
+            Outcome::Unknown
+        } else {
+            Outcome::Failed
+        }
+    }
+
+    /// Writes the line if it is due. `http_status` is the response to an HTTP request.
+    fn write(&mut self, http_status: Option<&Status>) {
         if std::mem::replace(&mut self.is_written, true) {
             return;
         }
+        if self.rpc.is_none() {
+            self.status = http_status.cloned();
+        }
 
-        let has_failed = status.code() != Code::Ok;
-        let is_login = self
-            .rpc
-            .is_some_and(|rpc| rpc.path() == rpc::AUTHENTICATE.path());
-        let is_failed_login = is_login && has_failed && !EtcdError::AuthNotEnabled.matches(status);
-        // The Lock and Election services keep only the text of an error.
-        let is_denial = matches!(
-            status.code(),
-            Code::PermissionDenied | Code::Unauthenticated
-        ) || DENIALS
-            .iter()
-            .any(|denial| denial.text() == status.message());
-        let services = &self.caller.services;
-        if !(is_failed_login || is_denial || services.logs(self.level)) {
+        let cancelled = Status::cancelled("");
+        let status = http_status.or(self.status.as_ref()).unwrap_or(&cancelled);
+        let code = logged_code(status);
+        let has_failed = code != Code::Ok;
+        let is_failed_login = self.is_rpc(&rpc::AUTHENTICATE)
+            && has_failed
+            && !EtcdError::AuthNotEnabled.matches(status);
+        let is_denial = matches!(code, Code::PermissionDenied | Code::Unauthenticated);
+        let is_due = is_failed_login || is_denial || self.caller.services.logs(self.level);
+        if !is_due && (!self.may_delete_many || !has_failed && self.subject.deleted() <= 1) {
             return;
         }
 
         let user = self.user.take().or_else(|| self.caller.user());
-        let needs_user = services.member().keyspace.auth().is_enabled();
-        let limit = match &user {
-            _ if is_failed_login => Some(RateLimit::Logins),
-            None if is_denial || has_failed && needs_user => Some(RateLimit::Anonymous),
-            // Invalid administrative calls fail before their caller's permissions are checked.
-            Some(_) if !services.logs(AuditLevel::Writes) && has_failed => Some(RateLimit::Denials),
-            _ => None,
+        let outcome = match self.outcome(user.as_ref()) {
+            // Such as a conditional request over HTTP.
+            Outcome::Succeeded if has_failed && !self.subject.has_changed_keys() => Outcome::Failed,
+            outcome => outcome,
+        };
+        if !is_due && outcome == Outcome::Failed {
+            return;
+        }
+
+        // The name of a failed login is not verified.
+        let name = user.clone().filter(|_| !is_failed_login);
+        let client = match name.or_else(|| self.caller.certificate.clone()) {
+            Some(name) => Client::Name(name),
+            None => Client::Address(self.caller.remote.map(|remote| remote.ip())),
         };
 
         let via = match (&self.http, &self.caller.parent) {
@@ -193,7 +263,10 @@ impl Line {
             ("user", user.map(|user| truncate(&user).into())),
             (
                 "certificate",
-                self.caller.certificate.as_deref().map(Value::from),
+                self.caller
+                    .certificate
+                    .as_deref()
+                    .map(|name| truncate(name).into()),
             ),
             (
                 "remote",
@@ -203,18 +276,16 @@ impl Line {
             ("http", self.http.take().map(Value::from)),
             ("rpc", self.rpc.map(|rpc| rpc.path().into())),
         ];
-        let is_rejected = is_denial || status.code() == Code::InvalidArgument || limit.is_some();
-        let ranges_max = if is_rejected {
-            REJECTED_RANGES_MAX
-        } else {
-            usize::MAX
-        };
-        fields.extend(self.subject.fields(self.rpc, ranges_max));
+        fields.extend(self.subject.fields(self.rpc, outcome));
 
         let has_error = has_failed && !status.message().is_empty();
         let milliseconds = self.started.elapsed().as_micros() as f64 / 1000.0;
         fields.extend([
-            ("result", Some(CODE_NAMES[status.code() as usize].into())),
+            ("result", Some(CODE_NAMES[code as usize].into())),
+            (
+                "outcome",
+                (outcome == Outcome::Unknown).then(|| "unknown".into()),
+            ),
             (
                 "error",
                 has_error.then(|| truncate(status.message()).into()),
@@ -225,13 +296,51 @@ impl Line {
         let present = fields
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?)));
-        audit::write(&present.collect::<Vec<_>>(), limit);
+        audit::write(
+            present.collect(),
+            (outcome == Outcome::Failed).then_some(client),
+        );
     }
+}
+
+/// The code that says best what has happened. The Lock and Election services keep only the text of
+/// an error, and etcd reports missing credentials as an invalid argument.
+fn logged_code(status: &Status) -> Code {
+    if status.code() == Code::Ok {
+        return Code::Ok;
+    }
+    match EtcdError::from_text(status.message()) {
+        Some(EtcdError::UserEmpty) => Code::Unauthenticated,
+        Some(error) => Code::from(error.code() as i32),
+        None => status.code(),
+    }
+}
+
+/// Runs a call. If its client gives up, the call goes on in the background until its outcome is
+/// known, so that its line can say what has happened.
+pub(crate) async fn outlive_client<T: Send + 'static>(call: BoxFuture<'static, T>) -> T {
+    struct Unfinished<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+
+    impl<T: Send + 'static> Drop for Unfinished<T> {
+        fn drop(&mut self) {
+            if let Some(call) = self.0.take()
+                && !std::thread::panicking()
+                && let Ok(runtime) = tokio::runtime::Handle::try_current()
+            {
+                runtime.spawn(without_new_proposals(call));
+            }
+        }
+    }
+
+    let mut unfinished = Unfinished(None);
+    let response = unfinished.0.insert(call).await;
+    unfinished.0 = None;
+    response
 }
 
 impl Drop for Line {
     fn drop(&mut self) {
-        self.write(&Status::cancelled(""));
+        self.write(None);
     }
 }
 
@@ -257,7 +366,7 @@ impl Audit {
         else {
             return Self::default();
         };
-        if !services.may_log(level) {
+        if !services.may_log(level, subject::may_delete_many(request)) {
             return Self::default();
         }
         Self::describe(caller(), policy.rpc, level, request)
@@ -277,7 +386,7 @@ impl Audit {
                 false,
             ),
         };
-        let subject = Subject::new(request);
+        let (subject, may_delete_many) = (Subject::new(request), subject::may_delete_many(request));
         let mut line = shared.lock();
         let is_minor = level > line.level || line.subject.has_keys() && !subject.has_keys();
         if line.is_written || is_minor {
@@ -287,10 +396,13 @@ impl Audit {
         // Resolve the token now: the call may invalidate it, as disabling authentication does.
         line.user = match (request as &dyn Any).downcast_ref::<AuthenticateRequest>() {
             Some(login) => Some(truncate(&login.name).into()),
-            None => caller.services.logs(level).then(|| caller.user()).flatten(),
+            None if may_delete_many || caller.services.logs(level) => caller.user(),
+            None => None,
         };
         line.caller.credentials = std::mem::take(&mut caller.credentials);
-        (line.rpc, line.level, line.subject, line.revision) = (Some(rpc), level, subject, None);
+        (line.rpc, line.level, line.subject) = (Some(rpc), level, subject);
+        (line.revision, line.is_admitted, line.status) = (None, None, None);
+        line.may_delete_many = may_delete_many;
         drop(line);
         Self {
             line: Some(shared),
@@ -305,7 +417,7 @@ impl Audit {
         request: &mut Request<B>,
     ) -> Self {
         // A request may turn out to be a write.
-        let Some(level) = level.filter(|_| services.may_log(AuditLevel::Writes)) else {
+        let Some(level) = level.filter(|_| services.logs(AuditLevel::Admin)) else {
             return Self::default();
         };
         let line = Arc::new(Mutex::new(Line::for_http(services, request, level)));
@@ -325,6 +437,38 @@ impl Audit {
         }
     }
 
+    /// Whether this is a write that gets a line if it takes effect. See [`outlive_client`].
+    pub(crate) fn needs_outcome(&self) -> bool {
+        self.line
+            .as_ref()
+            .map(|line| line.lock())
+            .is_some_and(|line| {
+                let is_logged = line.may_delete_many || line.caller.services.logs(line.level);
+                is_logged && line.level == AuditLevel::Writes && !line.is_undone_if_cancelled()
+            })
+    }
+
+    /// Records whether a write has passed the overload protection.
+    pub(crate) fn record_admission(&self, is_admitted: bool) {
+        if let Some(line) = &self.line {
+            line.lock().is_admitted = Some(is_admitted);
+        }
+    }
+
+    /// Records how many keys were deleted, for an RPC whose response does not say so.
+    pub(crate) fn record_deleted(&self, deleted: i64) {
+        if let Some(line) = &self.line {
+            line.lock().subject.set_deleted(deleted);
+        }
+    }
+
+    /// Records the keys that were deleted with a lease.
+    pub(crate) fn record_revoked(&self, lease: i64, keys: &RevokedKeys) {
+        if let (Some(line), Some(subject)) = (&self.line, Subject::revoked(lease, keys)) {
+            line.lock().subject = subject;
+        }
+    }
+
     /// Ends an RPC with its response, or with `()` if it has none.
     pub(crate) fn end<Resp: Message + 'static>(&self, result: Result<&Resp, &Status>) {
         if self.line.is_some() {
@@ -337,13 +481,14 @@ impl Audit {
             return;
         };
         if let Ok(response) = result
-            && line.caller.services.logs(line.level)
+            && (line.may_delete_many || line.caller.services.logs(line.level))
         {
             line.subject.complete(response);
             line.revision = line.rpc.and_then(|rpc| subject::revision(rpc, response));
         }
+        line.status = Some(result.map_or_else(Status::clone, |_| Status::ok("")));
         if !self.is_borrowed {
-            line.write(result.err().unwrap_or(&Status::ok("")));
+            line.write(None);
         }
     }
 
@@ -362,7 +507,8 @@ impl Audit {
             _ => Code::Unknown,
         };
         if let Some(line) = &self.line {
-            line.lock().write(&Status::new(code, status.to_string()));
+            line.lock()
+                .write(Some(&Status::new(code, status.to_string())));
         }
     }
 }

@@ -201,6 +201,9 @@ pub async fn resign(call: &Call, request: ResignRequest) -> Result<ResignRespons
         .ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
     let resignation = resign_txn(&leader.key, leader.rev);
     let response = session(call).txn(resignation).await?;
+    // Revision 0 matches a key that does not exist.
+    let has_deleted = response.succeeded && leader.rev != 0;
+    call.audit.record_deleted(has_deleted.into());
     Ok(ResignResponse {
         header: response.header,
     })

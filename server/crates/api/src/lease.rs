@@ -61,8 +61,9 @@ pub async fn revoke(
     };
     let attributes = || vec![KeyValue::new("id", id)];
     let proposal = call.propose(WriteCost::default(), command);
-    let mut response = traces::in_span("lease_revoke", attributes, proposal).await?;
+    let (mut response, keys) = traces::in_span("lease_revoke", attributes, proposal).await?;
     call.keyspace().complete_header(&mut response.header);
+    call.audit.record_revoked(id, &keys);
     Ok(response)
 }
 

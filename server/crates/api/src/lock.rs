@@ -96,6 +96,7 @@ async fn wait_for_lock(
 pub async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let session = Session::new(call.services(), &call.headers, &call.extensions);
     let deleted = session.delete(request.key).await?;
+    call.audit.record_deleted(deleted.deleted);
     Ok(UnlockResponse {
         header: deleted.header,
     })

@@ -19,7 +19,7 @@ use metastore_telemetry::audit::AuditLevel;
 use self::Callers::{Admins, Anyone, Delegated, Permitted, Users};
 use self::Listener::{Grpc, Http, Metrics, Peer};
 use crate::admission::{Call, any_member, serve_bidi_stream, serve_stream, voters_only};
-use crate::audit::Parent;
+use crate::audit::{self, Parent};
 use crate::http_endpoints::{
     DOWNGRADE_ENABLED_PATH, Endpoint, HttpEndpoints, MEMBERS_PATH, REPAIR_SOURCE_PATH, VERSION_PATH,
 };
@@ -142,8 +142,17 @@ macro_rules! rpc {
                     Ok(admitted) => admitted,
                     Err(rejection) => return *rejection,
                 };
-                let result = call.run(pin!($handler(&call, request))).await;
-                call.end(result)
+
+                let needs_outcome = call.audit.needs_outcome();
+                let work = async move {
+                    let result = call.run(pin!($handler(&call, request))).await;
+                    call.end(result)
+                };
+                if needs_outcome {
+                    audit::outlive_client(work.boxed()).await
+                } else {
+                    work.await
+                }
             }
             .boxed()
         }

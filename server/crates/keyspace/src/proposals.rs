@@ -7,7 +7,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::LeaseRevokeCommand;
 use metastore_proto::internal::command::Request;
-use metastore_store::CommandResponse;
+use metastore_store::{CommandResponse, RevokedKeys};
 
 use crate::CommandOutput;
 
@@ -51,8 +51,22 @@ store_proposals! {
     TxnRequest, Txn => TxnResponse;
     CompactionRequest, Compaction => CompactionResponse;
     LeaseGrantRequest, LeaseGrant => LeaseGrantResponse;
-    LeaseRevokeCommand, LeaseRevoke => LeaseRevokeResponse;
     LeaseCheckpointRequest, LeaseCheckpoint => LeaseCheckpointResponse;
+}
+
+impl Proposal for LeaseRevokeCommand {
+    type Response = (LeaseRevokeResponse, RevokedKeys);
+
+    fn into_request(self) -> Request {
+        Request::LeaseRevoke(self)
+    }
+
+    fn extract_response(output: CommandOutput) -> Self::Response {
+        match output {
+            CommandOutput::Store(CommandResponse::LeaseRevoke(response, keys)) => (response, keys),
+            other => unreachable!("unexpected response to LeaseRevoke: {other:?}"),
+        }
+    }
 }
 
 impl Proposal for AlarmRequest {

@@ -167,7 +167,7 @@ fn response_size(response: &CommandResponse) -> usize {
         CommandResponse::Txn(response) => response.encoded_len(),
         CommandResponse::Compaction(response) => response.encoded_len(),
         CommandResponse::LeaseGrant(response) => response.encoded_len(),
-        CommandResponse::LeaseRevoke(response) => response.encoded_len(),
+        CommandResponse::LeaseRevoke(response, _) => response.encoded_len(),
         CommandResponse::LeaseCheckpoint(response) => response.encoded_len(),
     }
 }

@@ -511,7 +511,12 @@ impl SourceCluster {
             }
             Request::LeaseRevoke(revoke) => {
                 let request = LeaseRevokeRequest { id: revoke.id };
-                invoke!(LEASE_REVOKE, request, LeaseRevoke: LeaseRevokeResponse)
+                let response: LeaseRevokeResponse =
+                    self.invoke(&rpc::LEASE_REVOKE, &request).await?;
+                let revision = header_revision(response.header.as_ref());
+                // The source does not say which keys it has deleted.
+                let response = CommandResponse::LeaseRevoke(response, Default::default());
+                (CommandOutput::Store(response), revision)
             }
             Request::Alarm(request) => {
                 let response: AlarmResponse = self.invoke(&rpc::ALARM, &request).await?;

@@ -38,6 +38,7 @@ pub use self::peer_call::{
 pub use self::peer_health::PeerHealth;
 pub use self::pending_requests::{PendingRequest, PendingRequests};
 use self::read_index_timer::ReadIndexTimer;
+pub use self::submit::without_new_proposals;
 
 /// Maximum committed but unapplied entries before new requests are rejected.
 pub const APPLY_BACKLOG_ENTRIES_MAX: u64 = 5000;

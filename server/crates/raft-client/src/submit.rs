@@ -17,6 +17,22 @@ use super::peer_call::encode_proposal;
 use super::pending_requests::PendingRequest;
 use super::{PeerCall, ProposeResponse, Replication, TERM_POLL_INTERVAL, command_size};
 
+tokio::task_local! {
+    static IS_ABANDONED: ();
+}
+
+/// Runs the rest of a request whose client is gone, to learn its outcome. A command that is in
+/// flight is awaited. Any other fails with `NotProposed`.
+pub async fn without_new_proposals<F: Future>(request: F) -> F::Output {
+    IS_ABANDONED.scope((), request).await
+}
+
+fn check_not_abandoned() -> Result<(), EtcdError> {
+    IS_ABANDONED
+        .try_with(|()| Err(EtcdError::Canceled))
+        .unwrap_or(Ok(()))
+}
+
 /// A guard that maintains the metrics for pending and failed proposals.
 pub(crate) struct ProposalMetricsGuard {
     succeeded: bool,
@@ -93,6 +109,7 @@ impl Replication {
         let in_flight = AtomicBool::new(false);
         let result = self.submit_with_retry(command, pending, &in_flight);
         match tokio::time::timeout(self.request_timeout(), result).await {
+            Ok(Err(EtcdError::Canceled)) => Err(RequestError::NotProposed),
             Ok(result) => {
                 traces::event("Receive raft result");
                 Ok(metrics.finish(result)?)
@@ -125,6 +142,7 @@ impl Replication {
         mut pending: PendingRequest<'_, T>,
         in_flight: &AtomicBool,
     ) -> Result<T, EtcdError> {
+        check_not_abandoned()?;
         loop {
             in_flight.store(true, Ordering::Relaxed);
             traces::event("Send raft proposal");
@@ -163,6 +181,7 @@ impl Replication {
             // effect.
             loop {
                 Box::pin(self.wait_before_retry()).await?;
+                check_not_abandoned()?;
                 if self.leader().is_some() {
                     break;
                 }

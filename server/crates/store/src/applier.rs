@@ -32,7 +32,8 @@ use crate::metadata_cache::{Metadata, MetadataCache};
 use crate::overlay::{ChangedKey, Overlay};
 use crate::range;
 use crate::response::{
-    CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, StoredEvent,
+    CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, RevokedKeys,
+    StoredEvent,
 };
 use crate::shared::{SERVER_META_PREFIX, STATE_ROW, Shared, StoreOptions, StoreState};
 use crate::spill;
@@ -1112,7 +1113,9 @@ impl Applier {
 
         let mut write = self.begin();
         let mut chunk = DeletionChunk::default();
-        for key in self.lease_keys(LeaseId(revoke.id))? {
+        let keys = self.lease_keys(LeaseId(revoke.id))?;
+        let revoked = RevokedKeys::new(&keys);
+        for key in keys {
             let Some(live) = self.live_metadata(&key)? else {
                 return Err(EngineError::Corrupt(format!(
                     "lease {:016x} has a key that does not exist",
@@ -1135,9 +1138,10 @@ impl Applier {
         });
 
         let revision = self.finish(write);
-        Ok(Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse {
+        let response = LeaseRevokeResponse {
             header: header(revision),
-        })))
+        };
+        Ok(Ok(CommandResponse::LeaseRevoke(response, revoked)))
     }
 
     fn execute_lease_checkpoint(&mut self, request: &LeaseCheckpointRequest) -> CommandResult {

@@ -68,7 +68,8 @@ pub use mirror::MirrorError;
 pub use open::open;
 pub use reader::{EventScan, HashKv, RangeChunk, RangeCursor, ReadError, Reader, StoreSize};
 pub use response::{
-    CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, StoredEvent,
+    CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, RevokedKeys,
+    StoredEvent,
 };
 pub use shared::StoreOptions;
 pub use verify::{Verified, verify};

@@ -25,7 +25,7 @@ use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
 use metastore_proto::{EncodedKeyValue, KeyValue, Term};
 
-use crate::response::{CommandResponse, CommandResult};
+use crate::response::{CommandResponse, CommandResult, RevokedKeys};
 
 pub use check_engine::{
     check_engine, check_historical_reads, check_key_count_rebuild, check_read_before_publication,
@@ -162,12 +162,13 @@ impl ReferenceModel {
                 if self.leases.remove(&revoke.id).is_none() {
                     return Err(EtcdError::LeaseNotFound);
                 }
-                for key in self.lease_keys(revoke.id) {
+                let keys = self.lease_keys(revoke.id);
+                let revoked = RevokedKeys::new(&keys);
+                for key in keys {
                     self.write(&mut changes, key, None);
                 }
-                CommandResponse::LeaseRevoke(LeaseRevokeResponse {
-                    header: header(changes.revision()),
-                })
+                let header = header(changes.revision());
+                CommandResponse::LeaseRevoke(LeaseRevokeResponse { header }, revoked)
             }
             Request::LeaseCheckpoint(request) => {
                 for checkpoint in &request.checkpoints {

@@ -25,8 +25,29 @@ pub enum CommandResponse {
     Txn(TxnResponse),
     Compaction(CompactionResponse),
     LeaseGrant(LeaseGrantResponse),
-    LeaseRevoke(LeaseRevokeResponse),
+    LeaseRevoke(LeaseRevokeResponse, RevokedKeys),
     LeaseCheckpoint(LeaseCheckpointResponse),
+}
+
+/// The keys that were deleted with a lease, for the audit log.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RevokedKeys {
+    /// How many there were.
+    pub count: usize,
+    /// The first 100 of them, in ascending order.
+    pub first: Vec<Bytes>,
+    /// The last of them. Empty if there was none.
+    pub last: Bytes,
+}
+
+impl RevokedKeys {
+    pub(crate) fn new(sorted: &[Bytes]) -> Self {
+        Self {
+            count: sorted.len(),
+            first: sorted.iter().take(100).cloned().collect(),
+            last: sorted.last().cloned().unwrap_or_default(),
+        }
+    }
 }
 
 /// Changes that one commit made visible.

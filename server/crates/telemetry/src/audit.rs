@@ -1,36 +1,45 @@
 //! Writes the audit log to the log outputs. `docs/operations/audit-log.md` describes its lines.
 
-use std::time::{Duration, Instant};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::log;
 use crate::metrics::METRICS;
+use crate::rate_limit::{Bucket, Rate};
 
-/// How many bytes of lines a rate limit admits at once.
-const BURST_BYTES: u32 = 512 << 10;
-/// After the burst, each byte takes this long: about 30 lines per second.
-const BYTE_INTERVAL: Duration = Duration::from_micros(100);
+/// For the failed calls of one client: about 1,500 lines at once, and then three per second.
+const CLIENT_RATE: Rate = Rate {
+    burst_bytes: 512 << 10,
+    bytes_per_second: 1 << 10,
+};
+/// For all addresses together, since one machine can have many.
+const ADDRESSES_RATE: Rate = Rate {
+    burst_bytes: 4 * CLIENT_RATE.burst_bytes,
+    bytes_per_second: 4 * CLIENT_RATE.bytes_per_second,
+};
+/// Idle clients are forgotten once there are this many.
+const CLIENTS_BEFORE_CLEANUP: usize = 1024;
 
-static BUCKETS: [Mutex<Bucket>; 3] = [const { Mutex::new(Bucket::FULL) }; 3];
+static LIMITS: LazyLock<Mutex<Limits>> = LazyLock::new(Mutex::default);
 
-/// Lines that a client without permissions can cause, and that must not fill the disk. Each kind
-/// has its own limit, so that a flood of one does not hide the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RateLimit {
-    /// Failed calls without a user.
-    Anonymous,
-    /// Failed logins.
-    Logins,
-    /// Denials of users.
-    Denials,
+/// Whose rate limit the line of a failed call counts against.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Client {
+    /// An authenticated user, or the common name of a verified certificate.
+    Name(Arc<str>),
+    /// A client without either. Unix sockets have no address.
+    Address(Option<IpAddr>),
 }
 
 /// `--audit-level`. Each level also logs what those before it do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuditLevel {
-    /// Administrative calls, failed logins and denials.
+    /// Administrative calls, deletions of more than one key, failed logins and denials.
     Admin,
     /// Calls that change keys or leases, and successful logins.
     Writes,
@@ -56,69 +65,88 @@ impl AuditLevel {
     }
 }
 
-/// Queues a line, whatever the log level. Does not wait for the output.
-pub fn write(fields: &[(&str, Value)], limit: Option<RateLimit>) {
-    let line = log::format_audit_line(log::here!(), fields);
-    let admitted = match limit {
-        Some(limit) => BUCKETS[limit as usize]
-            .lock()
-            .admit(line.len(), Instant::now()),
+/// Queues a line, whatever the log level. Does not wait for the output. Pass `failed_client` if the
+/// call has certainly changed nothing: its line is then subject to that client's rate limit.
+pub fn write(mut fields: Vec<(&str, Value)>, failed_client: Option<Client>) {
+    let mut line = log::format_audit_line(log::here!(), &fields);
+    let dropped_before = match failed_client {
+        Some(client) => LIMITS.lock().admit(client, line.len(), Instant::now()),
         None => Some(0),
     };
 
-    if let Some(count @ 1..) = admitted {
-        let fields = [
-            ("dropped", count.into()),
-            ("error", "too many calls have failed".into()),
-        ];
-        log::push_bulk(&log::format_audit_line(log::here!(), &fields));
+    if let Some(count @ 1..) = dropped_before {
+        fields.push(("dropped", count.into()));
+        line = log::format_audit_line(log::here!(), &fields);
     }
-    if admitted.is_none() || !log::push_bulk(&line) {
+    if dropped_before.is_none() || !log::push_bulk(&line) {
         METRICS.audit_lines_dropped.inc();
     }
 }
 
-/// A token bucket.
-struct Bucket {
-    /// When the whole burst is available again.
-    full_at: Option<Instant>,
-    dropped: u64,
+#[derive(Default)]
+struct Limits {
+    /// Each client's bucket, and how many of its lines were dropped since its last one.
+    clients: HashMap<Client, (Bucket, u64)>,
+    addresses: Bucket,
+    /// The number of clients after the last cleanup.
+    active_clients: usize,
 }
 
-impl Bucket {
-    const FULL: Self = Self {
-        full_at: None,
-        dropped: 0,
-    };
-
-    /// Returns how many lines were dropped since the last one, or `None` to drop this one too.
-    fn admit(&mut self, bytes: usize, now: Instant) -> Option<u64> {
-        let cost = BYTE_INTERVAL * u32::try_from(bytes).unwrap_or(u32::MAX);
-        let full_at = self.full_at.map_or(now, |at| at.max(now)) + cost;
-        if full_at > now + BYTE_INTERVAL * BURST_BYTES {
-            self.dropped += 1;
-            return None;
+impl Limits {
+    /// Returns how many of the client's lines were dropped since its last one, or `None` to drop
+    /// this one too.
+    fn admit(&mut self, client: Client, bytes: usize, now: Instant) -> Option<u64> {
+        if self.clients.len() >= CLIENTS_BEFORE_CLEANUP.max(2 * self.active_clients) {
+            self.clients.retain(|_, (bucket, _)| !bucket.is_full(now));
+            self.active_clients = self.clients.len();
         }
 
-        self.full_at = Some(full_at);
-        Some(std::mem::take(&mut self.dropped))
+        let is_named = matches!(client, Client::Name(_));
+        let (bucket, dropped) = self.clients.entry(client).or_default();
+        let mut charged = *bucket;
+        if charged.admit(CLIENT_RATE, bytes, now)
+            && (is_named || self.addresses.admit(ADDRESSES_RATE, bytes, now))
+        {
+            *bucket = charged;
+            return Some(std::mem::take(dropped));
+        }
+
+        *dropped += 1;
+        None
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
-    #[test]
-    fn lines_beyond_the_burst_are_counted_and_reported_later() {
-        let (mut bucket, now) = (Bucket::FULL, Instant::now());
-        assert_eq!(
-            (0..512 + 7).filter_map(|_| bucket.admit(1024, now)).count(),
-            512
-        );
+    fn address(number: u32) -> Client {
+        Client::Address(Some(IpAddr::from(number.to_be_bytes())))
+    }
 
-        let later = now + BYTE_INTERVAL * 1024;
-        assert_eq!(bucket.admit(1024, later), Some(7));
-        assert_eq!(bucket.admit(1024, later), None);
+    #[test]
+    fn a_flood_is_counted_and_leaves_the_other_clients_their_limits() {
+        for flooder in [Client::Name("mallory".into()), address(1)] {
+            let (mut limits, now) = (Limits::default(), Instant::now());
+            let admitted = (0..10_000).filter_map(|_| limits.admit(flooder.clone(), 4096, now));
+            assert_eq!(admitted.count(), 128);
+
+            for other in [Client::Name("alice".into()), address(2)] {
+                assert_eq!(limits.admit(other, 4096, now), Some(0));
+            }
+            let later = now + Duration::from_secs(4);
+            assert_eq!(limits.admit(flooder, 4096, later), Some(10_000 - 128));
+        }
+    }
+
+    #[test]
+    fn many_addresses_get_neither_many_lines_nor_much_memory() {
+        let (mut limits, now) = (Limits::default(), Instant::now());
+        let admitted = (0..100_000).filter_map(|number| limits.admit(address(number), 4096, now));
+        assert_eq!(admitted.count(), 512);
+        assert!(limits.clients.len() <= CLIENTS_BEFORE_CLEANUP);
+        assert_eq!(limits.admit(Client::Name("a".into()), 4096, now), Some(0));
     }
 }

@@ -12,6 +12,7 @@ pub mod log;
 pub mod log_rotation;
 pub mod metrics;
 pub mod profile;
+mod rate_limit;
 pub mod recent;
 pub mod timestamp;
 pub mod traces;

@@ -83,18 +83,20 @@ impl State {
 }
 
 impl LineQueue {
-    /// Starts a thread that passes each item to `write`, which may block.
+    /// Starts a thread that passes each item to `write`, which may block, and says whether it is a
+    /// bulk line.
     ///
     /// # Errors
     /// An I/O error if the thread cannot be spawned.
-    pub fn start(mut write: impl FnMut(Item) + Send + 'static) -> io::Result<Self> {
+    pub fn start(mut write: impl FnMut(Item, bool) + Send + 'static) -> io::Result<Self> {
         let queue = Self(Arc::default());
         let shared = Arc::clone(&queue.0);
         thread::Builder::new()
             .name("log-output".into())
             .spawn(move || {
                 loop {
-                    write(shared.next_item());
+                    let (item, is_bulk) = shared.next_item();
+                    write(item, is_bulk);
                     shared.state.lock().written_count += 1;
                     shared.written.notify_all();
                 }
@@ -121,6 +123,13 @@ impl LineQueue {
         fits
     }
 
+    /// Like [`LineQueue::push`], but never waits.
+    pub fn push_without_waiting(&self, line: String) -> bool {
+        let fits = self.0.state.lock().push(line, false);
+        self.0.queued.notify_one();
+        fits
+    }
+
     /// Like [`LineQueue::push`] for lines that come with every request: it never waits, and these
     /// lines cannot take the space of the others.
     pub fn push_bulk(&self, line: String) -> bool {
@@ -141,7 +150,7 @@ impl LineQueue {
 }
 
 impl Shared {
-    fn next_item(&self) -> Item {
+    fn next_item(&self) -> (Item, bool) {
         let mut state = self.state.lock();
         self.queued
             .wait_while(&mut state, |state| state.items.is_empty());
@@ -149,7 +158,7 @@ impl Shared {
         if let Item::Line(line) = &item {
             *state.bytes_mut(is_bulk) -= line.len();
         }
-        item
+        (item, is_bulk)
     }
 }
 
@@ -163,7 +172,7 @@ mod tests {
     fn a_stalled_output_drops_lines_and_reports_how_many() {
         // Each write blocks until the test receives it.
         let (sender, output) = mpsc::sync_channel(0);
-        let queue = LineQueue::start(move |item| sender.send(item).unwrap()).unwrap();
+        let queue = LineQueue::start(move |item, _| sender.send(item).unwrap()).unwrap();
         let line = |number: u64| format!("{number:01000}\n");
         let accepted: Vec<_> = (0..2000)
             .filter(|number| queue.push(line(*number)))

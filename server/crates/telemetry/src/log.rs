@@ -11,16 +11,20 @@
 //! {"level":"info","ts":"2026-01-02T15:04:05.999999Z","caller":"src/main.rs:7","msg":"…",…}
 //! ```
 //!
-//! `--log-format=console` has the same content as text. Times are UTC. Failed writes are dropped: a
-//! closed pipe must not stop a member. An output that blocks loses lines too, once its queue is
-//! full.
+//! `--log-format=console` has the same content as text. Times are UTC. Failed writes are dropped and
+//! counted: a closed pipe must not stop a member. An output that blocks loses lines too, once its
+//! queue is full.
+//!
+//! Clients can cause many of the events, and must not be able to rotate the audit lines away. So
+//! fields are cut off, and each place in the code has a rate limit, except at level `debug`.
 //!
 //! Events from third-party crates are capped at `warn`, and their `info` events only appear at
 //! level `debug`. `error` is reserved for what an administrator must fix. A third-party event that
 //! repeats is written about once a minute, except at level `debug`.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::collections::HashSet;
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -41,6 +45,7 @@ pub use super::level::Level;
 use super::line_queue::{Item, LineQueue};
 use super::log_rotation::{RotatingFile, RotationOptions};
 use super::metrics::METRICS;
+use super::rate_limit::{Bucket, Rate};
 use super::timestamp::timestamp;
 
 /// `--log-format`.
@@ -114,6 +119,13 @@ impl Default for LogOptions {
 
 /// How long [`flush`] waits for stalled outputs.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer fields of an event are cut off.
+const FIELD_BYTES_MAX: usize = 4 << 10;
+/// For each place in the code: about 500 lines at once, and then one per second.
+const EVENT_RATE: Rate = Rate {
+    burst_bytes: 128 << 10,
+    bytes_per_second: 256,
+};
 
 static SINK: OnceLock<Arc<Sink>> = OnceLock::new();
 
@@ -189,6 +201,31 @@ pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)
     }
 }
 
+/// Like [`record`], but with the limits of the `tracing` macros. Use it for lines that a client can
+/// cause.
+pub fn record_event(level: Level, caller: &str, message: &str, fields: Vec<(&str, Value)>) {
+    match SINK.get() {
+        Some(sink) => sink.write_event(level, caller, message, fields),
+        None => record(level, caller, message, &fields),
+    }
+}
+
+/// Cuts a text off where its JSON form would exceed `bytes_max`, and then appends `…`.
+pub fn truncate(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    let mut bytes = 0;
+    for (at, character) in text.char_indices() {
+        bytes += match character {
+            '"' | '\\' | '\n' | '\t' => 2,
+            ..' ' => 6,
+            _ => character.len_utf8(),
+        };
+        if bytes > bytes_max {
+            return format!("{}…", &text[..at]).into();
+        }
+    }
+    text.into()
+}
+
 /// An audit line is always JSON.
 pub(crate) fn format_audit_line(caller: &str, fields: &[(&str, Value)]) -> String {
     format_line(
@@ -222,28 +259,55 @@ enum Output {
 
 impl Output {
     fn start(mut self, format: Format) -> Result<LineQueue, std::io::Error> {
-        LineQueue::start(move |item| {
-            let line = match item {
-                Item::Line(line) => line,
-                Item::Dropped(count) => {
-                    let message = "dropped log lines because this output was blocked";
-                    let fields = [("count", count.into())];
-                    format_line(
-                        format,
-                        SystemTime::now(),
-                        Level::Warn,
-                        here!(),
-                        message,
-                        &fields,
-                    )
+        let notice = move |cause: &str, count: u64| {
+            let message = format!("dropped log lines because this output {cause}");
+            let fields = [("count", count.into())];
+            format_line(
+                format,
+                SystemTime::now(),
+                Level::Warn,
+                here!(),
+                &message,
+                &fields,
+            )
+        };
+
+        let mut failed = 0;
+        LineQueue::start(move |item, is_audit_line| {
+            // The line break ends what a failed write has left.
+            if failed > 0
+                && self.write(&format!(
+                    "
+{}",
+                    notice("failed", failed)
+                ))
+            {
+                failed = 0;
+            }
+
+            match item {
+                Item::Line(line) if failed == 0 && self.write(&line) => {}
+                Item::Line(_) => {
+                    failed += 1;
+                    if is_audit_line {
+                        METRICS.audit_lines_dropped.inc();
+                    } else {
+                        METRICS.log_lines_dropped.inc();
+                    }
                 }
-            };
-            // A single write keeps lines from interleaving, even in a file shared by two processes.
-            match &mut self {
-                Self::File(file) => drop(file.write_all(line.as_bytes())),
-                Self::Rotating(file) => drop(file.write(line.as_bytes())),
+                Item::Dropped(count) if self.write(&notice("was blocked", count)) => {}
+                Item::Dropped(count) => failed += count,
             }
         })
+    }
+
+    /// Returns whether the write has succeeded. A single write keeps lines from interleaving, even
+    /// in a file shared by two processes.
+    fn write(&mut self, text: &str) -> bool {
+        match self {
+            Self::File(file) => file.write_all(text.as_bytes()).is_ok(),
+            Self::Rotating(file) => file.write(text.as_bytes()).is_ok(),
+        }
     }
 }
 
@@ -253,6 +317,8 @@ struct Sink {
     outputs: Vec<LineQueue>,
     /// Panics are written here, even if it is not one of the outputs.
     stderr: LineQueue,
+    /// By place in the code: its bucket, and how many lines were dropped since its last one.
+    limits: Mutex<HashMap<String, (Bucket, u64)>>,
 }
 
 impl Sink {
@@ -285,6 +351,7 @@ impl Sink {
             format: options.format,
             outputs,
             stderr,
+            limits: Mutex::default(),
         })
     }
 
@@ -292,16 +359,81 @@ impl Sink {
         if level < self.threshold {
             return;
         }
-        let line = format_line(
+        let line = self.format(level, caller, message, fields);
+        self.push(&line, LineQueue::push);
+    }
+
+    /// Like [`Sink::write`], within [`FIELD_BYTES_MAX`] and [`EVENT_RATE`].
+    fn write_event(
+        &self,
+        level: Level,
+        caller: &str,
+        message: &str,
+        mut fields: Vec<(&str, Value)>,
+    ) {
+        if level < self.threshold {
+            return;
+        }
+        for (_, value) in &mut fields {
+            let text = match &*value {
+                Value::String(text) => Cow::from(text),
+                Value::Array(_) => value.to_string().into(),
+                _ => continue,
+            };
+            if let Cow::Owned(start) = truncate(&text, FIELD_BYTES_MAX) {
+                *value = start.into();
+            }
+        }
+
+        let message = truncate(message, FIELD_BYTES_MAX);
+        let mut line = self.format(level, caller, &message, &fields);
+        if self.threshold == Level::Debug {
+            return self.push(&line, LineQueue::push);
+        }
+
+        let now = Instant::now();
+        let mut limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let (bucket, dropped) = limits.entry(caller.to_owned()).or_default();
+        let is_frequent = !bucket.is_full(now);
+        if !bucket.admit(EVENT_RATE, line.len(), now) {
+            *dropped += 1;
+            return METRICS.log_lines_dropped.inc();
+        }
+        let dropped = std::mem::take(dropped);
+        drop(limits);
+
+        if dropped > 0 {
+            fields.push(("dropped", dropped.into()));
+            line = self.format(level, caller, &message, &fields);
+        }
+        // A line that comes with each request must not make requests wait for a slow output.
+        if is_frequent {
+            self.push(&line, LineQueue::push_without_waiting);
+        } else {
+            self.push(&line, LineQueue::push);
+        }
+    }
+
+    fn format(
+        &self,
+        level: Level,
+        caller: &str,
+        message: &str,
+        fields: &[(&str, Value)],
+    ) -> String {
+        format_line(
             self.format,
             SystemTime::now(),
             level,
             caller,
             message,
             fields,
-        );
+        )
+    }
+
+    fn push(&self, line: &str, push: fn(&LineQueue, String) -> bool) {
         for output in &self.outputs {
-            if !output.push(line.clone()) {
+            if !push(output, line.to_owned()) {
                 METRICS.log_lines_dropped.inc();
             }
         }
@@ -472,11 +604,11 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
             metadata.file().unwrap_or(metadata.target()),
             metadata.line().unwrap_or(0)
         );
-        self.sink.write(
+        self.sink.write_event(
             Self::level(metadata),
             &caller,
             &fields.message,
-            &fields.fields,
+            fields.fields,
         );
     }
 }

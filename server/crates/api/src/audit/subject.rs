@@ -10,19 +10,30 @@ use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::request_op::Request as RequestOperation;
 use metastore_proto::etcdserverpb::response_op::Response as ResponseOperation;
 use metastore_proto::etcdserverpb::{
-    AlarmRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse,
-    RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
+    AlarmRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+    WatchCreateRequest,
 };
 use metastore_proto::v3electionpb::{ProclaimRequest, ResignRequest};
 use metastore_proto::v3lockpb::UnlockRequest;
-use metastore_store::validate;
+use metastore_store::{RevokedKeys, validate};
 use metastore_telemetry::audit::AuditLevel;
+use metastore_telemetry::log;
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor};
 use serde_json::{Map, Value};
 
+use super::Outcome;
+
 /// Longer keys and texts are cut off, and end in `…`.
 const TEXT_BYTES_MAX: usize = 1024;
+/// The size of the key ranges that are listed one by one. With the other limits, this keeps a line
+/// below 32 KiB. journald splits lines at 48 KiB.
+const RANGES_BYTES_MAX: usize = 12 << 10;
+/// How many key ranges are listed for a call that has certainly changed nothing.
+const FAILED_RANGES_MAX: usize = 16;
+/// As the end of a range: all further keys.
+const UNBOUNDED: &[u8] = b"\0";
 /// Longer lists, such as of peer URLs, are cut off.
 const LIST_ITEMS_MAX: usize = 16;
 /// The string and bytes fields of such requests that may be logged.
@@ -68,25 +79,20 @@ pub(super) enum Operation {
     },
 }
 
+#[derive(Clone)]
 pub(super) struct KeyRange {
     op: &'static str,
     key: Vec<u8>,
     range_end: Vec<u8>,
     lease: i64,
     deleted: Option<i64>,
+    /// Whether the range only encloses those that were changed.
+    is_merged: bool,
 }
 
 impl Operation {
     fn new(op: &'static str, key: &[u8], range_end: &[u8], lease: i64) -> Self {
-        // One more byte shows that a key is too long.
-        let copy = |key: &[u8]| key[..key.len().min(TEXT_BYTES_MAX + 1)].to_vec();
-        Self::Range(KeyRange {
-            op,
-            key: copy(key),
-            range_end: copy(range_end),
-            lease,
-            deleted: None,
-        })
+        Self::Range(KeyRange::new(op, key, range_end, lease))
     }
 
     fn from_request(request: &dyn Any) -> Option<Self> {
@@ -138,9 +144,9 @@ impl Operation {
     fn complete(&mut self, response: &dyn Any) {
         match self {
             Self::Range(range) => {
-                range.deleted = response
-                    .downcast_ref::<DeleteRangeResponse>()
-                    .map(|it| it.deleted);
+                if let Some(deletion) = response.downcast_ref::<DeleteRangeResponse>() {
+                    range.deleted = Some(deletion.deleted);
+                }
             }
             Self::Txn {
                 success, failure, ..
@@ -183,6 +189,51 @@ impl Operation {
 }
 
 impl KeyRange {
+    fn new(op: &'static str, key: &[u8], range_end: &[u8], lease: i64) -> Self {
+        // One more byte shows that a key is too long.
+        let copy = |key: &[u8]| key[..key.len().min(TEXT_BYTES_MAX + 1)].to_vec();
+        Self {
+            op,
+            key: copy(key),
+            range_end: copy(range_end),
+            lease,
+            deleted: None,
+            is_merged: false,
+        }
+    }
+
+    /// Whether this changes keys if it is executed.
+    fn is_change(&self) -> bool {
+        self.op == "put" || self.op == "delete" && self.deleted != Some(0)
+    }
+
+    /// The exclusive end, or `None` if there is none.
+    fn end(&self) -> Option<Vec<u8>> {
+        match &self.range_end[..] {
+            UNBOUNDED => None,
+            [] => Some([&self.key[..], b"\0"].concat()),
+            end => Some(end.to_vec()),
+        }
+    }
+
+    /// Returns one range that encloses all of `ranges`, which have the same operation.
+    fn merge(ranges: &[&Self]) -> Option<Self> {
+        let ends: Option<Vec<_>> = ranges.iter().map(|range| range.end()).collect();
+        let end = ends.and_then(|ends| ends.into_iter().max());
+        let first = ranges.iter().min_by_key(|range| &range.key)?;
+        let lease = Some(first.lease).filter(|lease| ranges.iter().all(|it| it.lease == *lease));
+        Some(Self {
+            deleted: ranges.iter().map(|range| range.deleted).sum(),
+            is_merged: true,
+            ..Self::new(
+                first.op,
+                &first.key,
+                end.as_deref().unwrap_or(UNBOUNDED),
+                lease.unwrap_or(0),
+            )
+        })
+    }
+
     fn to_json(&self) -> Value {
         let mut fields = Map::from_iter([("op".to_owned(), self.op.into())]);
         insert_key(&mut fields, "key", &self.key);
@@ -196,8 +247,42 @@ impl KeyRange {
             self.deleted
                 .map(|deleted| ("deleted".into(), deleted.into())),
         );
+        fields.extend(self.is_merged.then(|| ("merged".into(), true.into())));
         fields.into()
     }
+}
+
+/// Returns the ranges for the field `keys`, and how many are not listed by themselves. Changes get
+/// the space first, and those that do not fit are merged, so that no request can hide one.
+fn list(ranges: &[&KeyRange], outcome: Outcome) -> (Vec<Value>, usize) {
+    let (mut changes, mut others): (Vec<_>, Vec<_>) =
+        (0..ranges.len()).partition(|at| outcome != Outcome::Failed && ranges[*at].is_change());
+    changes.sort_by_key(|at| ranges[*at].op != "delete");
+    if outcome == Outcome::Failed {
+        others.truncate(FAILED_RANGES_MAX);
+    }
+
+    let mut bytes = 0;
+    let mut listed: Vec<_> = (changes.iter().chain(&others))
+        .map(|at| (*at, ranges[*at].to_json()))
+        .take_while(|(_, json)| {
+            bytes += json.to_string().len() + 1;
+            bytes <= RANGES_BYTES_MAX
+        })
+        .collect();
+    let omitted = ranges.len() - listed.len();
+
+    let unlisted = changes.get(listed.len()..).unwrap_or_default();
+    let merged = ["delete", "put"].into_iter().filter_map(|op| {
+        let same_op = unlisted
+            .iter()
+            .map(|at| ranges[*at])
+            .filter(|it| it.op == op);
+        Some(KeyRange::merge(&same_op.collect::<Vec<_>>())?.to_json())
+    });
+    listed.sort_by_key(|(at, _)| *at);
+    let listed = listed.into_iter().map(|(_, json)| json);
+    (listed.chain(merged).collect(), omitted)
 }
 
 impl Subject {
@@ -209,6 +294,53 @@ impl Subject {
 
     pub(super) fn read(key: &[u8], range_end: &[u8]) -> Self {
         Self::Keys(Operation::new("get", key, range_end, 0))
+    }
+
+    /// Returns `None` for a lease without keys.
+    pub(super) fn revoked(lease: i64, keys: &RevokedKeys) -> Option<Self> {
+        let deletion = |key: &[u8], range_end: &[u8], deleted: usize| {
+            Operation::Range(KeyRange {
+                deleted: deleted.try_into().ok(),
+                is_merged: deleted > 1,
+                ..KeyRange::new("delete", key, range_end, lease)
+            })
+        };
+
+        let (next, listed) = keys.first.split_last()?;
+        let rest = match keys.count - listed.len() {
+            1 => deletion(next, b"", 1),
+            count => deletion(next, &[&keys.last[..], b"\0"].concat(), count),
+        };
+        let listed = listed.iter().map(|key| deletion(key, b"", 1));
+        Some(Self::Keys(Operation::Txn {
+            compares: Vec::new(),
+            success: listed.chain([rest]).collect(),
+            failure: Vec::new(),
+        }))
+    }
+
+    fn ranges(&self) -> Vec<&KeyRange> {
+        let mut ranges = Vec::new();
+        if let Self::Keys(operation) = self {
+            operation.flatten(&mut ranges);
+        }
+        ranges
+    }
+
+    /// How many keys the call is known to have deleted.
+    pub(super) fn deleted(&self) -> i64 {
+        self.ranges().iter().filter_map(|range| range.deleted).sum()
+    }
+
+    pub(super) fn set_deleted(&mut self, deleted: i64) {
+        if let Self::Keys(Operation::Range(range)) = self {
+            range.deleted = Some(deleted);
+        }
+    }
+
+    /// Only meaningful for a call that has succeeded.
+    pub(super) fn has_changed_keys(&self) -> bool {
+        self.ranges().iter().any(|range| range.is_change())
     }
 
     pub(super) const fn has_keys(&self) -> bool {
@@ -225,21 +357,14 @@ impl Subject {
     pub(super) fn fields(
         &self,
         rpc: Option<&Rpc>,
-        ranges_max: usize,
+        outcome: Outcome,
     ) -> Vec<(&'static str, Option<Value>)> {
         match self {
             Self::Nothing => Vec::new(),
-            Self::Keys(operation) => {
-                let mut ranges = Vec::new();
-                operation.flatten(&mut ranges);
-                let omitted = ranges.len().saturating_sub(ranges_max);
-                let keys = ranges
-                    .iter()
-                    .take(ranges_max)
-                    .map(|range| range.to_json())
-                    .collect();
+            Self::Keys(_) => {
+                let (keys, omitted) = list(&self.ranges(), outcome);
                 vec![
-                    ("keys", Some(keys)),
+                    ("keys", Some(keys.into())),
                     ("omitted_keys", (omitted > 0).then(|| omitted.into())),
                 ]
             }
@@ -307,6 +432,28 @@ pub(super) fn level(request: &dyn Any) -> Option<AuditLevel> {
     is_read.then_some(AuditLevel::Reads)
 }
 
+/// Whether a request can delete more than one key.
+pub(super) fn may_delete_many(request: &dyn Any) -> bool {
+    /// The most keys that a request can delete, where 2 stands for any larger number.
+    fn range_bound(deletion: &DeleteRangeRequest) -> usize {
+        if deletion.range_end.is_empty() { 1 } else { 2 }
+    }
+
+    fn txn_bound(txn: &TxnRequest) -> usize {
+        let bound = |operation: &RequestOp| match &operation.request {
+            Some(RequestOperation::RequestDeleteRange(deletion)) => range_bound(deletion),
+            Some(RequestOperation::RequestTxn(txn)) => txn_bound(txn),
+            _ => 0,
+        };
+        let branch = |operations: &[RequestOp]| operations.iter().map(bound).sum::<usize>();
+        branch(&txn.success).max(branch(&txn.failure))
+    }
+
+    request.is::<LeaseRevokeRequest>()
+        || request.downcast_ref().is_some_and(|it| range_bound(it) > 1)
+        || request.downcast_ref().is_some_and(|it| txn_bound(it) > 1)
+}
+
 /// The revision in the header of a response.
 pub(super) fn revision(rpc: &Rpc, response: &dyn AnyMessage) -> Option<i64> {
     /// The header is the first field of all of etcd's responses.
@@ -337,19 +484,13 @@ pub(super) fn revision(rpc: &Rpc, response: &dyn AnyMessage) -> Option<i64> {
 /// Sets `name` to the key as text, which sorts as the key does. Other keys also get `NAME_base64`.
 fn insert_key(fields: &mut Map<String, Value>, name: &str, key: &[u8]) {
     let start = &key[..key.len().min(TEXT_BYTES_MAX)];
-    let ellipsis = if start.len() < key.len() { "…" } else { "" };
-    fields.insert(
-        name.to_owned(),
-        format!("{}{ellipsis}", String::from_utf8_lossy(start)).into(),
-    );
+    let text = String::from_utf8_lossy(&key[..key.len().min(TEXT_BYTES_MAX + 1)]);
+    fields.insert(name.to_owned(), truncate(&text).into());
     if std::str::from_utf8(start).is_err() {
         fields.insert(format!("{name}_base64"), STANDARD.encode(start).into());
     }
 }
 
 pub(super) fn truncate(text: &str) -> String {
-    match text.char_indices().nth(TEXT_BYTES_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
+    log::truncate(text, TEXT_BYTES_MAX).into_owned()
 }

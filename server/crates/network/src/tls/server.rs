@@ -258,7 +258,7 @@ impl ServerTls {
         }
 
         fields.push(("error", error.into()));
-        log::record(level, log::here!(), message, &fields);
+        log::record_event(level, log::here!(), message, fields);
     }
 }
 

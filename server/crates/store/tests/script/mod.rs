@@ -218,7 +218,7 @@ fn show_result(result: Result<CommandResponse, EtcdError>) -> String {
                 response.ttl
             )
         }
-        Ok(CommandResponse::LeaseRevoke(response)) => show_header(response.header),
+        Ok(CommandResponse::LeaseRevoke(response, _)) => show_header(response.header),
         Ok(CommandResponse::LeaseCheckpoint(response)) => show_header(response.header),
     }
 }

@@ -91,9 +91,9 @@ metrics! {
         _ = gauge("process_virtual_memory_max_bytes",
             "Maximum address space of the process, in bytes (`ulimit -v`).");
         log_lines_dropped: IntCounter = counter("metastore_log_lines_dropped_total",
-            "Log lines that were dropped because an output, such as a pipe, was blocked.");
+            "Log lines that were dropped because an output was blocked or failed, or because one message was too frequent.");
         audit_lines_dropped: IntCounter = counter("metastore_audit_lines_dropped_total",
-            "Audit lines that were dropped because an output was blocked, or because too many calls have failed.");
+            "Audit lines that were dropped because an output was blocked or failed, or because too many calls of one client have failed.");
         scrapes_in_flight: IntGauge = gauge("promhttp_metric_handler_requests_in_flight",
             "In-flight requests for /metrics.");
         scrapes: IntCounterVec = counter("promhttp_metric_handler_requests_total",
