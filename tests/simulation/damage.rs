@@ -615,11 +615,12 @@ pub(crate) fn corrupt_leader_snapshot(seed: u64) -> Result<String, String> {
 /// even knows where the log of a member ends.
 pub(crate) fn hostile_values(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, IDEAL);
-    for _ in 0..5 {
+    for _ in 0..3 {
         let leader = simulation.wait_for_leader()?;
         simulation.shared.pause.store(true, Ordering::Relaxed);
-        for _ in 0..10 {
-            simulation.step_for(20)?;
+        // Enough to purge segments full of these values, and to start writing to one again.
+        for _ in 0..crate::member::ENTRIES_UNTIL_PURGED + 20 {
+            simulation.step_for(1)?;
             let end = simulation.members[&leader].synced_log_bytes();
             // The lease does not exist, so the put only reaches the logs.
             let put = PutRequest {
@@ -634,7 +635,6 @@ pub(crate) fn hostile_values(seed: u64) -> Result<String, String> {
             simulation.wait_for(proposed)?;
         }
         simulation.shared.pause.store(false, Ordering::Relaxed);
-        simulation.purge_log(leader)?;
 
         for member in 1..=3 {
             simulation.member(member).crash(Crash::Killed);
