@@ -108,3 +108,29 @@ async fn grpc_method_and_timeout_validation_matches_etcd() {
     })
     .await;
 }
+
+/// A gRPC proxy's rules for etcd need not cover the JSON gateway.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn http2_without_tls_reaches_only_grpc() {
+    with_test_timeout(async {
+        for member in start_both(&[]).await {
+            member.client().put("a", "value").await.unwrap();
+            let stream = tokio::net::TcpStream::connect(member.address());
+            let (mut client, connection) =
+                h2::client::handshake(stream.await.unwrap()).await.unwrap();
+            tokio::spawn(connection);
+
+            let request = Request::post(format!("http://{}/v3/kv/deleterange", member.address()));
+            let (response, mut body) = client
+                .send_request(request.body(()).unwrap(), false)
+                .unwrap();
+            // A rejected stream may be reset before its body is sent.
+            let _ = body.send_data(Bytes::from_static(br#"{"key":"YQ=="}"#), true);
+
+            assert_eq!(response.await.unwrap().status(), 415);
+            assert!(member.client().get("a").await.unwrap().0.is_some());
+        }
+    })
+    .await;
+}

@@ -693,12 +693,19 @@ async fn a_snapshot_stream_ends_with_its_digest() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_http2_error_waits_for_the_request_body() {
     with_test_timeout(async {
-        let member = Member::start(Binary::MetaStore).await;
+        // The port that also serves gRPC takes all HTTP/2 without TLS for that.
+        let address = format!("127.0.0.1:{}", metastore_tests::member::free_port());
+        let flag = format!("--listen-client-http-urls=http://{address}");
+        let mut member = metastore_tests::MemberBuilder::new(Binary::MetaStore)
+            .flag(flag)
+            .spawn();
+        member.wait_for_ready_log().await;
+
         for (path, status) in [("/nope", 404), ("/v3/nope", 404), ("/version", 405)] {
-            let stream = tokio::net::TcpStream::connect(member.address());
+            let stream = tokio::net::TcpStream::connect(&address);
             let (client, connection) = h2::client::handshake(stream.await.unwrap()).await.unwrap();
             tokio::spawn(connection);
-            let request = http::Request::post(format!("http://{}{path}", member.address()))
+            let request = http::Request::post(format!("http://{address}{path}"))
                 .header("content-length", "5")
                 .body(())
                 .unwrap();

@@ -491,7 +491,11 @@ async fn serve_http(
     endpoint: &ClientEndpoint,
     context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
-    let traffic = endpoint.traffic;
+    // etcd takes all HTTP/2 without TLS for gRPC, so a proxy for that needs no rules for `/v3/`.
+    let traffic = match (endpoint.traffic, protocol, &tls_extensions) {
+        (Traffic::Both, Protocol::Http2, None) => Traffic::Grpc,
+        (traffic, ..) => traffic,
+    };
     let options = &context.options;
 
     // etcd does not limit pings on a TLS port that also serves HTTP, because it uses net/http
