@@ -293,6 +293,30 @@ async fn give_up(member: &Member, path: &str, body: &str, token: &str, timeout: 
     request.send(&member.address()).await;
 }
 
+/// It deletes its key, even if somebody else has written that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_lock_or_campaign_may_have_changed_a_key() {
+    with_test_timeout(async {
+        let member = start_with_flags(Binary::MetaStore, &["--audit-level=writes"]).await;
+        let client = member.client();
+        grant(&client, 0xdb, 600).await;
+        client.put("app/first", VALUE).await.unwrap();
+
+        for path in ["/v3/lock/lock", "/v3/election/campaign"] {
+            client.put("app/db", VALUE).await.unwrap();
+            give_up(&member, path, r#"{"name":"YXBw","lease":219}"#, "", "2S").await;
+
+            let rpc = if path.contains("lock") {
+                "Lock"
+            } else {
+                "Campaign"
+            };
+            wait_for_log(&member, &[rpc, r#""outcome":"unknown""#]).await;
+        }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_line_says_what_became_of_a_deletion_whose_client_gave_up() {
     with_test_timeout(async {
@@ -367,7 +391,8 @@ async fn a_flood_of_denials_hides_neither_other_users_nor_cancelled_changes() {
         let mut log = AuditLog::skipping_earlier_lines(&member).await;
         for number in 0..30 {
             flood().await.unwrap_err();
-            other.put("key", VALUE).await.unwrap_err();
+            // A short line could fit into what a shared limit has left after a long one.
+            other.kv.clone().txn(large.clone()).await.unwrap_err();
             let role = format!(r#"{{"name":"role-{number}"}}"#);
             give_up(&member, "/v3/auth/role/add", &role, &root, "100u").await;
         }

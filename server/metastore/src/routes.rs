@@ -213,7 +213,11 @@ impl Routes {
 
         let is_extension = route.is_some_and(Route::is_extension);
         let rejection = match self.access.rejection(&request, is_extension) {
-            Some(rejection) => Some((rejection.reason(), rejection.response())),
+            Some(rejection) => {
+                // The audit log must not take the sender for the certificate's user.
+                request.extensions_mut().remove::<PeerCertificate>();
+                Some((rejection.reason(), rejection.response()))
+            }
             None => route.and_then(|route| self.check_certificate(route, &mut request)),
         };
         if let Some((reason, response)) = rejection {

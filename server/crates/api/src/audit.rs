@@ -40,8 +40,8 @@ const INDETERMINATE_ERRORS: [EtcdError; 6] = [
     EtcdError::Canceled,
     EtcdError::DeadlineExceeded,
 ];
-/// The RPCs at the level `writes` that leave nothing behind if they are cancelled.
-const UNDONE_IF_CANCELLED: [&Rpc; 3] = [&rpc::LOCK, &rpc::CAMPAIGN, &rpc::AUTHENTICATE];
+/// The RPCs at the level `writes` that do not go on once their client has given up.
+const ENDED_IF_CANCELLED: [&Rpc; 3] = [&rpc::LOCK, &rpc::CAMPAIGN, &rpc::AUTHENTICATE];
 
 /// What a call has done.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,6 +138,8 @@ pub(crate) struct Line {
     revision: Option<i64>,
     /// Whether a write of keys was let through to be proposed, once that is decided.
     is_admitted: Option<bool>,
+    /// Whether a Lock or Campaign may have written its key, which it deletes again if it fails.
+    may_have_queued: bool,
     /// The status of the RPC, once it has ended.
     status: Option<Status>,
     is_written: bool,
@@ -156,6 +158,7 @@ impl Line {
             may_delete_many: false,
             revision: None,
             is_admitted: None,
+            may_have_queued: false,
             status: None,
             is_written: false,
         }
@@ -180,20 +183,21 @@ impl Line {
         self.rpc.is_some_and(|own| own.path() == rpc.path())
     }
 
-    fn is_undone_if_cancelled(&self) -> bool {
-        UNDONE_IF_CANCELLED.iter().any(|rpc| self.is_rpc(rpc))
+    fn is_ended_if_cancelled(&self) -> bool {
+        ENDED_IF_CANCELLED.iter().any(|rpc| self.is_rpc(rpc))
     }
 
     fn outcome(&self, user: Option<&Arc<str>>) -> Outcome {
         let is_indeterminate = match &self.status {
             Some(status) if status.code() == Code::Ok => return Outcome::Succeeded,
+            _ if self.may_have_queued => return Outcome::Unknown,
             _ if self.is_admitted == Some(false) => false,
             // Such as an error of the source cluster, while this one mirrors it.
             Some(status) if logged_code(status) == Code::Unknown => {
                 self.is_admitted.is_some() && EtcdError::from_text(status.message()).is_none()
             }
             Some(status) => INDETERMINATE_ERRORS.iter().any(|it| it.matches(status)),
-            None => !self.is_undone_if_cancelled(),
+            None => !self.is_ended_if_cancelled(),
         };
 
         // Otherwise anyone could write lines without a limit, by cancelling calls.
@@ -249,9 +253,13 @@ impl Line {
 
         // The name of a failed login is not verified.
         let name = user.clone().filter(|_| !is_failed_login);
-        let client = match name.or_else(|| self.caller.certificate.clone()) {
-            Some(name) => Client::Name(name),
-            None => Client::Address(self.caller.remote.map(|remote| remote.ip())),
+        let is_anonymous_read = user.is_none()
+            && self.level == AuditLevel::Reads
+            && self.caller.services.member().keyspace.auth().is_enabled();
+        let client = match (name, &self.caller.certificate) {
+            (Some(name), _) => Client::Name(name),
+            (None, Some(name)) => Client::Certificate(Arc::clone(name)),
+            (None, None) => Client::Address(self.caller.remote.map(|remote| remote.ip())),
         };
 
         let via = match (&self.http, &self.caller.parent) {
@@ -298,7 +306,7 @@ impl Line {
             .filter_map(|(name, value)| Some((name, value?)));
         audit::write(
             present.collect(),
-            (outcome == Outcome::Failed).then_some(client),
+            (outcome == Outcome::Failed || is_anonymous_read).then_some(client),
         );
     }
 }
@@ -444,7 +452,7 @@ impl Audit {
             .map(|line| line.lock())
             .is_some_and(|line| {
                 let is_logged = line.may_delete_many || line.caller.services.logs(line.level);
-                is_logged && line.level == AuditLevel::Writes && !line.is_undone_if_cancelled()
+                is_logged && line.level == AuditLevel::Writes && !line.is_ended_if_cancelled()
             })
     }
 
@@ -452,6 +460,41 @@ impl Audit {
     pub(crate) fn record_admission(&self, is_admitted: bool) {
         if let Some(line) = &self.line {
             line.lock().is_admitted = Some(is_admitted);
+        }
+    }
+
+    /// Runs the transaction with which a Lock or Campaign writes `key`. Unless that is rejected,
+    /// a later failure or cancellation does not mean that nothing has changed.
+    pub(crate) async fn record_queueing<T>(
+        &self,
+        key: &[u8],
+        txn: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let Some(line) = &self.line else {
+            return txn.await;
+        };
+
+        // Without the permission, cancelling must not be a way around the rate limit.
+        {
+            let mut line = line.lock();
+            let auth = line.caller.services.member().keyspace.auth().state();
+            let identity = line.caller.user().map(|username| Identity {
+                username,
+                revision: auth.revision,
+            });
+            line.may_have_queued = auth.check_write(identity.as_ref(), key).is_ok();
+            line.is_admitted = line.may_have_queued.then_some(true);
+        }
+
+        let result = txn.await;
+        line.lock().may_have_queued = result.is_ok();
+        result
+    }
+
+    /// Records that the call may have deleted any number of keys, so that every level logs it.
+    pub(crate) fn record_unknown_deletion(&self) {
+        if let Some(line) = &self.line {
+            line.lock().level = AuditLevel::Admin;
         }
     }
 

@@ -55,13 +55,12 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     let prefix = concurrency::waiter_prefix(&request.name);
     let key = concurrency::waiter_key(&prefix, lease);
 
-    let response = session
-        .txn(TxnRequest {
-            compare: vec![concurrency::create_revision_is(&key, 0)],
-            success: vec![concurrency::put(&key, request.value.clone(), lease)],
-            failure: vec![concurrency::get_key(&key)],
-        })
-        .await?;
+    let queue = session.txn(TxnRequest {
+        compare: vec![concurrency::create_revision_is(&key, 0)],
+        success: vec![concurrency::put(&key, request.value.clone(), lease)],
+        failure: vec![concurrency::get_key(&key)],
+    });
+    let response = call.audit.record_queueing(&key, queue).await?;
     let mut create_revision = response.header.as_ref().map_or(0, |header| header.revision);
     if let Some(existing) = concurrency::first_pair_of_range_op(&response, 0)? {
         // A candidate with this lease is already campaigning.
@@ -200,6 +199,7 @@ pub async fn resign(call: &Call, request: ResignRequest) -> Result<ResignRespons
         .leader
         .ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
     let resignation = resign_txn(&leader.key, leader.rev);
+    call.audit.record_admission(true);
     let response = session(call).txn(resignation).await?;
     // Revision 0 matches a key that does not exist.
     let has_deleted = response.succeeded && leader.rev != 0;

@@ -64,6 +64,9 @@ pub async fn revoke(
     let (mut response, keys) = traces::in_span("lease_revoke", attributes, proposal).await?;
     call.keyspace().complete_header(&mut response.header);
     call.audit.record_revoked(id, &keys);
+    if call.keyspace().is_mirroring() {
+        call.audit.record_unknown_deletion();
+    }
     Ok(response)
 }
 

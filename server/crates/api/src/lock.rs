@@ -19,16 +19,15 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
         &prefix,
         range_request::SortOrder::Ascend,
     ));
-    let response = session
-        .txn(TxnRequest {
-            compare: vec![concurrency::create_revision_is(&key, 0)],
-            success: vec![
-                concurrency::put(&key, Bytes::new(), lease),
-                get_owner.clone(),
-            ],
-            failure: vec![concurrency::get_key(&key), get_owner],
-        })
-        .await?;
+    let queue = session.txn(TxnRequest {
+        compare: vec![concurrency::create_revision_is(&key, 0)],
+        success: vec![
+            concurrency::put(&key, Bytes::new(), lease),
+            get_owner.clone(),
+        ],
+        failure: vec![concurrency::get_key(&key), get_owner],
+    });
+    let response = call.audit.record_queueing(&key, queue).await?;
 
     let create_revision = if response.succeeded {
         response.header.as_ref().map_or(0, |header| header.revision)
@@ -95,6 +94,7 @@ async fn wait_for_lock(
 
 pub async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let session = Session::new(call.services(), &call.headers, &call.extensions);
+    call.audit.record_admission(true);
     let deleted = session.delete(request.key).await?;
     call.audit.record_deleted(deleted.deleted);
     Ok(UnlockResponse {

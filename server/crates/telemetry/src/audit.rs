@@ -30,8 +30,10 @@ static LIMITS: LazyLock<Mutex<Limits>> = LazyLock::new(Mutex::default);
 /// Whose rate limit the line of a failed call counts against.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Client {
-    /// An authenticated user, or the common name of a verified certificate.
+    /// An authenticated user.
     Name(Arc<str>),
+    /// The common name of a verified certificate that identifies no user, such as a proxy's.
+    Certificate(Arc<str>),
     /// A client without either. Unix sockets have no address.
     Address(Option<IpAddr>),
 }
@@ -101,7 +103,7 @@ impl Limits {
             self.active_clients = self.clients.len();
         }
 
-        let is_named = matches!(client, Client::Name(_));
+        let is_named = !matches!(client, Client::Address(_));
         let (bucket, dropped) = self.clients.entry(client).or_default();
         let mut charged = *bucket;
         if charged.admit(CLIENT_RATE, bytes, now)
