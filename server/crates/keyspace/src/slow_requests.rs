@@ -11,14 +11,19 @@ use metastore_proto::descriptors::{self, is_secret};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    request_op,
 };
 use metastore_proto::internal::Command;
+use metastore_proto::internal::command::Request;
 use metastore_store::CommandResponse;
 use metastore_telemetry::metrics::METRICS;
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, MessageDescriptor, Value};
 
 use metastore_telemetry::timestamp::timestamp;
+
+/// Formatting takes about a kilobyte for each operation, and a request can have half a million.
+const FORMATTED_OPERATIONS_MAX: usize = 1024;
 
 /// Logs a command whose execution took longer than `expected`.
 pub fn warn_slow_command(
@@ -27,7 +32,11 @@ pub fn warn_slow_command(
     request: &Command,
     result: &Result<CommandResponse, EtcdError>,
 ) {
-    let request = format_message("metastore.internal.Command", request);
+    let summary = match &request.request {
+        Some(Request::Txn(txn)) => summarize_if_large(txn),
+        _ => None,
+    };
+    let request = summary.unwrap_or_else(|| format_message("metastore.internal.Command", request));
     let (response, error) = match result {
         Ok(response) => (format!("size:{}", response_size(response)), None),
         Err(error) => (String::new(), Some(error.text())),
@@ -62,7 +71,8 @@ pub fn warn_slow_read_only_txn(
     request: &TxnRequest,
     response: &TxnResponse,
 ) {
-    let request = format_message("etcdserverpb.TxnRequest", request);
+    let request = summarize_if_large(request)
+        .unwrap_or_else(|| format_message("etcdserverpb.TxnRequest", request));
     let (count, size) = (response.responses.len(), response.encoded_len());
     let response = format!("responses:{count} size:{size}");
     warn(took, expected, "read-only txn ", &request, &response, None);
@@ -170,6 +180,20 @@ fn response_size(response: &CommandResponse) -> usize {
         CommandResponse::LeaseRevoke(response, _) => response.encoded_len(),
         CommandResponse::LeaseCheckpoint(response) => response.encoded_len(),
     }
+}
+
+fn summarize_if_large(txn: &TxnRequest) -> Option<String> {
+    let count = count_operations(txn);
+    (count > FORMATTED_OPERATIONS_MAX).then(|| format!("txn:<operation_count:{count}>"))
+}
+
+fn count_operations(txn: &TxnRequest) -> usize {
+    let operations = txn.success.iter().chain(&txn.failure);
+    let counts = operations.map(|operation| match &operation.request {
+        Some(request_op::Request::RequestTxn(nested)) => 1 + count_operations(nested),
+        _ => 1,
+    });
+    txn.compare.len() + counts.sum::<usize>()
 }
 
 fn format_message(name: &str, message: &impl Message) -> String {
