@@ -7,15 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
+use metastore_grpc::in_process::one_message;
+use metastore_grpc::rpc;
 use metastore_proto::etcdserverpb as pb;
+use metastore_proto::etcdserverpb::request_op::Request::{RequestPut, RequestTxn};
 use metastore_tests::{Binary, Cluster, Member};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::bad_input::grpc_message;
 use super::{resident_bytes, with_test_timeout};
-use crate::access::enable_authentication;
-use crate::support::{grant, put_txn, restart_with_flag, start_watch, start_with_flags};
+use crate::access::{call, enable_authentication, log_in};
+use crate::support::{
+    grant, put_txn, restart_with_flag, start_watch, start_with_flags, wait_for_log,
+};
 
 const MEBIBYTE: usize = 1 << 20;
 
@@ -202,6 +207,148 @@ async fn many_watches_on_one_large_revision_do_not_each_get_a_copy_at_once() {
 
         let growth = peak_bytes(&member) - before;
         assert!(growth < 128 << 20, "{} MiB", growth >> 20);
+    })
+    .await;
+}
+
+fn operation(request: pb::request_op::Request) -> pb::RequestOp {
+    pb::RequestOp {
+        request: Some(request),
+    }
+}
+
+/// Puts the keys `k/0`, `k/1` and so on.
+fn txn_of_puts(count: usize, template: &pb::PutRequest) -> pb::TxnRequest {
+    let put = |number| pb::PutRequest {
+        key: format!("k/{number}").into(),
+        ..template.clone()
+    };
+    pb::TxnRequest {
+        success: (0..count)
+            .map(|number| operation(RequestPut(put(number))))
+            .collect(),
+        ..Default::default()
+    }
+}
+
+fn assert_growth_is_below(mebibytes: u64, member: &Member, before: u64) {
+    let growth = peak_bytes(member) - before;
+    assert!(growth < mebibytes << 20, "{} MiB", growth >> 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_transaction_with_many_operations_is_logged_as_their_count() {
+    with_test_timeout(async {
+        let member = start_with_flags(Binary::MetaStore, &["--warning-apply-duration=1ns"]).await;
+        let nest = |inner, count| pb::TxnRequest {
+            failure: vec![operation(RequestTxn(inner)); count],
+            ..Default::default()
+        };
+        let mut txn = [1, 1, 1, 1, 1, 1, 1, 1, 30, 30, 5]
+            .into_iter()
+            .fold(Default::default(), nest);
+        txn.success = txn_of_puts(1, &pb::PutRequest::default()).success;
+
+        member.client().kv.txn(txn).await.unwrap();
+
+        let line = wait_for_log(&member, &["took too long", "operation_count:"]).await;
+        assert!(line.len() < 1000);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_does_not_keep_the_buffer_of_an_earlier_message() {
+    with_test_timeout(async {
+        let member = start_with_budget(128).await;
+        let before = resident_bytes(&member);
+        let (response, mut body) = Connection::open(&member)
+            .await
+            .call("Watch/Watch", "")
+            .await;
+        // An unknown field of 1 MiB.
+        let ignored = [&b"\0\0\x10\0\x04\x7a\x80\x80\x40"[..], &vec![0; MEBIBYTE]].concat();
+        let ignored = Bytes::from(ignored);
+        let mut response = response.await.unwrap().into_body();
+
+        for number in 0..150 {
+            let create = pb::WatchRequest::create(pb::WatchCreateRequest {
+                key: format!("k/{number}").into(),
+                ..Default::default()
+            });
+            body.send_data(ignored.clone(), false).unwrap();
+            body.send_data(grpc_message(&create).into(), false).unwrap();
+            response.data().await.unwrap().unwrap();
+        }
+
+        assert_growth_is_below(64, &member, before);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unread_watches_on_overlapping_ranges_stay_within_the_budget() {
+    with_test_timeout(async {
+        let member = start_with_budget(128).await;
+        let client = member.client();
+        let mut watches = Vec::new();
+        for number in 0..300 {
+            let create = pb::WatchCreateRequest {
+                key: "k/".into(),
+                range_end: format!("l{number}").into(),
+                ..Default::default()
+            };
+            watches.push(start_watch(&client, create).await);
+        }
+        let before = resident_bytes(&member);
+
+        let put = pb::PutRequest {
+            value: vec![0; 700_000].into(),
+            ..Default::default()
+        };
+        member.client().kv.txn(txn_of_puts(2, &put)).await.unwrap();
+
+        // No watch skips the events: it gets them, or ends so that its client resumes.
+        for response in join_all(watches.iter_mut().map(|watch| watch.message())).await {
+            match response {
+                Ok(response) => assert_eq!(response.unwrap().events.len(), 2),
+                Err(status) => assert_eq!(status.code(), tonic::Code::Unavailable),
+            }
+        }
+        assert_growth_is_below(200, &member, before);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sizes_that_strangers_only_announce_turn_nobody_away() {
+    with_test_timeout(async {
+        let member = start_with_budget(128).await;
+        let client = member.client();
+        enable_authentication(&client).await;
+        let root = log_in(&client, "root").await;
+
+        let connection = Connection::open(&member).await;
+        let mut calls = Vec::new();
+        for _ in 0..200 {
+            let (response, mut body) = connection.call("KV/Put", "").await;
+            body.send_data(Bytes::from_static(b"\0\0\x10\0\0"), false)
+                .unwrap();
+            calls.push((response, body));
+        }
+        let head =
+            b"POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n";
+        let _sockets = send_raw(&member, head, b"", 200).await;
+
+        let put = pb::PutRequest {
+            key: "key".into(),
+            value: vec![0; MEBIBYTE].into(),
+            ..Default::default()
+        };
+        call(&client, &rpc::PUT, Some(&root), one_message(&put))
+            .await
+            .unwrap();
+        assert_nothing_was_rejected(&member);
     })
     .await;
 }

@@ -119,7 +119,8 @@ impl Services {
         let bytes = Some(body.message_bytes)
             .filter(|bytes| *bytes <= bytes_max)
             .unwrap_or(0) as u64;
-        if bytes > CALL_BYTES / 8 && !memory.try_resize(CALL_BYTES + bytes) && !is_exempt() {
+        let is_large = bytes > CALL_BYTES / 8;
+        if is_large && !memory.try_resize(CALL_BYTES + bytes) && !is_exempt() {
             let error = self.throttle().reject(Resource::RequestMemory);
             drop(memory);
             let _ = Box::pin(tokio::time::timeout(
@@ -130,7 +131,20 @@ impl Services {
             return Err(error.into());
         }
 
-        let message = Requests::new(body, bytes_max).single().await?;
+        // Announcing a size takes five bytes, so a stranger holds only what has arrived.
+        let is_metered = is_large && !self.is_authenticated(&head.headers, &head.extensions);
+        let requests = if is_metered {
+            memory.resize(CALL_BYTES);
+            let body = self.meter_messages(tonic::body::Body::new(body).into(), remote);
+            Requests::new(body, bytes_max)
+        } else {
+            Requests::new(body, bytes_max)
+        };
+        let message = requests.single().await?;
+        if is_metered && !memory.try_resize(CALL_BYTES + bytes) && !is_exempt() {
+            return Err(self.throttle().reject(Resource::RequestMemory).into());
+        }
+
         let decoded = decoded_bytes::<Req>(&message);
         if decoded > CALL_BYTES / 2 && !memory.try_resize(memory.amount() + decoded) {
             return Err(self.throttle().reject(Resource::RequestMemory).into());
@@ -157,7 +171,12 @@ impl Services {
             .map(|address| address.0);
         // Base64 makes the largest request a third larger. Handlers do not buffer much more.
         let bytes_max = self.options().receive_bytes_max as u64 / 3 * 4;
-        let bytes = request.body().size_hint().lower().min(bytes_max);
+        let size = request.body().size_hint().exact();
+        // A stranger's announcement reserves little.
+        let size = size.filter(|size| {
+            *size <= CALL_BYTES || self.is_authenticated(request.headers(), request.extensions())
+        });
+        let bytes = size.unwrap_or(0).min(bytes_max);
         let _memory = match self
             .throttle()
             .reserve(Resource::RequestMemory, remote, bytes)
@@ -169,7 +188,7 @@ impl Services {
             }
         };
 
-        if request.body().size_hint().exact().is_none() {
+        if size.is_none() {
             request = request.map(|body| self.throttle().meter_bytes(body, remote, bytes_max));
         }
 

@@ -118,7 +118,6 @@ struct WatchMemory {
 impl WatchMemory {
     /// Returns false if the watch must be rejected. Either way, a response must follow.
     fn reserve(&mut self, request_bytes: usize, memory: &mut Permit) -> bool {
-        // The keys are slices of the request, and keep all of it alive.
         let bytes = WATCH_BYTES + request_bytes as u64;
         let is_reserved = memory.try_resize(memory.amount() + bytes);
         self.pending.push_back(if is_reserved { bytes } else { 0 });
@@ -155,7 +154,7 @@ impl WatchBody {
     fn handle_request(&mut self, message: &Bytes) -> Result<(), Status> {
         self.metrics.received(1, message.len());
         match call::decode::<WatchRequest>(message)?.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(create, message.len()),
+            Some(RequestUnion::CreateRequest(create)) => self.create(create),
             Some(RequestUnion::CancelRequest(cancel)) => self.hub_stream.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.hub_stream.request_progress(),
             // etcd ignores unknown requests.
@@ -164,9 +163,14 @@ impl WatchBody {
         Ok(())
     }
 
-    fn create(&mut self, create: WatchCreateRequest, request_bytes: usize) {
+    fn create(&mut self, mut create: WatchCreateRequest) {
+        // Slices would keep the stream's receive buffer alive, which may be megabytes.
+        create.key = Bytes::copy_from_slice(&create.key);
+        create.range_end = Bytes::copy_from_slice(&create.range_end);
+
         let audit = self.call.audit(&create);
-        let request_bytes = request_bytes + size_of_val(&create.filters[..]);
+        let request_bytes =
+            create.key.len() + create.range_end.len() + size_of_val(&create.filters[..]);
         if !self
             .watch_memory
             .reserve(request_bytes, &mut self.call.memory.lock())

@@ -377,6 +377,11 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
             continue;
         }
 
+        if chunk.is_none() && !core.has_memory_for(&group.builder) {
+            core.end_stream(core.watchers[planned.watcher].stream);
+            continue;
+        }
+
         let chunk = chunk.get_or_insert_with(|| core.unsent_chunks.track(group.builder.finish()));
         let events = chunk.since(planned.next);
         let has_more = next <= plan.to;

@@ -630,15 +630,21 @@ impl Core {
 
     /// Sends the builders' contents, which start no earlier than revision `first`.
     fn deliver(&mut self, first: i64) {
-        let mut to_pause = Vec::new();
+        let (mut to_pause, mut to_end) = (Vec::new(), Vec::new());
         let charge = Charge {
             extra_bytes: 0,
             weight: self.weight(),
         };
 
         for key in std::mem::take(&mut self.dirty_groups) {
-            let group = &mut self.groups[key];
-            let mut builder = group.builder.take().unwrap_or_default();
+            let mut builder = self.groups[key].builder.take().unwrap_or_default();
+            let group = &self.groups[key];
+            if !self.has_memory_for(&builder) {
+                let watchers = group.synced_watchers.iter();
+                to_end.extend(watchers.map(|entry| self.watchers[entry.watcher].stream));
+                continue;
+            }
+
             let chunk = self.unsent_chunks.track(builder.finish());
             for entry in &group.synced_watchers {
                 let mut next = first.max(entry.min_revision);
@@ -672,6 +678,16 @@ impl Core {
             let ticket = self.catch_up.new_ticket();
             self.pause(watcher, next, ticket);
         }
+        for stream in to_end {
+            self.end_stream(stream);
+        }
+    }
+
+    /// Whether a chunk may be built. A small one always may, so that most watches go on.
+    pub(crate) fn has_memory_for(&self, builder: &ChunkBuilder) -> bool {
+        const SMALL_BYTES_MAX: usize = 4096;
+        self.unsent_chunks.copied_bytes() < self.options.copied_bytes_max
+            || builder.copy_bytes() <= SMALL_BYTES_MAX
     }
 
     fn send_requested_progress(&mut self) {

@@ -322,7 +322,11 @@ impl WatchProxy {
 
     async fn handle(&self, headers: &HeaderMap, request: WatchRequest, stream: &Arc<ClientStream>) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => {
+            Some(RequestUnion::CreateRequest(mut create)) => {
+                // Slices would keep the stream's receive buffer alive.
+                create.key = create.key.to_vec().into();
+                create.range_end = create.range_end.to_vec().into();
+
                 let created = self.create(headers, create, stream);
                 tokio::select! {
                     () = created => {}
