@@ -53,6 +53,9 @@ parts+=(
     'bench-large-cluster: make bench ARGUMENTS="--members 3 --nodes 2000"'
     'bench-cacher: make bench SUITE=cacher'
     'bench-capacity: make bench SUITE=capacity'
+    'bench-degraded: make bench SUITE=degraded ARGUMENTS="--samples target/degraded"'
+    'bench-degraded-long: make bench SUITE=degraded ARGUMENTS="--etcd= --rounds 1 --fault-duration 5m"'
+    'bench-busy: make bench SUITE=degraded ARGUMENTS="--etcd= --rounds 1 --fault-duration 1h --only busy"'
     'bench-overload: make bench SUITE=overload'
     'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--cpu-limit 0.5"'
 )
@@ -135,6 +138,10 @@ record() {
                 replace_section "$page" summary
             "$(.ci/scripts/tool.sh rumdl)" fmt --silent "$page"
         done
+        ;;
+    bench-degraded)
+        ensure_packages gnuplot=gnuplot-nox
+        gnuplot -c tests/bench/degraded.gnuplot target/degraded >docs/images/degraded.svg
         ;;
     bench-overload)
         ensure_packages gnuplot=gnuplot-nox

@@ -5,7 +5,7 @@
 #   tests/bench/run.sh cacher [OPTION…]     the same through the watch cache of Kubernetes
 #   tests/bench/run.sh overload [OPTION…]   the same while one client floods a member
 #   tests/bench/run.sh capacity [OPTION…]   the largest steady loads that each server holds
-#   tests/bench/run.sh degraded             the same with slow networks and slow disks
+#   tests/bench/run.sh degraded [OPTION…]   what clients see while one machine is sick
 #   tests/bench/run.sh archiver [PART]      the cost of the history archiver
 #
 #   METASTORE_BENCH_DATA    directory for the servers' data, on the disk to be measured

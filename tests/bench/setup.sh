@@ -11,5 +11,8 @@ tools=$("$root/tests/tools/install.sh" | tail -n 1)
 
 # Usage: run_benchmark BINARY [OPTION...]
 run_benchmark() {
-    exec "$1" --etcd "$tools/etcd" --metastore "${METASTORE_BENCH_SERVER:-$target/release/metastore}" --data "$data" "${@:2}"
+    # Namespaces keep a benchmark's mounts and firewall rules away from the machine.
+    local isolation=()
+    [ -z "${METASTORE_BENCH_ISOLATED:-}" ] || isolation=(unshare --net --mount sh -c 'ip link set lo up && exec "$@"' -)
+    exec "${isolation[@]}" "$1" --etcd "$tools/etcd" --metastore "${METASTORE_BENCH_SERVER:-$target/release/metastore}" --data "$data" "${@:2}"
 }

@@ -27,6 +27,8 @@ var failed bool
 type member struct {
 	name, clientURL, peerURL string
 	process                  *os.Process
+	// wrapper is a command that runs the server.
+	wrapper []string
 	// stopping is closed before a deliberate stop, and exited is closed once the process has
 	// exited.
 	stopping, exited chan struct{}
@@ -45,6 +47,9 @@ type cluster struct {
 	report func(row, float64)
 	// peakBeforeRestart is the peak resident memory of the members' earlier processes, in bytes.
 	peakBeforeRestart float64
+	// machine is set with -degraded. cleanUp removes it after the members have exited.
+	machine *machine
+	cleanUp func()
 	// mutex guards the members' processes, because CPU and memory sampling runs concurrently with
 	// restarts.
 	mutex   sync.Mutex
@@ -75,7 +80,7 @@ func (c *cluster) try(action func()) {
 // withCluster calls run with a new cluster. After a failure, it keeps the members' logs and returns
 // the cause.
 func withCluster(s server, name string, flags []string, run func(*cluster)) error {
-	ctx, cancel := context.WithTimeout(context.Background(), *duration+time.Hour)
+	ctx, cancel := context.WithTimeout(context.Background(), *duration+*faultDuration+time.Hour)
 	defer cancel()
 	c := &cluster{server: s, dir: must(os.MkdirTemp(*dataRoot, "clientv3-bench-")), flags: flags}
 	c.ctx, c.fail = context.WithCancelCause(ctx)
@@ -94,6 +99,9 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) erro
 		for i := range *memberCount {
 			c.members = append(c.members, &member{name: fmt.Sprint("m", i), clientURL: scheme + addresses[2*i], peerURL: peerScheme + addresses[2*i+1]})
 		}
+		if *degraded {
+			c.prepareMachine()
+		}
 		for _, m := range c.members {
 			c.start(m, "new")
 		}
@@ -104,6 +112,11 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) erro
 	})
 	for _, m := range c.members {
 		c.stop(m, syscall.SIGKILL)
+	}
+	if c.cleanUp != nil {
+		c.cleanUp()
+	}
+	for _, m := range c.members {
 		if !s.keepFiles {
 			check(os.RemoveAll(c.dataDir(m)))
 		}
@@ -144,7 +157,7 @@ func (c *cluster) start(m *member, state string) {
 	for _, peer := range c.members {
 		peers = append(peers, peer.name+"="+peer.peerURL)
 	}
-	args := slices.Concat([]string{
+	args := slices.Concat(m.wrapper, []string{
 		c.server.binary, "--name", m.name, "--data-dir", c.dataDir(m), "--log-level=error", "--quota-backend-bytes=68719476736",
 		"--listen-client-urls", m.clientURL, "--advertise-client-urls", m.clientURL,
 		"--listen-peer-urls", m.peerURL, "--initial-advertise-peer-urls", m.peerURL,

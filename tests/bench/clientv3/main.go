@@ -27,6 +27,9 @@ var (
 	overload         = flag.Bool("overload", false, "run floods instead of the workloads; use tests/bench/overload.sh")
 	floodConnections = flag.Int("flood-connections", 1, "with -overload: connections of the flooding client")
 
+	degraded      = flag.Bool("degraded", false, "make one machine sick instead of running the workloads; use tests/bench/degraded.sh")
+	faultDuration = flag.Duration("fault-duration", time.Minute, "with -degraded: length of each fault")
+
 	capacityClients = flag.String("capacity", "", "find the largest steady loads, with the client libraries in this directory; use tests/bench/capacity.sh")
 
 	only   = flag.String("only", "", "regular expression for the workloads to run")
@@ -36,7 +39,7 @@ var (
 	nodes       = flag.Int("nodes", 0, "run the load of a Kubernetes cluster with this many nodes instead of the workloads")
 	podsPerNode = flag.Float64("pods-per-node", 9, "with -nodes: Pods per node")
 	duration    = flag.Duration("duration", 30*time.Minute, "with -nodes: length of the run, divided into six compaction intervals")
-	samplesDir  = flag.String("samples", "", "with -nodes: directory for a CSV file of samples for each server")
+	samplesDir  = flag.String("samples", "", "with -nodes or -degraded: directory for CSV files of samples")
 
 	enduranceSeed = flag.Int64("endurance-seed", -1, "run the endurance test for -duration with this seed; use tests/e2e/endurance/run.sh")
 )
@@ -71,9 +74,15 @@ func main() {
 	if *overload {
 		workloads = overloadWorkloads()
 	}
+	if *degraded {
+		workloads = degradedWorkloads()
+	}
+	if *samplesDir != "" {
+		check(os.MkdirAll(*samplesDir, 0o755))
+	}
 	servers := slices.DeleteFunc([]server{
-		{name: "etcd", binary: *etcdBinary, storeDir: "member/snap", isBaseline: true},
-		{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, storeDir: "member/store"},
+		{name: "etcd", binary: *etcdBinary, storeDir: "member/snap", isBaseline: true, separateGIDs: *degraded},
+		{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, storeDir: "member/store", separateGIDs: *degraded},
 	}, func(s server) bool { return s.binary == "" })
 	namePattern, err := regexp.Compile(*only)
 	switch {
@@ -87,12 +96,9 @@ func main() {
 	case *capacityClients != "":
 		compareCapacity(servers, namePattern)
 	case *nodes > 0:
-		if *samplesDir != "" {
-			check(os.MkdirAll(*samplesDir, 0o755))
-		}
 		compareLargeCluster(servers)
-	case *samplesDir != "":
-		log.Fatal("-samples requires -nodes")
+	case *samplesDir != "" && !*degraded:
+		log.Fatal("-samples requires -nodes or -degraded")
 	default:
 		compareWorkloads(servers, namePattern)
 	}

@@ -131,6 +131,10 @@ var (
 // missesTarget tells whether MetaStore's median is over its target. Under a CPU limit, only
 // stability is promised.
 func missesTarget(r row, etcd, metastore float64) bool {
+	if target, ok := degradedTargets[r]; ok {
+		return metastore > target
+	}
+
 	target, ok := overloadTargets[r]
 	if *cpuLimit > 0 && r != leasesLost && r != elections || r == slowestP99 && metastore < etcd/10 {
 		return false

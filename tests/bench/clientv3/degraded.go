@@ -1,0 +1,424 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log"
+	"math"
+	"net"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	healthyPeriod   = 10 * time.Second
+	requestInterval = 20 * time.Millisecond
+	requestTimeout  = 10 * time.Second
+	// proxyAddress is the source of the connections that the proxies of the sick member open.
+	proxyAddress = "127.0.0.9"
+)
+
+// sickness is a fault of one machine, which is that of the first member.
+type sickness struct {
+	name  string
+	roles []string
+	// grace is the time in which the cluster must have reacted.
+	grace time.Duration
+	// movesLeader means that the member must hand over, and only the clients of the others count.
+	movesLeader bool
+	// inject starts the fault, and returns what ends it.
+	inject func(*machine) (heal func())
+}
+
+var (
+	bothRoles  = []string{"leader", "follower"}
+	onlyLeader = []string{"leader"}
+	sicknesses = []sickness{
+		{"slow-syncs", bothRoles, 0, false, (*machine).slowSyncs},
+		{"frozen-disk", bothRoles, 15 * time.Second, false, (*machine).freezeDisk},
+		{"two-iops", bothRoles, 15 * time.Second, false, (*machine).throttleDisk},
+		{"starved", onlyLeader, 30 * time.Second, true, (*machine).starve},
+		{"slow-links", onlyLeader, 30 * time.Second, true, (*machine).delayLinks},
+		{"lossy-links", onlyLeader, 30 * time.Second, true, (*machine).dropPackets},
+		{busyMachine, onlyLeader, 0, false, (*machine).occupyCores},
+	}
+)
+
+// busyMachine affects all members alike, so nothing may react to it.
+const busyMachine = "busy-machine"
+
+// The measures of the degraded benchmark, and MetaStore's targets for their medians.
+var (
+	addedLatency   = row{"p90 above the usual, after the grace period", "ms"}
+	lateFailures   = row{"failed requests after the grace period", ""}
+	ledFor         = row{"stays the leader for", "s"}
+	lostData       = row{"writes, events and leases lost", ""}
+	falseReactions = row{"elections and withdrawals", ""}
+
+	degradedTargets = map[row]float64{addedLatency: 20, lateFailures: 0, ledFor: 30, lostData: 0, falseReactions: 0}
+)
+
+func degradedWorkloads() (result []workload) {
+	for _, s := range sicknesses {
+		for _, role := range s.roles {
+			name := s.name + "/" + role
+			result = append(result, workload{name: name, run: func(c *cluster, _ int) { c.degrade(name, s, role == "leader") }})
+		}
+	}
+	return result
+}
+
+// machine is the disk and the network of the sick member.
+type machine struct {
+	*cluster
+	sick     *member
+	isLeader bool
+	// delay is the one-way delay of its links.
+	delay atomic.Int64
+}
+
+func (m *machine) run(name string, args ...string) {
+	check(runCommand(context.Background(), name, args...))
+}
+
+func (m *machine) iptables(format string, args ...any) {
+	m.run("iptables", strings.Fields("--wait 60 "+fmt.Sprintf(format, args...))...)
+}
+
+// prepareMachine gives the first member a disk of its own, and routes its links through proxies.
+func (c *cluster) prepareMachine() {
+	m := &machine{cluster: c, sick: c.members[0]}
+	c.machine = m
+
+	image, dir := filepath.Join(c.dir, "disk"), c.dataDir(m.sick)
+	check(os.Mkdir(dir, 0o700))
+	m.run("mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", image, "8G")
+	m.run("mount", "-o", "loop", image, dir)
+	c.cleanUp = func() {
+		m.run("umount", dir)
+		check(os.Remove(image))
+		m.iptables("-t nat --flush")
+	}
+
+	for _, to := range c.members {
+		target := must(url.Parse(to.peerURL))
+		proxyPort := m.startProxy(target.Host)
+		for _, from := range c.members {
+			if (from == m.sick) != (to == m.sick) {
+				m.iptables("-t nat -A OUTPUT -p tcp --dport %s -m owner --gid-owner %d -j REDIRECT --to-ports %d", target.Port(), c.groupID(from), proxyPort)
+			}
+		}
+	}
+}
+
+// startProxy forwards connections to target with the delay of the links, and returns its port. Not
+// every kernel has netem.
+func (m *machine) startProxy(target string) int {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	context.AfterFunc(m.ctx, func() { listener.Close() })
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(proxyAddress)}}
+
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			go func() {
+				server, err := dialer.Dial("tcp", target)
+				if err != nil {
+					client.Close()
+					return
+				}
+				go m.forward(client, server)
+				m.forward(server, client)
+			}()
+		}
+	}()
+	return listener.Addr().(*net.TCPAddr).Port
+}
+
+func (m *machine) forward(from io.Reader, to io.WriteCloser) {
+	type chunk struct {
+		data []byte
+		due  time.Time
+	}
+	chunks := make(chan chunk, 4096)
+	defer close(chunks)
+	go func() {
+		defer to.Close()
+		for next := range chunks {
+			time.Sleep(time.Until(next.due))
+			// After an error, the other direction closes the source.
+			to.Write(next.data)
+		}
+	}()
+
+	buffer := make([]byte, 64<<10)
+	for length, err := from.Read(buffer); err == nil; length, err = from.Read(buffer) {
+		chunks <- chunk{append([]byte(nil), buffer[:length]...), time.Now().Add(time.Duration(m.delay.Load()))}
+	}
+}
+
+// slowSyncs restarts the member under strace. Attaching to it would slow all its system calls.
+func (m *machine) slowSyncs() func() {
+	m.stop(m.sick, syscall.SIGTERM)
+	m.sick.wrapper = strings.Fields("strace --daemonize --follow-forks --seccomp-bpf --quiet=all --output=/dev/null " +
+		"--trace=fsync,fdatasync --inject=fsync,fdatasync:delay_exit=400000")
+	m.start(m.sick, "existing")
+	m.assignRole()
+	// gRPC reconnects with a backoff.
+	time.Sleep(2 * time.Second)
+	return func() {}
+}
+
+func (m *machine) freezeDisk() func() {
+	m.run("fsfreeze", "--freeze", m.dataDir(m.sick))
+	return func() { m.run("fsfreeze", "--unfreeze", m.dataDir(m.sick)) }
+}
+
+func (m *machine) throttleDisk() func() {
+	device := strings.TrimSpace(string(must(exec.Command("mountpoint", "--fs-devno", m.dataDir(m.sick)).Output())))
+	parent, file, limit, none := "/sys/fs/cgroup/blkio", "blkio.throttle.write_iops_device", " 2", " 0"
+	if _, err := os.Stat(parent); err != nil {
+		parent, file, limit, none = "/sys/fs/cgroup", "io.max", " wiops=2", " wiops=max"
+	}
+	cgroup := filepath.Join(parent, filepath.Base(m.dir))
+	write := func(dir, name string, value any) {
+		check(os.WriteFile(filepath.Join(dir, name), fmt.Append(nil, value), 0o644))
+	}
+
+	check(os.Mkdir(cgroup, 0o755))
+	write(cgroup, file, device+limit)
+	write(cgroup, "cgroup.procs", m.sick.process.Pid)
+	return func() {
+		write(cgroup, file, device+none)
+		write(parent, "cgroup.procs", m.sick.process.Pid)
+		check(os.Remove(cgroup))
+	}
+}
+
+// starve lets the member run for 20 of every 420 ms.
+func (m *machine) starve() func() {
+	var isHealed atomic.Bool
+	var group sync.WaitGroup
+	group.Go(func() {
+		for process := m.sick.process; !isHealed.Load(); time.Sleep(20 * time.Millisecond) {
+			process.Signal(syscall.SIGSTOP)
+			time.Sleep(400 * time.Millisecond)
+			process.Signal(syscall.SIGCONT)
+		}
+	})
+	return func() { isHealed.Store(true); group.Wait() }
+}
+
+func (m *machine) delayLinks() func() {
+	m.delay.Store(int64(100 * time.Millisecond))
+	return func() { m.delay.Store(0) }
+}
+
+func (m *machine) dropPackets() func() {
+	for _, side := range []string{"--source", "--destination"} {
+		m.iptables("-A INPUT %s %s -m statistic --mode random --probability 0.2 -j DROP", side, proxyAddress)
+	}
+	return func() { m.iptables("--flush") }
+}
+
+func (m *machine) occupyCores() func() {
+	ctx, cancel := context.WithCancel(m.ctx)
+	for range 4 * runtime.NumCPU() {
+		command := exec.CommandContext(ctx, "yes")
+		command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+		go command.Run()
+	}
+	return cancel
+}
+
+func (m *machine) status(of *member) *clientv3.StatusResponse {
+	return retry(m.cluster, func(ctx context.Context) (*clientv3.StatusResponse, error) { return m.Status(ctx, of.clientURL) })
+}
+
+// assignRole makes the sick member the leader or a follower.
+func (m *machine) assignRole() {
+	target := m.status(m.members[map[bool]int{false: 1}[m.isLeader]]).Header.MemberId
+	retry(m.cluster, func(ctx context.Context) (any, error) {
+		for _, candidate := range m.members {
+			if status := m.status(candidate); status.Leader == status.Header.MemberId {
+				return m.connectTo(candidate).MoveLeader(ctx, target)
+			}
+		}
+		return nil, fmt.Errorf("there is no leader")
+	})
+}
+
+// sample is one request.
+type sample struct {
+	start   time.Time
+	latency time.Duration
+	failed  bool
+}
+
+// recorder sends puts and gets at a fixed rate, and remembers their outcomes.
+type recorder struct {
+	mutex        sync.Mutex
+	samples      []sample
+	acknowledged []string
+	inFlight     sync.WaitGroup
+	sent         int
+}
+
+func (r *recorder) send(ctx context.Context, client *clientv3.Client) {
+	r.sent++
+	put := clientv3.OpPut(key("data/", r.sent), randomValue(256))
+
+	for _, operation := range []clientv3.Op{put, clientv3.OpGet("none")} {
+		r.inFlight.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+			defer cancel()
+			start := time.Now()
+			_, err := client.Do(ctx, operation)
+
+			r.mutex.Lock()
+			defer r.mutex.Unlock()
+			r.samples = append(r.samples, sample{start, time.Since(start), err != nil})
+			if err == nil && operation.IsPut() {
+				r.acknowledged = append(r.acknowledged, string(operation.KeyBytes()))
+			}
+		})
+	}
+}
+
+// between describes the requests that began in a period. A failure counts as a timeout.
+func (r *recorder) between(from, to time.Time) (p50, p90, failures float64) {
+	var latencies []float64
+	for _, s := range r.samples {
+		if s.start.Before(from) || !s.start.Before(to) {
+			continue
+		}
+		if s.failed {
+			failures, s.latency = failures+1, requestTimeout
+		}
+		latencies = append(latencies, milliseconds(s.latency))
+	}
+	return quantile(latencies, 0.5), quantile(latencies, 0.9), failures
+}
+
+// degrade measures what clients see while the first member has a fault.
+func (c *cluster) degrade(name string, s sickness, isLeader bool) {
+	m := c.machine
+	m.isLeader = isLeader
+	m.assignRole()
+	healthy, client := c.connectTo(c.members[1:]...), c.connect()
+	if s.movesLeader {
+		client = healthy
+	}
+	countLosses := c.observeData(healthy)
+
+	var requests recorder
+	var begin, end time.Time
+	created := time.Now()
+	c.withBackground(requestInterval, func() { requests.send(c.ctx, client) }, func() {
+		time.Sleep(healthyPeriod)
+		heal := sync.OnceFunc(s.inject(m))
+		defer heal()
+
+		begin = time.Now()
+		m.observeFault(s)
+		end = time.Now()
+
+		heal()
+		sick := c.connectTo(m.sick)
+		retry(c, func(ctx context.Context) (any, error) { return sick.Put(ctx, "rejoined", "") })
+		c.report(row{"rejoins after", "s"}, time.Since(end).Seconds())
+	})
+	requests.inFlight.Wait()
+
+	usualP50, usualP90, _ := requests.between(created, created.Add(healthyPeriod))
+	p50, p90, failures := requests.between(begin.Add(s.grace), end)
+	c.report(row{"usual p50", "ms"}, usualP50)
+	c.report(row{"p50 after the grace period", "ms"}, p50)
+	if s.name != busyMachine {
+		c.report(addedLatency, max(0, p90-usualP90))
+	}
+	c.report(lateFailures, failures)
+	c.report(lostData, countLosses(requests.acknowledged))
+
+	if *samplesDir != "" {
+		var lines []byte
+		for at := begin.Add(-healthyPeriod); at.Before(end); at = at.Add(time.Second) {
+			_, p90, _ := requests.between(at, at.Add(time.Second))
+			lines = fmt.Appendf(lines, "%.0f,%.2f\n", at.Sub(begin).Seconds(), p90)
+		}
+		file := strings.ReplaceAll(name, "/", "-") + "-" + c.server.name + ".csv"
+		check(os.WriteFile(filepath.Join(*samplesDir, file), lines, 0o644))
+	}
+}
+
+// observeFault waits for the end of the fault, and reports how the cluster has reacted.
+func (m *machine) observeFault(s sickness) {
+	begin, first := time.Now(), m.status(m.members[1])
+	led, withdrawals := 0.0, 0.0
+	for ; time.Since(begin) < *faultDuration && m.ctx.Err() == nil; time.Sleep(time.Second) {
+		if m.status(m.members[1]).Leader == first.Leader {
+			led = math.Ceil(time.Since(begin).Seconds())
+		}
+		if s.name == busyMachine {
+			for _, member := range m.members {
+				if strings.Contains(httpGet(m.ctx, member.clientURL+"/metrics"), `metastore_slow_member{reason="storage"} 1`) {
+					withdrawals++
+				}
+			}
+		}
+	}
+
+	elections := float64(m.status(m.members[1]).RaftTerm - first.RaftTerm)
+	if s.name == busyMachine {
+		m.report(falseReactions, elections+withdrawals)
+		return
+	}
+	m.report(row{"new terms", ""}, elections)
+	if s.movesLeader {
+		m.report(ledFor, led)
+	}
+}
+
+// observeData holds a lease and a watch. The result counts what is missing in the end.
+func (c *cluster) observeData(client *clientv3.Client) func(acknowledged []string) float64 {
+	lease := must(client.Grant(c.ctx, 2*leaseSeconds)).ID
+	must(client.KeepAlive(c.ctx, lease))
+	var watched sync.Map
+	watch := c.watch(client, "data/", withPrefix)
+	go func() {
+		for response := range watch {
+			for _, event := range response.Events {
+				watched.Store(string(event.Kv.Key), true)
+			}
+		}
+	}()
+
+	return func(acknowledged []string) (losses float64) {
+		time.Sleep(2 * time.Second)
+		stored := map[string]bool{}
+		for _, pair := range must(client.Get(c.ctx, "data/", withPrefix, clientv3.WithKeysOnly())).Kvs {
+			stored[string(pair.Key)] = true
+		}
+
+		for _, key := range acknowledged {
+			if _, isWatched := watched.Load(key); !isWatched || !stored[key] {
+				log.Printf("%s: %s is stored: %v, and watched: %v", c.server.name, key, stored[key], isWatched)
+				losses++
+			}
+		}
+		if must(client.TimeToLive(c.ctx, lease)).TTL < 0 {
+			losses++
+		}
+		return losses
+	}
+}
