@@ -1156,6 +1156,7 @@ fn run_scenario(seed: u64) -> Result<String, String> {
         5 if seed % ROCKSDB_ONE_IN == 1 => snapshot_includes_unacknowledged_write(seed),
         5 if seed % ROCKSDB_ONE_IN == 2 => failed_transfer(seed),
         8 if seed.is_multiple_of(4) => read_on_a_deposed_leader(seed),
+        8 if seed % 4 == 1 => slow_leader(seed),
         1 => damage::damage_with_faults(seed, Victims::Minority),
         7 => damage::damage_with_faults(seed, Victims::Any),
         4 if seed.is_multiple_of(4) => damage::read_errors_while_a_member_lags(seed),
@@ -1237,6 +1238,34 @@ fn failed_transfer(seed: u64) -> Result<String, String> {
             "writes stalled for {elapsed} ms after a transfer: {result:?}"
         ));
     }
+    simulation.run()
+}
+
+/// The leader's links become slow, so it hands over once. When it is made leader again on request,
+/// it stays.
+fn slow_leader(seed: u64) -> Result<String, String> {
+    const HANDOVER_TICKS_MAX: u64 = 30 * ELECTION_TIMEOUT_MS;
+    let mut simulation = Simulation::new(seed, IDEAL);
+    simulation.step_for(SETTLING_TICKS)?;
+    let slow = simulation.wait_for_leader()?;
+    let first_term = simulation.highest_term()?;
+
+    simulation.network.slow_down(slow, ELECTION_TIMEOUT_MS / 8);
+    simulation.step_for(HANDOVER_TICKS_MAX)?;
+    let (leader, term) = (simulation.wait_for_leader()?, simulation.highest_term()?);
+    if leader == slow || term != first_term + 1 {
+        return Err(format!(
+            "{slow} was slow in term {first_term}, and {leader} leads in term {term}"
+        ));
+    }
+
+    simulation.transfer_leadership(slow);
+    simulation.step_for(HANDOVER_TICKS_MAX)?;
+    if simulation.wait_for_leader()? != slow {
+        return Err(format!("{slow} was made leader, and has handed over"));
+    }
+
+    simulation.network.slow_down(slow, 0);
     simulation.run()
 }
 
@@ -1488,6 +1517,12 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
         assert!(forwarded > 0, "no leader forwarded an installed snapshot");
         Ok(summary)
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_slow_leader_hands_over_unless_it_was_chosen() {
+    check([metastore_tests::seed()], slow_leader);
 }
 
 #[test]

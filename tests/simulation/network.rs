@@ -38,6 +38,8 @@ struct State {
     conditions: Conditions,
     /// When each member's link is next free, in ticks.
     link_free_at: BTreeMap<u64, f64>,
+    /// A member whose links are slow, and the ticks that each direction takes longer.
+    slow_member: Option<(u64, u64)>,
     /// One-way partitions, as (from, to) pairs.
     partitions: BTreeSet<(u64, u64)>,
     /// Members that have lost power, and so never close their connections.
@@ -94,6 +96,7 @@ impl Network {
                 now: 0,
                 conditions,
                 link_free_at: BTreeMap::new(),
+                slow_member: None,
                 partitions: BTreeSet::new(),
                 powered_off: BTreeSet::new(),
                 listeners: BTreeMap::new(),
@@ -125,6 +128,11 @@ impl Network {
                 waker.wake();
             }
         }
+    }
+
+    /// Delays all traffic from and to a member, and no other.
+    pub(crate) fn slow_down(&self, member: u64, ticks: u64) {
+        self.state.lock().slow_member = Some((member, ticks));
     }
 
     pub(crate) fn partition(&self, from: u64, to: u64) {
@@ -360,6 +368,7 @@ impl AsyncWrite for Stream {
             now,
             conditions,
             link_free_at,
+            slow_member,
             pipes,
             ..
         } = &mut *state;
@@ -379,8 +388,10 @@ impl AsyncWrite for Stream {
         let last_arrival = pipe.chunks.back().map_or(0, |(arrives_at, _)| *arrives_at);
         let link_free_at = link_free_at.entry(pipe.from).or_default();
         *link_free_at = link_free_at.max(*now as f64) + length as f64 / conditions.bytes_per_tick;
-        let arrives_at =
-            last_arrival.max(*link_free_at as u64 + conditions.latency(random, pipe.from, pipe.to));
+        let slowdown = slow_member.filter(|(member, _)| [pipe.from, pipe.to].contains(member));
+        let latency =
+            conditions.latency(random, pipe.from, pipe.to) + slowdown.map_or(0, |(_, ticks)| ticks);
+        let arrives_at = last_arrival.max(*link_free_at as u64 + latency);
 
         replay::record(("send", pipe.from, pipe.to, arrives_at, &bytes[..length]));
         pipe.chunks

@@ -156,6 +156,15 @@ groups:
           summary: 'A round trip from {{ $labels.instance }} to member {{ $labels.To }} takes {{ $value | humanizeDuration }}.'
           description: 'That is longer than the usual heartbeat interval of 100 ms. Distant members need longer intervals.'
           runbook: docs/operations/runbooks.md#slow-network
+      - alert: MetaStoreMemberSlow
+        expr: 'metastore_slow_member{job=~".*(etcd|metastore).*"} == 1'
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} is much slower than its peers: {{ $labels.reason }}.'
+          description: 'The other members work around it. Its log has the evidence.'
+          runbook: docs/operations/runbooks.md#slow-member
       - alert: MetaStoreApplyBacklog
         expr: 'metastore_apply_backlog_entries{job=~".*(etcd|metastore).*"} > 2500'
         for: 5m

@@ -294,6 +294,7 @@ pub fn member(
         compact_hash_check_interval: if_enabled("CompactHashCheck", config.compact_hash_check_time),
         self_check_enabled: config.corrupt_check_time.is_none()
             && !gates.is_enabled("CompactHashCheck"),
+        slow_leader_transfer_enabled: config.enable_slow_leader_transfer,
         scrub_interval: config.scrub_interval,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         quarantine_directories: vec![config.member_dir(), log_directory(config)],

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use metastore_grpc::Traffic;
 use metastore_grpc::connection::{ClientEndpoint, ConnectionContext, ConnectionOptions, serve};
+use metastore_member::Member;
 use metastore_network::sockets::{self, DetachedSocket, Socket};
 use metastore_raft_client::Mailbox;
 use metastore_telemetry::metrics::runtimes;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::early_connections;
 use crate::routes::Routes;
@@ -38,7 +39,7 @@ type AcceptedConnection = (DetachedSocket, Arc<ClientEndpoint>);
 pub struct ClientThreads {
     senders: Vec<mpsc::Sender<AcceptedConnection>>,
     context: Arc<ConnectionContext>,
-    ready: watch::Receiver<bool>,
+    member: Arc<Member>,
 }
 
 impl ClientThreads {
@@ -51,7 +52,7 @@ impl ClientThreads {
         options: &ConnectionOptions,
         count: usize,
     ) -> std::io::Result<Self> {
-        let ready = routes.services.member().ready.subscribe();
+        let member = Arc::clone(routes.services.member());
         let limits = Arc::new(routes.services.clone());
         let context = Arc::new(ConnectionContext::new(routes, options).with_limits(limits));
 
@@ -82,7 +83,7 @@ impl ClientThreads {
         Ok(Self {
             senders,
             context,
-            ready,
+            member,
         })
     }
 
@@ -117,11 +118,14 @@ impl ClientThreads {
             if endpoint.traffic != Traffic::Metrics {
                 self.context.wait_while_paused().await;
             }
-            if endpoint.traffic != Traffic::Metrics && !*self.ready.borrow() {
-                let (ready, target, endpoint) =
-                    (self.ready.clone(), target.clone(), Arc::clone(&endpoint));
+            if endpoint.traffic != Traffic::Metrics && early_connections::are_held(&self.member) {
+                let (member, target, endpoint) = (
+                    Arc::clone(&self.member),
+                    target.clone(),
+                    Arc::clone(&endpoint),
+                );
                 tokio::spawn(async move {
-                    if let Some(stream) = early_connections::admit(stream, ready).await {
+                    if let Some(stream) = early_connections::admit(stream, &member).await {
                         // The send only fails when the process is exiting.
                         let _ = target.send((stream, endpoint)).await;
                     }

@@ -275,6 +275,13 @@ impl Routes {
             return rejection;
         }
 
+        if matches!(route.handler, Handler::Gateway | Handler::Plain)
+            && let Some(reason) = self.services.member().withdrawal_reason()
+        {
+            body.drain_if_small().await;
+            return http_response::error(StatusCode::SERVICE_UNAVAILABLE, &reason);
+        }
+
         let response = match route.handler {
             Handler::Gateway => {
                 let handler = |request| self.gateway.call_or_upgrade(request);

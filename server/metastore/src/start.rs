@@ -169,6 +169,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
         () = repair::wait_until_repair_is_due(Arc::clone(&running.member)) => ExitReason::Repair,
         never = pause_before_removal(&running.member, &clients) => match never {},
+        never = follow_withdrawals(&running.member, &clients) => match never {},
     };
     // Stopping flushes the store.
     guard.check();
@@ -808,6 +809,29 @@ async fn pause_before_removal(member: &Member, clients: &ClientThreads) -> Infal
     }
 }
 
+/// Lets the clients go while the member cannot serve them, in the same order as [`drain`].
+async fn follow_withdrawals(member: &Member, clients: &ClientThreads) -> Infallible {
+    let (replication, connections) = (&member.replication, clients.connections());
+    let mut withdrawal = member.withdrawal.subscribe();
+    // A probe's new connection keeps `go_away` from returning.
+    let timeout = replication.election_timeout();
+    let go_away = async || drop(tokio::time::timeout(timeout, connections.go_away()).await);
+
+    // The waits cannot fail while `member` holds the sender.
+    loop {
+        let _ = withdrawal.wait_for(Option::is_some).await;
+        go_away().await;
+        replication.drain();
+
+        // Again, for the connections that were in their handshake.
+        tokio::time::sleep(timeout).await;
+        go_away().await;
+
+        let _ = withdrawal.wait_for(Option::is_none).await;
+        replication.resume();
+    }
+}
+
 /// Lets the clients go. Every exit takes this way.
 ///
 /// Connections get their GOAWAY before any stream ends. clientv3 logs in before it resumes a watch.
@@ -873,14 +897,19 @@ fn log_shutdown(config: &Config, text: &'static str) {
     );
 }
 
-/// The most up-to-date healthy voter, breaking ties by connection age. If a voter is too slow to
-/// report its health within `timeout`, trying it is still better than waiting for an election.
+/// The most up-to-date healthy voter, breaking ties by connection age. Slow members come last. If a
+/// voter does not report its health within `timeout`, trying it is still better than an election.
 async fn choose_successor(member: &Member, timeout: Duration) -> Option<MemberId> {
     let replication = &member.replication;
     let voters = replication.status().voters;
     let mut peers = replication.consensus.progress();
     peers.retain(|peer| voters.contains(&peer.id));
-    peers.sort_by_cached_key(|peer| (peer.matched, replication.peer_health.active_for(peer.id)));
+    let reports = replication.peer_health.reports();
+    peers.sort_by_cached_key(|peer| {
+        let is_slow = (reports.get(&peer.id)).is_some_and(|it| it.is_slow || it.is_withdrawn);
+        let active_for = replication.peer_health.active_for(peer.id);
+        (!is_slow, peer.matched, active_for)
+    });
 
     let deadline = tokio::time::Instant::now() + timeout;
     for peer in peers.iter().rev() {

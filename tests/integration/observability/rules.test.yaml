@@ -166,6 +166,22 @@ tests:
               summary: Only 5% of the disk of a is free.
               description: That is less than --quota-backend-bytes. When the disk is full, the member exits.
               runbook: docs/operations/runbooks.md#nearly-full-disk
+  - name: member a has a stalled disk, and b is slow for a minute
+    interval: 1m
+    input_series:
+      - series: metastore_slow_member{job="metastore",instance="a",reason="storage"}
+        values: "0 1x10"
+      - series: metastore_slow_member{job="metastore",instance="b",reason="peer_delay"}
+        values: "0 0 1 1 0x10"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: MetaStoreMemberSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: metastore, instance: a, reason: storage}
+            exp_annotations:
+              summary: 'a is much slower than its peers: storage.'
+              description: The other members work around it. Its log has the evidence.
+              runbook: docs/operations/runbooks.md#slow-member
   - name: member a repairs itself, b stays corrupt, and the repair of c does not finish
     interval: 1m
     input_series:

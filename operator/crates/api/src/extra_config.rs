@@ -39,6 +39,7 @@ pub const ALLOWED_KEYS: &[&str] = &[
     "enable-http-cert-auth",
     "enable-log-rotation",
     "enable-pprof",
+    "enable-slow-leader-transfer",
     "enable-ui",
     "engine",
     "feature-gates",

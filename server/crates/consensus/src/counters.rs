@@ -17,7 +17,10 @@ const NEARBY_WINDOW: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) entries_appended: AtomicU64,
+    pub(crate) log_writes_started: AtomicU64,
+    pub(crate) log_writes_finished: AtomicU64,
     pub(crate) leader_changes: AtomicU64,
+    pub(crate) transfers_received: AtomicU64,
     pub(crate) read_index_rounds: AtomicU64,
     pub(crate) read_index_failures: AtomicU64,
     pub(crate) late_heartbeats: AtomicU64,
@@ -159,7 +162,10 @@ impl Counters {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         CounterValues {
             entries_appended: load(&self.entries_appended),
+            log_writes_started: load(&self.log_writes_started),
+            log_writes_finished: load(&self.log_writes_finished),
             leader_changes: load(&self.leader_changes),
+            transfers_received: load(&self.transfers_received),
             read_index_rounds: load(&self.read_index_rounds),
             read_index_failures: load(&self.read_index_failures),
             late_heartbeats: load(&self.late_heartbeats),
@@ -195,8 +201,14 @@ impl Counters {
 pub struct CounterValues {
     /// Entries appended to this member's log.
     pub entries_appended: u64,
+    /// Appends, votes and truncations that were passed to the log.
+    pub log_writes_started: u64,
+    /// Those of them that are durable, or have failed. They finish in order.
+    pub log_writes_finished: u64,
     /// Leader changes seen.
     pub leader_changes: u64,
+    /// How often a leader has asked this member to take over.
+    pub transfers_received: u64,
     /// Read index rounds started for linearizable reads.
     pub read_index_rounds: u64,
     /// Read index rounds that failed because the leader changed.

@@ -209,9 +209,27 @@ fn next_index_after(batch: &[Entry], from: u64) -> u64 {
         + 1
 }
 
-fn completion() -> (raft_log::Completion, impl Future<Output = io::Result<()>>) {
+/// Wraps the callback of a write, so that the write is counted while it is pending.
+fn counted(
+    counters: &Arc<Counters>,
+    done: impl FnOnce(io::Result<()>) + Send + 'static,
+) -> raft_log::Completion {
+    let counters = Arc::clone(counters);
+    counters.log_writes_started.fetch_add(1, Ordering::Relaxed);
+    Box::new(move |result| {
+        counters.log_writes_finished.fetch_add(1, Ordering::Relaxed);
+        done(result);
+    })
+}
+
+fn completion(
+    counters: &Arc<Counters>,
+) -> (
+    raft_log::Completion,
+    impl Future<Output = io::Result<()>> + use<>,
+) {
     let (sender, receiver) = oneshot::channel();
-    let done: raft_log::Completion = Box::new(move |result| {
+    let done = counted(counters, move |result| {
         // The receiver is dropped only when the Raft core has stopped.
         let _ = sender.send(result);
     });
@@ -239,7 +257,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         self.has_saved_vote.store(true, Ordering::Relaxed);
-        let (done, saved) = completion();
+        let (done, saved) = completion(&self.counters);
         self.log
             .save_vote(vote_to_message(vote).encode_to_vec().into(), done);
         saved.await
@@ -285,13 +303,13 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
             .fetch_add(entries.len() as u64, Ordering::Relaxed);
         self.log.append(
             entries,
-            Box::new(move |result| callback.io_completed(result)),
+            counted(&self.counters, move |result| callback.io_completed(result)),
         );
         Ok(())
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        let (done, truncated) = completion();
+        let (done, truncated) = completion(&self.counters);
         self.log.truncate_after(last_log_id.map(position), done);
         truncated.await
     }

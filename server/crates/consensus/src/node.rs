@@ -447,6 +447,8 @@ impl Node {
             raft: self.raft.clone(),
             contact: contact.clone(),
             control: Arc::new(ControlService {
+                member: options.member_id.0,
+                counters: self.counters.clone(),
                 raft: self.raft.clone(),
                 leadership: self.leadership.clone(),
                 contact,

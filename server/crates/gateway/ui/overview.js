@@ -194,6 +194,20 @@ const RULES = [
       `Clients of this cluster can neither write nor read current data: ${stall}`,
       [["Check the source cluster.", command("metastorectl mirror status")]],
     ],
+  ({ up }) => {
+    const slow = up.filter(({ slowness }) => slowness);
+    return (
+      slow.length > 0 && [
+        "warn",
+        `${names(slow)} is much slower than the other members.`,
+        "A slow leader hands over, and a member with a stalled disk sends its clients to the others.",
+        [
+          ...slow.map(({ name, slowness }) => [`${name}: ${slowness}`]),
+          ["Check that machine's CPU limit, network and disk."],
+        ],
+      ]
+    );
+  },
   ({ stopped, tolerance }) =>
     stopped.length > 0 && [
       "warn",

@@ -190,6 +190,7 @@ export async function update() {
         memory: recent?.resident_bytes ?? null,
         cpu: recent && rows[index].at(-1).cpu,
         corruption: parseCorruption(recent?.storage_problem),
+        slowness: recent?.withdrawal ?? recent?.slowness ?? null,
         size: recent?.bytes_in_use ?? null,
         quota: recent?.quota_bytes ?? null,
         free: recent?.disk_free_bytes ?? null,

@@ -300,6 +300,12 @@ impl ConnectionContext {
     /// further response.
     pub async fn start_draining(&self) {
         self.draining.send_replace(true);
+        self.go_away().await;
+    }
+
+    /// Makes the present connections accept no more requests. Returns when each will send its
+    /// GOAWAY before any further response, and no newer connection is open.
+    pub async fn go_away(&self) {
         self.go_away.send_replace(());
         self.go_away.closed().await;
     }

@@ -25,6 +25,7 @@ mod recent;
 pub mod repair;
 pub mod reserve;
 pub mod scrub;
+mod slow_member;
 pub mod state_machine;
 mod status;
 pub mod tasks;
@@ -45,6 +46,7 @@ use tokio::time::Instant;
 pub use self::archivers::LookupError;
 pub use self::cluster::SharedMemberList;
 pub use self::log_observer::LogObserver;
+pub use self::slow_member::Withdrawal;
 pub use self::state_machine::{MemberListResult, StateMachine};
 
 /// A feature gate, as reported in the metrics.
@@ -78,6 +80,8 @@ pub struct MemberOptions {
     /// Whether to run the self-check, which detects a member whose data has diverged and rebuilds
     /// that member. Off if any of etcd's corruption checks is enabled.
     pub self_check_enabled: bool,
+    /// `--enable-slow-leader-transfer`.
+    pub slow_leader_transfer_enabled: bool,
     /// `--scrub-interval`. `None` disables scheduled scrubs (scans of the storage for corruption).
     pub scrub_interval: Option<Duration>,
     /// `--scrub-bytes-per-second`, or 0 for no limit.
@@ -134,6 +138,10 @@ pub struct Member {
     pub ready: tokio::sync::watch::Sender<bool>,
     /// Changes when the leader announces this member's removal. The removal may still fail.
     pub removal_announced: tokio::sync::watch::Sender<()>,
+    /// Set while the member cannot serve, and its clients must use the others.
+    pub withdrawal: tokio::sync::watch::Sender<Option<Withdrawal>>,
+    /// The evidence, while the peers wait much longer for this member than for each other.
+    slowness: parking_lot::Mutex<Option<String>>,
     /// The connected history archivers.
     pub archivers: archivers::Archivers,
 }
@@ -182,6 +190,8 @@ impl Member {
             metric_samples: recent::MetricSamples::default(),
             ready: tokio::sync::watch::Sender::default(),
             removal_announced: tokio::sync::watch::Sender::default(),
+            withdrawal: tokio::sync::watch::Sender::default(),
+            slowness: parking_lot::Mutex::default(),
             archivers: archivers::Archivers::default(),
         }
     }

@@ -39,7 +39,7 @@ fn round_to_micros(seconds: Option<f64>) -> f64 {
     seconds.map_or(f64::NAN, |seconds| (seconds * 1e6).round() / 1e6)
 }
 
-fn cpu_seconds() -> f64 {
+pub(crate) fn cpu_seconds() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
@@ -104,6 +104,8 @@ impl Member {
             "disk_free_bytes": disk.map(|disk| disk.free),
             "disk_size_bytes": disk.map(|disk| disk.total),
             "storage_problem": self.health.problem(),
+            "slowness": *self.slowness.lock(),
+            "withdrawal": self.withdrawal_reason(),
             // 0 except on the leader.
             "mirror_source_revision": METRICS.mirror_source_revision.get(),
             "measurements": samples,

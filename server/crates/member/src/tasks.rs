@@ -23,7 +23,7 @@ use metastore_telemetry::metrics::{METRICS, process};
 use metastore_telemetry::recent::event;
 
 use crate::cluster::{changes, versions};
-use crate::{Member, corruption, defragment, durability, recent, scrub};
+use crate::{Member, corruption, defragment, durability, recent, scrub, slow_member};
 
 /// How often the leader checks for expired leases, as in etcd.
 const LEASE_TICK: Duration = Duration::from_millis(500);
@@ -49,6 +49,7 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
         monitor_leadership(clone_member(), bootstrap).boxed(),
         peer_health::run(Arc::clone(&member.replication)).boxed(),
         Arc::clone(&member.replication).monitor_leader().boxed(),
+        slow_member::monitor(clone_member()).boxed(),
         notify_watch_progress(clone_member()).boxed(),
         expire_tokens(clone_member()).boxed(),
         monitor_quota(clone_member()).boxed(),

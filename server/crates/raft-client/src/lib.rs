@@ -80,7 +80,7 @@ pub struct Replication {
     options: ReplicationOptions,
     status: watch::Receiver<ConsensusStatus>,
     stopping: watch::Receiver<bool>,
-    /// Whether clients are being moved to other members ahead of a shutdown.
+    /// Whether clients are being moved to other members.
     draining: watch::Sender<bool>,
     /// Whether there has been no leader for [`LEADERLESS_ELECTIONS_MAX`] election timeouts.
     leaderless: watch::Sender<bool>,
@@ -153,6 +153,11 @@ impl Replication {
     /// Closes client streams so that clients reconnect to other members. The member keeps running.
     pub fn drain(&self) {
         self.draining.send_replace(true);
+    }
+
+    /// Ends a [`Self::drain`], so that new streams stay open.
+    pub fn resume(&self) {
+        self.draining.send_replace(false);
     }
 
     /// Waits until [`Self::drain`] is called.

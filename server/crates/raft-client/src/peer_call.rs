@@ -22,7 +22,7 @@ pub enum PeerCall {
     LeaseTimeToLive = 3,
     /// Changes the membership. Takes a `MembershipCommand`; returns an empty [`PeerResponse`].
     ChangeMembership = 4,
-    /// A liveness check with an empty response.
+    /// A liveness check. Returns a [`PeerReport`](crate::peer_health::PeerReport).
     Ping = 5,
     /// Hashes the keys at a revision. Takes a `PeerHashKvRequest`; returns a `HashKvResponse` in a
     /// [`PeerResponse`].

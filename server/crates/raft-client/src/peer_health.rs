@@ -4,8 +4,10 @@
 //! decide whether a membership change is safe. In Raft only the leader talks to all peers, so a new
 //! leader would reject membership changes until its connections were five seconds old. To avoid
 //! that delay, all members ping each other.
+//!
+//! The pings also measure the links, and each response carries a [`PeerReport`].
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +19,20 @@ use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{PeerCall, PeerResponse, Replication};
 
-/// Interval between pings.
-const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// The average interval between pings.
+pub const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// How many pings describe a link. With fewer than half of them, nothing is reported.
+const ROUND_TRIPS_MAX: usize = 16;
+/// How many of the slowest round trips are ignored as outliers.
+const OUTLIERS: usize = 2;
+/// An older report is not used.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// A peer counts as disconnected if a ping takes longer than both this timeout and the election
 /// timeout.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,6 +45,109 @@ pub struct PeerHealth {
     members: Mutex<HashMap<MemberId, PeerState>>,
     /// Notified on a ping from an inactive peer, which may have just started.
     inactive_peer_pinged: Notify,
+    round_trips: Mutex<BTreeMap<MemberId, RoundTrips>>,
+    /// The latest report of each peer, and when it arrived.
+    reports: Mutex<BTreeMap<MemberId, (PeerReport, Instant)>>,
+    /// This member's report, encoded.
+    own_report: Mutex<Bytes>,
+}
+
+/// What a member reports about itself and its links.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct PeerReport {
+    /// The leader, or 0 if the member has none.
+    #[prost(uint64, tag = "1")]
+    pub leader: u64,
+    /// The index of the last applied entry.
+    #[prost(uint64, tag = "2")]
+    pub applied_index: u64,
+    /// The links for which there are enough measurements.
+    #[prost(message, repeated, tag = "3")]
+    pub links: Vec<Link>,
+    /// The longest recent wait for the member's storage, in milliseconds.
+    #[prost(uint64, tag = "4")]
+    pub storage_delay_ms: u64,
+    /// Whether its peers wait much longer for the member than for each other.
+    #[prost(bool, tag = "5")]
+    pub is_slow: bool,
+    /// Whether the member lacks entries that a quorum has applied a while ago.
+    #[prost(bool, tag = "6")]
+    pub is_behind: bool,
+    /// Whether the member has let its clients go.
+    #[prost(bool, tag = "7")]
+    pub is_withdrawn: bool,
+    /// Milliseconds since the member last tried to hand over the leadership because it was slow.
+    #[prost(uint64, optional, tag = "8")]
+    pub since_handover_ms: Option<u64>,
+}
+
+impl PeerReport {
+    /// The link to `member`, if it has been measured.
+    pub fn link_to(&self, member: MemberId) -> Option<&Link> {
+        self.links.iter().find(|link| link.to == member.0)
+    }
+}
+
+/// The round trips of one member's pings to another.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Link {
+    /// The ID of the pinged member.
+    #[prost(uint64, tag = "1")]
+    pub to: u64,
+    #[prost(uint32, tag = "2")]
+    round_trip_micros: u32,
+    #[prost(uint32, tag = "3")]
+    shortest_micros: u32,
+}
+
+impl Link {
+    /// Describes a link by its present round trip, and the shortest that was ever measured.
+    pub fn new(to: MemberId, round_trip: Duration, shortest: Duration) -> Self {
+        let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        Self {
+            to: to.0,
+            round_trip_micros: micros(round_trip),
+            shortest_micros: micros(shortest),
+        }
+    }
+
+    /// The longest recent round trip, apart from outliers.
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_micros.into())
+    }
+
+    /// The part of [`Self::round_trip`] that distance does not explain.
+    pub fn added_delay(&self) -> Duration {
+        let micros = self.round_trip_micros.saturating_sub(self.shortest_micros);
+        Duration::from_micros(micros.into())
+    }
+}
+
+#[derive(Default)]
+struct RoundTrips {
+    recent: VecDeque<Duration>,
+    shortest: Option<Duration>,
+}
+
+impl RoundTrips {
+    fn record(&mut self, time: Duration) {
+        if self.recent.len() == ROUND_TRIPS_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(time);
+        self.shortest = Some(self.shortest.map_or(time, |shortest| shortest.min(time)));
+    }
+
+    fn link(&self, to: MemberId) -> Option<Link> {
+        if self.recent.len() < ROUND_TRIPS_MAX / 2 {
+            return None;
+        }
+
+        let mut times = Vec::from(self.recent.clone());
+        times.sort();
+        let round_trip = times[times.len() - 1 - OUTLIERS];
+        Some(Link::new(to, round_trip, self.shortest?))
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -64,11 +176,58 @@ impl PeerHealth {
         }
     }
 
-    /// Records a ping from `member`.
-    pub fn record_ping_from(&self, member: MemberId) {
+    /// Records a ping from `member`, and returns the response.
+    pub fn handle_ping(&self, member: MemberId) -> Bytes {
         if self.active_for(member).is_none() {
             self.inactive_peer_pinged.notify_one();
         }
+        self.own_report.lock().clone()
+    }
+
+    /// Sets this member's report, and adds its links to it.
+    pub fn set_report(&self, mut report: PeerReport) {
+        let round_trips = self.round_trips.lock();
+        let links = round_trips.iter().filter_map(|(to, times)| times.link(*to));
+        report.links = links.collect();
+        *self.own_report.lock() = report.encode_to_vec().into();
+    }
+
+    /// The reports that peers have sent in the last few seconds.
+    pub fn reports(&self) -> BTreeMap<MemberId, PeerReport> {
+        let reports = self.reports.lock();
+        reports
+            .iter()
+            .filter(|(_, (_, at))| at.elapsed() <= REPORT_AGE_MAX)
+            .map(|(id, (report, _))| (*id, report.clone()))
+            .collect()
+    }
+
+    fn record_response(
+        &self,
+        member: MemberId,
+        response: &Result<Bytes, PeerError>,
+        took: Duration,
+    ) {
+        let mut round_trips = self.round_trips.lock();
+        match response {
+            Ok(_) | Err(PeerError::TimedOut) => round_trips.entry(member).or_default().record(took),
+            Err(PeerError::ConnectionLost) => {}
+            // The member is down or starting. It may come back on another machine.
+            Err(_) => {
+                round_trips.remove(&member);
+                self.reports.lock().remove(&member);
+            }
+        }
+
+        if let Ok(Ok(report)) = response.as_deref().map(PeerReport::decode) {
+            self.reports.lock().insert(member, (report, Instant::now()));
+        }
+    }
+
+    fn retain(&self, members: &BTreeSet<MemberId>) {
+        self.members.lock().retain(|id, _| members.contains(id));
+        self.round_trips.lock().retain(|id, _| members.contains(id));
+        self.reports.lock().retain(|id, _| members.contains(id));
     }
 
     fn mark_active(&self, member: MemberId) {
@@ -133,17 +292,17 @@ impl PeerHealth {
 /// changes are allowed five seconds later, as in etcd's `HealthInterval`.
 pub async fn run(replication: Arc<Replication>) {
     let mut status = replication.watch_status();
+    let mut jitter_percent = 0;
     while !replication.is_stopping() {
         let members = member_ids(&status.borrow_and_update());
         let others = members.iter().filter(|id| **id != replication.member_id);
         futures::future::join_all(others.map(|id| ping(&replication, *id))).await;
-        replication
-            .peer_health
-            .members
-            .lock()
-            .retain(|id, _| members.contains(id));
+        replication.peer_health.retain(&members);
+
+        // At a fixed interval, the pings could all hit the moments in which a throttled peer runs.
+        jitter_percent = (jitter_percent + 17) % 41;
         tokio::select! {
-            () = tokio::time::sleep(PING_INTERVAL) => {}
+            () = tokio::time::sleep(PING_INTERVAL * (80 + jitter_percent) / 100) => {}
             () = replication.peer_health.inactive_peer_pinged.notified() => {}
             // Watch the Raft configuration, because a new member appears there before it appears in
             // `MemberList`.
@@ -189,6 +348,8 @@ async fn ping(replication: &Replication, member: MemberId) {
     let response = consensus
         .call_peer(member, call, Bytes::new(), timeout)
         .await;
+    (replication.peer_health).record_response(member, &response, started.elapsed());
+
     match response {
         // An error response, for example during startup, still shows that the peer is reachable.
         Ok(_) | Err(PeerError::Remote(_)) => {
@@ -202,5 +363,29 @@ async fn ping(replication: &Replication, member: MemberId) {
         Err(error) => replication
             .peer_health
             .mark_inactive(replication.member_id, member, &error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_described_without_its_outliers_and_its_distance() {
+        let link = |times: &[u64]| {
+            let mut round_trips = RoundTrips::default();
+            for time in times {
+                round_trips.record(Duration::from_millis(*time));
+            }
+            let link = round_trips.link(MemberId(1))?;
+            Some([link.round_trip(), link.added_delay()].map(|time| time.as_millis()))
+        };
+
+        assert_eq!(link(&[900; 7]), None);
+        assert_eq!(link(&[100; 8]), Some([100, 0]));
+        assert_eq!(link(&[1, 900, 1, 1, 900, 1, 1, 1]), Some([1, 0]));
+        assert_eq!(link(&[1, 900, 1, 1, 900, 1, 201, 1]), Some([201, 200]));
+        assert_eq!(link(&[&[1][..], &[101; 99]].concat()), Some([101, 100]));
+        assert_eq!(link(&[&[900; 99][..], &[1; 14]].concat()), Some([1, 0]));
     }
 }

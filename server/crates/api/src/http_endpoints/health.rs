@@ -79,6 +79,9 @@ fn alarms(member: &Member) -> Vec<AlarmType> {
 
 async fn read(member: &Member, serializable: bool) -> Result<(), RequestError> {
     if !serializable {
+        if let Some(reason) = member.withdrawal_reason() {
+            return Err(RequestError::Unavailable(reason));
+        }
         if let Some(stall) = member.keyspace.mirror().stall() {
             return Err(RequestError::Unavailable(stall.to_string()));
         }

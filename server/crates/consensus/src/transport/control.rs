@@ -1,6 +1,7 @@
 //! Control calls between Raft nodes: votes, leadership transfer and read index.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use metastore_proto::{Term, peer};
@@ -11,6 +12,7 @@ use openraft::raft::{
 use prost::Message;
 
 use crate::apply::RaftNode;
+use crate::counters::Counters;
 use crate::error::MessageError::{self, Core, Missing, MissingVoteField, Recovering};
 use crate::error::ReadIndexError;
 use crate::leadership::{ContactTracker, Leadership};
@@ -40,6 +42,8 @@ pub(crate) mod method {
 }
 
 pub(crate) struct ControlService {
+    pub(crate) member: u64,
+    pub(crate) counters: Arc<Counters>,
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) contact: Arc<ContactTracker>,
@@ -84,6 +88,10 @@ impl ControlService {
                 let request = transfer_request_from_message(decode(body)?)?;
                 if !self.recovery.can_campaign() {
                     return Err(Recovering);
+                }
+                if *request.to_node_id() == self.member {
+                    let transfers = &self.counters.transfers_received;
+                    transfers.fetch_add(1, Ordering::Relaxed);
                 }
                 let response = self
                     .raft

@@ -74,10 +74,7 @@ async fn dispatch(
     body: Bytes,
 ) -> Result<Bytes, HandlerError> {
     match call {
-        PeerCall::Ping => {
-            member.replication.peer_health.record_ping_from(from);
-            Ok(Bytes::new())
-        }
+        PeerCall::Ping => Ok(member.replication.peer_health.handle_ping(from)),
         PeerCall::ServerVersion => Ok(Bytes::from_static(version::ETCD_VERSION.as_bytes())),
         PeerCall::Status => Ok(PeerResponse::encode_result(
             member.status().map_err(LeaderCallError::from),

@@ -212,6 +212,11 @@ metrics! {
             .labels(&["To"]);
         _ = counter("metastore_read_index_rounds_total",
             "Read index rounds. Concurrent linearizable reads share one.");
+        slow_member: IntGaugeVec = gauge("metastore_slow_member",
+            "1 while this member is much slower than its peers. `peer_delay`: it is starved of CPU, or its links are slow. `storage`: its disk has stalled, and it has let its clients go. The log has the evidence.")
+            .labels(&["reason"]);
+        slow_leader_transfers: IntCounter = counter("metastore_slow_leader_transfers_total",
+            "How often this member has handed over the leadership because it was slow.");
     }
     "Log, engine and snapshots" {
         snapshot_save: Histogram = histogram("etcd_debugging_snap_save_total_duration_seconds", exponential(0.001, 14),

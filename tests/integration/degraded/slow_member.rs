@@ -1,0 +1,178 @@
+//! One member of three has a frozen disk, or is starved of CPU.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use metastore_proto::etcdserverpb as pb;
+use metastore_tests::raw_http::HttpRequest;
+use metastore_tests::{Binary, Client, Cluster, Member, binaries, eventually, prerequisites};
+use tonic::Code;
+
+use super::with_test_timeout;
+use crate::support::{KillOnDrop, ensure, start_watch, wait_for_log};
+
+const SLOW_MEMBER: &str = "metastore_slow_member";
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Blocks the member's syncs until the result is dropped.
+fn freeze_disk(member: &Member) -> KillOnDrop {
+    let mut strace = Command::new(binaries::strace());
+    strace
+        .args(["--follow-forks", "--quiet=all", "--output=/dev/null"])
+        .args(["--trace=fdatasync", "--inject=fdatasync:delay_enter=3600s"])
+        .arg(format!("--attach={}", member.process_id().unwrap()));
+    KillOnDrop(strace.spawn().unwrap())
+}
+
+fn can_freeze_disks() -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root {
+        prerequisites::skip("attaching strace to a member needs root");
+    }
+    is_root
+}
+
+/// Runs `work` while a client writes to `member`.
+async fn while_writing<T>(member: &Member, work: impl Future<Output = T>) -> T {
+    let client = member.client();
+    let write = async {
+        loop {
+            // Elections fail some writes.
+            drop(client.put("key", "value").await);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        output = work => output,
+        () = write => unreachable!(),
+    }
+}
+
+async fn wait_until_withdrawn(member: &Member, expected: bool) {
+    eventually("the member has decided", TIMEOUT, || async {
+        let gauge = member.metric_where(SLOW_MEMBER, |labels| labels["reason"] == "storage");
+        ensure((gauge == 1.0) == expected, gauge)
+    })
+    .await;
+}
+
+fn watch_request() -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest {
+        key: "watched".into(),
+        ..Default::default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn a_member_with_a_frozen_disk_lets_its_clients_go_and_returns() {
+    if !can_freeze_disks() {
+        return;
+    }
+    with_test_timeout(async {
+        let cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let leader = cluster.leader().await;
+        let (healthy, frozen) = (&cluster.members[leader], &cluster.members[(leader + 1) % 3]);
+        let client = frozen.client();
+        let mut watch = start_watch(&client, watch_request()).await;
+
+        let disk = freeze_disk(frozen);
+        while_writing(healthy, async {
+            wait_until_withdrawn(frozen, true).await;
+            assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
+            wait_for_log(frozen, &["cannot serve", "waiting for its storage"]).await;
+
+            let newcomer = Client::with_timeout(&frozen.endpoint(), Duration::from_secs(2));
+            newcomer.get_serializable("key").await.unwrap_err();
+            for (method, path, status, text) in [
+                ("GET", "/livez", 200, "ok"),
+                ("GET", "/ui/", 200, "html"),
+                (
+                    "POST",
+                    "/v3/cluster/member/list?view=recent",
+                    200,
+                    "cannot serve",
+                ),
+                ("GET", "/readyz", 503, "cannot serve"),
+                ("POST", "/v3/kv/range", 503, "cannot serve"),
+            ] {
+                let response = HttpRequest::new(method, path).send(&frozen.address()).await;
+                assert_eq!(response.status, status, "{path}");
+                assert!(response.text().contains(text), "{path}");
+            }
+        })
+        .await;
+
+        drop(disk);
+        wait_until_withdrawn(frozen, false).await;
+        frozen.wait_until_serving().await;
+        let client = frozen.client();
+        let mut watch = start_watch(&client, watch_request()).await;
+        client.put("watched", "value").await.unwrap();
+        assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn members_keep_their_clients_if_all_disks_are_frozen() {
+    if !can_freeze_disks() {
+        return;
+    }
+    with_test_timeout(async {
+        let cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let (leader, clients) = (cluster.leader().await, cluster.clients());
+        let watches = clients.iter().map(|it| start_watch(it, watch_request()));
+        let watches = join_all(watches).await;
+
+        let disks: Vec<_> = cluster.members.iter().map(freeze_disk).collect();
+        let outage = tokio::time::sleep(Duration::from_secs(15));
+        while_writing(&cluster.members[leader], outage).await;
+        drop(disks);
+
+        eventually("the cluster accepts writes", TIMEOUT, || async {
+            let put = clients[0].put("watched", "value").await;
+            put.map_err(|error| error.to_string())
+        })
+        .await;
+        for mut watch in watches {
+            assert!(!watch.message().await.unwrap().unwrap().events.is_empty());
+        }
+    })
+    .await;
+}
+
+/// The pauses are long, so that they stand out on a busy machine, but cause no election.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_starved_leader_hands_over() {
+    const HANDOVER_TIMEOUT: Duration = Duration::from_secs(150);
+    metastore_tests::with_test_timeout(2 * HANDOVER_TIMEOUT, async {
+        let flags = ["--heartbeat-interval=200", "--election-timeout=3000"];
+        let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &flags).await;
+        let starved = cluster.leader().await;
+        let client = cluster.members[(starved + 1) % 3].client();
+        let first = client.status().await.unwrap();
+
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
+        let member = &mut cluster.members[starved];
+        while [0, first.leader].contains(&client.status().await.unwrap().leader) {
+            assert!(Instant::now() < deadline, "{}", member.log());
+            member.pause();
+            tokio::time::sleep(Duration::from_millis(1500)).await;
+            member.resume();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+
+        wait_for_log(member, &["is slow: its peers wait"]).await;
+        wait_for_log(member, &["transferred leadership because"]).await;
+        assert_eq!(member.metric("metastore_slow_leader_transfers_total"), 1.0);
+        assert_eq!(
+            client.status().await.unwrap().raft_term,
+            first.raft_term + 1
+        );
+    })
+    .await;
+}
