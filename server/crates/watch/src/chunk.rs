@@ -18,8 +18,6 @@ pub(crate) struct ChunkBuilder {
 #[derive(Debug)]
 pub(crate) struct Chunk {
     bytes: Bytes,
-    /// Whether no other group shares the bytes.
-    is_copy: bool,
     /// The offset at which each revision starts.
     offsets: SmallVec<[(i64, usize); 1]>,
 }
@@ -53,14 +51,6 @@ impl ChunkBuilder {
         self.parts.last().is_none_or(|last| last.0 != revision)
     }
 
-    /// How many bytes [`Self::finish`] would copy.
-    pub(crate) fn copy_bytes(&self) -> usize {
-        match &self.parts[..] {
-            [_] => 0,
-            parts => parts.iter().map(|(_, part)| part.len()).sum(),
-        }
-    }
-
     /// Builds the chunk and resets the builder.
     pub(crate) fn finish(&mut self) -> Chunk {
         self.revisions = 0;
@@ -69,13 +59,10 @@ impl ChunkBuilder {
             offsets.push((*revision, 0));
             let bytes = std::mem::take(encoded);
             self.parts.clear();
-            return Chunk {
-                bytes,
-                is_copy: false,
-                offsets,
-            };
+            return Chunk { bytes, offsets };
         }
-        let mut bytes = BytesMut::with_capacity(self.copy_bytes());
+        let length = self.parts.iter().map(|(_, part)| part.len()).sum();
+        let mut bytes = BytesMut::with_capacity(length);
         let mut last_revision = 0;
         for (revision, part) in self.parts.drain(..) {
             if revision != last_revision {
@@ -86,7 +73,6 @@ impl ChunkBuilder {
         }
         Chunk {
             bytes: bytes.freeze(),
-            is_copy: true,
             offsets,
         }
     }
@@ -95,9 +81,7 @@ impl ChunkBuilder {
 /// Tracks the memory that the chunks of unsent responses hold.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnsentChunks {
-    /// The bytes that groups share, counted once for each group, and the bytes of copies.
-    shared: Arc<AtomicUsize>,
-    copied: Arc<AtomicUsize>,
+    total: Arc<AtomicUsize>,
 }
 
 /// A tracked chunk's bytes, subtracted from the total on drop.
@@ -120,25 +104,16 @@ impl Drop for TrackedBytes {
 
 impl UnsentChunks {
     pub(crate) fn bytes(&self) -> usize {
-        self.shared.load(Ordering::Relaxed) + self.copied_bytes()
-    }
-
-    pub(crate) fn copied_bytes(&self) -> usize {
-        self.copied.load(Ordering::Relaxed)
+        self.total.load(Ordering::Relaxed)
     }
 
     /// Adds a chunk to the total until its last reference is dropped.
     pub(crate) fn track(&self, mut chunk: Chunk) -> Chunk {
         if !chunk.bytes.is_empty() {
-            let total = if chunk.is_copy {
-                &self.copied
-            } else {
-                &self.shared
-            };
-            total.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
+            self.total.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
             chunk.bytes = Bytes::from_owner(TrackedBytes {
                 content: chunk.bytes,
-                total: Arc::clone(total),
+                total: Arc::clone(&self.total),
             });
         }
         chunk

@@ -557,8 +557,8 @@ impl ConnectionService for Proxy {
         traffic: Traffic,
     ) -> BoxFuture<'static, Response<ResponseBody>> {
         let proxy = Arc::clone(self);
-        if traffic != Traffic::Both || !is_grpc(&request) {
-            let is_client_port = traffic == Traffic::Both;
+        if traffic == Traffic::Metrics || !is_grpc(&request) {
+            let is_client_port = traffic != Traffic::Metrics;
             let request = request.map(drop);
             return async move { proxy.http.call(&request, is_client_port).await }.boxed();
         }
