@@ -22,6 +22,7 @@ use metastore_data_directory::term_history::{TERM_HISTORY_KEY, TermHistory};
 use metastore_keyspace::State;
 use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::etcdserverpb::{TxnRequest, request_op};
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, cutover_step};
 use metastore_raft_client::PendingRequests;
@@ -131,14 +132,35 @@ impl Entry {
             request => metastore_auth::changes_auth(request),
         })
     }
+
+    /// Whether it writes values that it does not contain.
+    fn copies_values(&self) -> bool {
+        match self.command().and_then(|command| command.request.as_ref()) {
+            Some(Request::Put(put)) => put.ignore_value,
+            Some(Request::Txn(txn)) => has_ignore_value(txn),
+            _ => false,
+        }
+    }
+}
+
+fn has_ignore_value(txn: &TxnRequest) -> bool {
+    let mut operations = txn.success.iter().chain(&txn.failure);
+    operations.any(|operation| match &operation.request {
+        Some(request_op::Request::RequestPut(put)) => put.ignore_value,
+        Some(request_op::Request::RequestTxn(nested)) => has_ignore_value(nested),
+        _ => false,
+    })
 }
 
 /// How many of the entries can be applied, and made visible to readers, as one batch.
 ///
 /// An auth change gets its own batch. A request reads the permissions before the keys, so it must
 /// not combine permissions from before the auth change with keys that were written after it.
+///
+/// So does a command that copies values: only the size of the commands bounds a batch's memory.
 fn batch_len(entries: &[Entry]) -> usize {
-    match entries.iter().position(Entry::changes_auth) {
+    let needs_own_batch = |entry: &Entry| entry.changes_auth() || entry.copies_values();
+    match entries.iter().position(needs_own_batch) {
         Some(0) => 1,
         Some(index) => index,
         None => entries.len(),
