@@ -204,7 +204,7 @@ pub fn state_machine(
             progress_interval: config.watch_progress_notify_interval,
             recent_bytes_max: memory.recent_events,
             inbox_bytes_max: memory.watch_inbox,
-            copied_bytes_max: usize::try_from(memory.target / 2).unwrap_or(usize::MAX),
+            unsent_bytes_max: usize::try_from(memory.target / 2).unwrap_or(usize::MAX),
             ..HubOptions::default()
         },
         metadata_cache_bytes: memory.metadata_cache,

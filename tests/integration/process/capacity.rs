@@ -11,9 +11,10 @@ use metastore_grpc::in_process::one_message;
 use metastore_grpc::rpc;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::etcdserverpb::request_op::Request::{RequestPut, RequestTxn};
+use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Cluster, Member};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::bad_input::grpc_message;
 use super::{resident_bytes, with_test_timeout};
@@ -318,6 +319,93 @@ async fn unread_watches_on_overlapping_ranges_stay_within_the_budget() {
         assert_growth_is_below(200, &member, before);
     })
     .await;
+}
+
+/// The watches take turns, so that there is no list of the events for each of them at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overlapping_watches_each_get_all_of_a_large_deletion() {
+    const KEYS: usize = 12_800;
+    const WATCHES: usize = 40;
+
+    with_test_timeout(async {
+        let member = Member::start(Binary::MetaStore).await;
+        let mut client = member.client();
+        for first in (0..KEYS).step_by(128) {
+            let keys = (first..first + 128).map(|number| format!("k/{number}"));
+            client.kv.txn(put_txn(keys, 0)).await.unwrap();
+        }
+        let mut watches = Vec::new();
+        for number in 0..WATCHES {
+            let create = pb::WatchCreateRequest {
+                key: "k/".into(),
+                range_end: format!("l{number}").into(),
+                ..Default::default()
+            };
+            watches.push(start_watch(&client, create).await);
+        }
+
+        crate::support::delete(&client, "k/", "k0").await;
+        client.put("k/last", "value").await.unwrap();
+
+        join_all(watches.iter_mut().map(async |watch| {
+            let mut events = 0;
+            while events <= KEYS {
+                events += watch.message().await.unwrap().unwrap().events.len();
+            }
+            assert_eq!(events, KEYS + 1);
+        }))
+        .await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unread_watches_of_one_large_value_stay_within_the_budget() {
+    for is_json in [false, true] {
+        with_test_timeout(async {
+            let member = start_with_budget(96).await;
+            member
+                .client()
+                .put("key", vec![0; 1_400_000])
+                .await
+                .unwrap();
+            let before = resident_bytes(&member);
+
+            let socket = TcpStream::connect(member.address()).await.unwrap();
+            let mut builder = h2::client::Builder::new();
+            let builder = builder.initial_connection_window_size(1 << 30);
+            let (sender, connection) = builder.handshake(socket).await.unwrap();
+            tokio::spawn(connection);
+            let (connection, mut calls, mut sockets) = (Connection(sender), Vec::new(), Vec::new());
+            for _ in 0..150 {
+                if is_json {
+                    let create = r#"{"create_request":{"key":"a2V5","start_revision":1}}"#;
+                    let request = HttpRequest::new("POST", "/v3/watch").body(create);
+                    let socket = TcpSocket::new_v4().unwrap();
+                    socket.set_recv_buffer_size(4096).unwrap();
+                    let address = member.address();
+                    let mut socket = socket.connect(address.parse().unwrap()).await.unwrap();
+                    let request = request.head(&address) + create;
+                    socket.write_all(request.as_bytes()).await.unwrap();
+                    sockets.push(socket);
+                } else {
+                    let create = pb::WatchRequest::create(pb::WatchCreateRequest {
+                        key: "key".into(),
+                        start_revision: 1,
+                        ..Default::default()
+                    });
+                    let (response, mut body) = connection.call("Watch/Watch", "").await;
+                    body.send_data(grpc_message(&create).into(), false).unwrap();
+                    calls.push((response.await.unwrap(), body));
+                }
+                // Watches that begin together share a scan, and with it the event.
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+
+            assert_growth_is_below(140, &member, before);
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

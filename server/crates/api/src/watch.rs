@@ -27,7 +27,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::{Code, Status};
 
 use crate::admission::StreamCall;
-use crate::audit::Audit;
+use crate::audit::{Audit, Parent};
 use crate::early_progress::TrackedStream;
 use crate::throttle::{Permit, Resource, Turn};
 
@@ -62,7 +62,15 @@ pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> Resp
         .zip(call.remote)
         .map(|(progress, remote)| progress.track(remote, hub_stream.control()));
 
+    let is_converted = matches!(
+        call.extensions.get(),
+        Some(Parent::Gateway | Parent::Http(_))
+    );
+    let responses = call.services.throttle().pool(Resource::ResponseMemory);
+    let conversion_memory = is_converted.then(|| responses.empty_permit(call.remote));
+
     let body = WatchBody {
+        conversion_memory,
         hub_stream,
         shared_events: None,
         catch_up: None,
@@ -89,6 +97,8 @@ struct WatchBody {
     /// to avoid a copy.
     shared_events: Option<Bytes>,
     catch_up: Option<Box<CatchUp>>,
+    /// For an HTTP client: the memory of the JSON into which `shared_events` is converted.
+    conversion_memory: Option<Permit>,
     /// Set if this stream gets progress notifications before it requests them. See the
     /// `early_progress` module.
     progress_tracker: Option<TrackedStream>,
@@ -258,6 +268,20 @@ impl WatchBody {
         }
     }
 
+    /// Returns false if an HTTP client's copy of these events does not fit into memory.
+    fn reserve_conversion(&mut self, event_bytes: usize) -> bool {
+        match &mut self.conversion_memory {
+            Some(memory) if event_bytes >= SHARED_EVENTS_BYTES_MIN => {
+                memory.try_resize(2 * event_bytes as u64)
+            }
+            Some(memory) => {
+                memory.resize(0);
+                true
+            }
+            None => true,
+        }
+    }
+
     fn poll_interrupted(&mut self, context: &mut Context<'_>) {
         if let Poll::Ready(error) = self.interrupted.poll_unpin(context) {
             self.state = StreamState::Failed(error.into());
@@ -326,6 +350,7 @@ impl HttpBody for WatchBody {
         if let Some(events) = this.shared_events.take() {
             return Poll::Ready(Some(Ok(Frame::data(events))));
         }
+        this.reserve_conversion(0);
 
         if matches!(this.state, StreamState::Open) {
             this.poll_requests(context);
@@ -341,6 +366,14 @@ impl HttpBody for WatchBody {
         let started = Instant::now();
         while matches!(this.state, StreamState::Open) && !is_full {
             match this.poll_output(context) {
+                Poll::Ready(Some(output)) if !this.reserve_conversion(output.events.len()) => {
+                    let error = this
+                        .call
+                        .services
+                        .throttle()
+                        .reject(Resource::ResponseMemory);
+                    this.state = StreamState::Failed(error.into());
+                }
                 Poll::Ready(Some(output)) => {
                     if let released @ 1.. = this.watch_memory.observe(&output) {
                         let mut memory = this.call.memory.lock();

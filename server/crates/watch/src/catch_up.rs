@@ -8,7 +8,7 @@ use metastore_store::EngineError;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::catch_up_queue::WatcherKey;
-use crate::chunk::{Chunk, ChunkBuilder};
+use crate::chunk::{Chunk, ChunkBuilder, SharedEvents};
 use crate::core::{Core, EventEncoder, RESPONSE_REVISIONS_MAX, Watcher, WatcherState};
 use crate::event::{RevisionEvents, memory_bytes};
 use crate::history::{History, HistoryError};
@@ -42,6 +42,8 @@ struct CatchUpPlan {
     /// exceed it.
     bytes_max: usize,
     bytes: usize,
+    /// The number of events in the builders.
+    events: usize,
     /// Whether the next revision would exceed `bytes_max`.
     full: bool,
     source: ChangeSource,
@@ -166,6 +168,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         to,
         bytes_max: core.history_bytes_max(),
         bytes: 0,
+        events: 0,
         full: false,
         source: ChangeSource::choose(core, from, to),
         watchers: Vec::new(),
@@ -313,6 +316,7 @@ impl CatchUpPlan {
             groups,
             index,
             bytes,
+            events,
             ..
         } = self;
 
@@ -327,10 +331,13 @@ impl CatchUpPlan {
                 {
                     return;
                 }
-                if group
-                    .builder
-                    .is_full_for(revision.revision, RESPONSE_REVISIONS_MAX)
+                let builder = &mut group.builder;
+                if builder.is_full_for(revision.revision, RESPONSE_REVISIONS_MAX)
+                    || builder.must_yield(*events)
                 {
+                    *events -= builder.len();
+                    builder.pop_revision(revision.revision);
+                    *events += builder.len();
                     group.next = Some(revision.revision);
                     return;
                 }
@@ -338,6 +345,7 @@ impl CatchUpPlan {
                 match encoder.get(group.selector.prev_kv, history.as_ref()) {
                     Ok(encoded) => {
                         *bytes += encoded.len();
+                        *events += 1;
                         group.builder.push(revision.revision, encoded);
                     }
                     Err(error) => failure = Some(error),
@@ -359,6 +367,7 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     // streams that have room.
     let is_oversized = plan.bytes > plan.bytes_max;
     let mut chunks: Vec<Option<Chunk>> = plan.groups.iter().map(|_| None).collect();
+    let mut shared = SharedEvents::new();
 
     for planned in &plan.watchers {
         if !still_reading(core, planned) {
@@ -377,12 +386,14 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
             continue;
         }
 
-        if chunk.is_none() && !core.has_memory_for(&group.builder) {
+        if chunk.is_none() {
+            *chunk = core.try_finish(&mut group.builder, &mut shared);
+        }
+        let Some(chunk) = chunk else {
             core.end_stream(core.watchers[planned.watcher].stream);
             continue;
-        }
+        };
 
-        let chunk = chunk.get_or_insert_with(|| core.unsent_chunks.track(group.builder.finish()));
         let events = chunk.since(planned.next);
         let has_more = next <= plan.to;
         core.watchers[planned.watcher].had_events = !events.is_empty();

@@ -1,10 +1,17 @@
 //! Encoded events, assembled once per group of identical watchers.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
+
+/// A chunk up to this size is always built, so that most watches go on when memory is short.
+const SMALL_BYTES_MAX: usize = 4096;
+/// How many events all builders may hold together, unless one holds them all. Each takes 40 bytes,
+/// and one revision can have a million events for each of thousands of groups.
+const PARTS_MAX: usize = 256 << 10;
 
 /// Collects the encoded events of a group, in order.
 #[derive(Debug, Default)]
@@ -33,12 +40,35 @@ impl ChunkBuilder {
         self.parts.push((revision, encoded));
     }
 
+    /// Whether this builder must give way, while all builders together hold `total` events.
+    pub(crate) fn must_yield(&self, total: usize) -> bool {
+        total >= PARTS_MAX && self.len() < total
+    }
+
+    /// The number of events.
+    pub(crate) fn len(&self) -> usize {
+        self.parts.len()
+    }
+
+    fn bytes(&self) -> usize {
+        self.parts.iter().map(|(_, part)| part.len()).sum()
+    }
+
+    /// The address of the only event, if it is large. Other groups may have the same event.
+    fn shared_address(&self) -> Option<usize> {
+        match &self.parts[..] {
+            [(_, event)] if event.len() > SMALL_BYTES_MAX => Some(event.as_ptr().addr()),
+            _ => None,
+        }
+    }
+
     /// Removes the events of `revision`, if it is the last one.
     pub(crate) fn pop_revision(&mut self, revision: i64) {
         self.revisions -= usize::from(!self.is_new_revision(revision));
         while !self.is_new_revision(revision) {
             self.parts.pop();
         }
+        self.parts.shrink_to_fit();
     }
 
     /// Whether adding an event of `revision` would make the chunk span more than `revisions_max`
@@ -61,8 +91,7 @@ impl ChunkBuilder {
             self.parts.clear();
             return Chunk { bytes, offsets };
         }
-        let length = self.parts.iter().map(|(_, part)| part.len()).sum();
-        let mut bytes = BytesMut::with_capacity(length);
+        let mut bytes = BytesMut::with_capacity(self.bytes());
         let mut last_revision = 0;
         for (revision, part) in self.parts.drain(..) {
             if revision != last_revision {
@@ -83,6 +112,10 @@ impl ChunkBuilder {
 pub(crate) struct UnsentChunks {
     total: Arc<AtomicUsize>,
 }
+
+/// The large single events of one delivery, by address. Each is counted once, however many groups
+/// get it.
+pub(crate) type SharedEvents = HashMap<usize, Bytes>;
 
 /// A tracked chunk's bytes, subtracted from the total on drop.
 struct TrackedBytes {
@@ -107,8 +140,33 @@ impl UnsentChunks {
         self.total.load(Ordering::Relaxed)
     }
 
+    /// Builds a chunk, unless that takes more memory while the total is at `bytes_max`.
+    pub(crate) fn try_finish(
+        &self,
+        builder: &mut ChunkBuilder,
+        shared: &mut SharedEvents,
+        bytes_max: usize,
+    ) -> Option<Chunk> {
+        let address = builder.shared_address();
+        if let Some(bytes) = address.and_then(|address| shared.get(&address)) {
+            return Some(Chunk {
+                bytes: bytes.clone(),
+                ..builder.finish()
+            });
+        }
+        if self.bytes() >= bytes_max && builder.bytes() > SMALL_BYTES_MAX {
+            return None;
+        }
+
+        let chunk = self.track(builder.finish());
+        if let Some(address) = address {
+            shared.insert(address, chunk.bytes.clone());
+        }
+        Some(chunk)
+    }
+
     /// Adds a chunk to the total until its last reference is dropped.
-    pub(crate) fn track(&self, mut chunk: Chunk) -> Chunk {
+    fn track(&self, mut chunk: Chunk) -> Chunk {
         if !chunk.bytes.is_empty() {
             self.total.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
             chunk.bytes = Bytes::from_owner(TrackedBytes {

@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 use slotmap::SlotMap;
 
 use crate::catch_up_queue::{CatchUpQueue, WatcherKey};
-use crate::chunk::{ChunkBuilder, UnsentChunks};
+use crate::chunk::{Chunk, ChunkBuilder, SharedEvents, UnsentChunks};
 use crate::event::{RevisionEvents, StoredEvent, encode};
 use crate::history::History;
 use crate::inbox::Inbox;
@@ -110,6 +110,8 @@ pub(crate) struct Group {
     watchers: usize,
     /// Only exists during a dispatch. There can be a million groups, most of them idle.
     builder: Option<Box<ChunkBuilder>>,
+    /// Whether the builder was dropped to save memory. The watchers then have to catch up.
+    has_yielded: bool,
 }
 
 #[derive(Debug)]
@@ -160,6 +162,8 @@ pub(crate) struct Core {
     pub(crate) wakers: Vec<Waker>,
     /// Groups with events that have not been sent yet. Only used within one dispatch.
     dirty_groups: Vec<GroupKey>,
+    /// The number of events in their builders.
+    collected_events: usize,
 }
 
 impl Core {
@@ -194,6 +198,7 @@ impl Core {
             closed: false,
             wakers: Vec::new(),
             dirty_groups: Vec::new(),
+            collected_events: 0,
         }
     }
 
@@ -603,7 +608,7 @@ impl Core {
             let mut failure = None;
             self.index.for_each_match(&event.key, |key| {
                 let group = &mut self.groups[key];
-                if !group.selector.passes_filters(event) {
+                if group.has_yielded || !group.selector.passes_filters(event) {
                     return;
                 }
                 match encoder.get(group.selector.prev_kv, self.history.as_ref()) {
@@ -612,7 +617,13 @@ impl Core {
                             self.dirty_groups.push(key);
                             Box::default()
                         });
-                        builder.push(revision.revision, encoded);
+                        if builder.must_yield(self.collected_events) {
+                            self.collected_events -= builder.len();
+                            (group.builder, group.has_yielded) = (None, true);
+                        } else {
+                            self.collected_events += 1;
+                            builder.push(revision.revision, encoded);
+                        }
                     }
                     Err(error) => failure = Some(error),
                 }
@@ -631,21 +642,27 @@ impl Core {
     /// Sends the builders' contents, which start no earlier than revision `first`.
     fn deliver(&mut self, first: i64) {
         let (mut to_pause, mut to_end) = (Vec::new(), Vec::new());
+        let mut shared = SharedEvents::new();
+        self.collected_events = 0;
         let charge = Charge {
             extra_bytes: 0,
             weight: self.weight(),
         };
 
         for key in std::mem::take(&mut self.dirty_groups) {
-            let mut builder = self.groups[key].builder.take().unwrap_or_default();
+            let builder = self.groups[key].builder.take();
+            let has_yielded = std::mem::take(&mut self.groups[key].has_yielded);
             let group = &self.groups[key];
-            if !self.has_memory_for(&builder) {
-                let watchers = group.synced_watchers.iter();
-                to_end.extend(watchers.map(|entry| self.watchers[entry.watcher].stream));
+            let watchers = group.synced_watchers.iter();
+            if has_yielded {
+                to_pause.extend(watchers.map(|it| (it.watcher, first.max(it.min_revision))));
                 continue;
             }
+            let Some(chunk) = self.try_finish(&mut builder.unwrap_or_default(), &mut shared) else {
+                to_end.extend(watchers.map(|it| self.watchers[it.watcher].stream));
+                continue;
+            };
 
-            let chunk = self.unsent_chunks.track(builder.finish());
             for entry in &group.synced_watchers {
                 let mut next = first.max(entry.min_revision);
                 for (revision, events) in chunk.responses(next, UNBATCHED_REVISIONS_MAX) {
@@ -683,11 +700,14 @@ impl Core {
         }
     }
 
-    /// Whether a chunk may be built. A small one always may, so that most watches go on.
-    pub(crate) fn has_memory_for(&self, builder: &ChunkBuilder) -> bool {
-        const SMALL_BYTES_MAX: usize = 4096;
-        self.unsent_chunks.copied_bytes() < self.options.copied_bytes_max
-            || builder.copy_bytes() <= SMALL_BYTES_MAX
+    /// Returns `None` if memory is too short. The streams that need the chunk must then end.
+    pub(crate) fn try_finish(
+        &self,
+        builder: &mut ChunkBuilder,
+        shared: &mut SharedEvents,
+    ) -> Option<Chunk> {
+        let bytes_max = self.options.unsent_bytes_max;
+        self.unsent_chunks.try_finish(builder, shared, bytes_max)
     }
 
     fn send_requested_progress(&mut self) {
@@ -753,6 +773,7 @@ impl Core {
                     synced_watchers: Vec::new(),
                     watchers: 0,
                     builder: None,
+                    has_yielded: false,
                 });
                 self.group_by_selector.insert(selector, key);
                 key

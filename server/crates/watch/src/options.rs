@@ -20,10 +20,9 @@ pub struct HubOptions {
     /// from the history. Responses that clients have not read have a separate budget of the
     /// same size. Default 64 MiB.
     pub inbox_bytes_max: usize,
-    /// The most memory for copies of events that clients have not read. Each key range needs its
-    /// own copy. Beyond this, a stream that needs another is ended, and its client must resume. No
-    /// limit by default.
-    pub copied_bytes_max: usize,
+    /// The most memory for events that clients have not read. Beyond it, a stream that needs more
+    /// than a few kilobytes is ended, and its client must resume. No limit by default.
+    pub unsent_bytes_max: usize,
     /// The fragment size for watchers with `fragment`: `--max-request-bytes` plus 512 KiB. Default
     /// 2 MiB.
     pub fragment_bytes: usize,
@@ -43,7 +42,7 @@ impl Default for HubOptions {
             recent_events_max: 64 << 10,
             recent_bytes_max: 16 << 20,
             inbox_bytes_max: 64 << 20,
-            copied_bytes_max: usize::MAX,
+            unsent_bytes_max: usize::MAX,
             fragment_bytes: 2 << 20,
             progress_interval: Duration::from_secs(600),
             batch_delay: Duration::from_millis(100),
