@@ -60,7 +60,15 @@ impl ConnectionService for Routes {
                 .handle_http(request, remote, traffic)
                 .boxed();
         }
-        if *self.services.member().ready.borrow() {
+        // For connections that were taken for a browser's. Calls that cross the GOAWAY are served.
+        let member = self.services.member();
+        if let Some(withdrawal) = &*member.withdrawal.borrow()
+            && withdrawal.since.elapsed() > member.replication.election_timeout()
+        {
+            let status = StatusCode::SERVICE_UNAVAILABLE;
+            return std::future::ready(http_response::error(status, &withdrawal.reason)).boxed();
+        }
+        if *member.ready.borrow() {
             return self.handle_grpc(request, remote);
         }
 

@@ -906,7 +906,8 @@ async fn choose_successor(member: &Member, timeout: Duration) -> Option<MemberId
     peers.retain(|peer| voters.contains(&peer.id));
     let reports = replication.peer_health.reports();
     peers.sort_by_cached_key(|peer| {
-        let is_slow = (reports.get(&peer.id)).is_some_and(|it| it.is_slow || it.is_withdrawn);
+        let is_slow =
+            (reports.get(&peer.id)).is_some_and(|it| it.is_slow || it.is_behind || it.is_withdrawn);
         let active_for = replication.peer_health.active_for(peer.id);
         (!is_slow, peer.matched, active_for)
     });

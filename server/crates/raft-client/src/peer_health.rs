@@ -31,6 +31,8 @@ pub const PING_INTERVAL: Duration = Duration::from_millis(500);
 const ROUND_TRIPS_MAX: usize = 16;
 /// How many of the slowest round trips are ignored as outliers.
 const OUTLIERS: usize = 2;
+/// After this many pings, or about an hour, a longer route counts as distance.
+const SHORTEST_AGE_MAX: u32 = 7200;
 /// An older report is not used.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// A peer counts as disconnected if a ping takes longer than both this timeout and the election
@@ -101,7 +103,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Describes a link by its present round trip, and the shortest that was ever measured.
+    /// Describes a link by its present round trip, and the shortest of the last hour.
     pub fn new(to: MemberId, round_trip: Duration, shortest: Duration) -> Self {
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         Self {
@@ -126,7 +128,8 @@ impl Link {
 #[derive(Default)]
 struct RoundTrips {
     recent: VecDeque<Duration>,
-    shortest: Option<Duration>,
+    /// The shortest round trip, and how many pings ago it was measured.
+    shortest: Option<(Duration, u32)>,
 }
 
 impl RoundTrips {
@@ -135,7 +138,13 @@ impl RoundTrips {
             self.recent.pop_front();
         }
         self.recent.push_back(time);
-        self.shortest = Some(self.shortest.map_or(time, |shortest| shortest.min(time)));
+
+        self.shortest = match self.shortest {
+            Some((shortest, age)) if shortest < time && age < SHORTEST_AGE_MAX => {
+                Some((shortest, age + 1))
+            }
+            _ => self.recent.iter().min().map(|shortest| (*shortest, 0)),
+        };
     }
 
     fn link(&self, to: MemberId) -> Option<Link> {
@@ -146,7 +155,7 @@ impl RoundTrips {
         let mut times = Vec::from(self.recent.clone());
         times.sort();
         let round_trip = times[times.len() - 1 - OUTLIERS];
-        Some(Link::new(to, round_trip, self.shortest?))
+        Some(Link::new(to, round_trip, self.shortest?.0))
     }
 }
 
@@ -386,6 +395,7 @@ mod tests {
         assert_eq!(link(&[1, 900, 1, 1, 900, 1, 1, 1]), Some([1, 0]));
         assert_eq!(link(&[1, 900, 1, 1, 900, 1, 201, 1]), Some([201, 200]));
         assert_eq!(link(&[&[1][..], &[101; 99]].concat()), Some([101, 100]));
+        assert_eq!(link(&[&[1][..], &[101; 7300]].concat()), Some([101, 0]));
         assert_eq!(link(&[&[900; 99][..], &[1; 14]].concat()), Some([1, 0]));
     }
 }
