@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::backup_store;
 use crate::kubernetes::format_error_chain;
-use crate::member_client::{CallError, MemberClient, TlsFiles};
+use crate::member_client::{CallError, KvHash, MemberClient, TlsFiles};
 use crate::settings::AgentCommand;
 
 /// The file from which Kubernetes reads a container's termination message.
@@ -33,6 +33,8 @@ pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new Pod keeps trying to reach its member, and the delay between attempts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How many snapshots a backup takes to get one that the member's hash can be compared with.
+const SNAPSHOT_ATTEMPTS: u32 = 3;
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -86,6 +88,8 @@ struct SnapshotStatus {
 pub struct HashKv {
     /// Hash of all keys and values.
     pub hash: u32,
+    /// The revision that was hashed.
+    pub hash_revision: i64,
     /// The hash excludes records removed by a compaction at this revision.
     pub compact_revision: i64,
 }
@@ -141,23 +145,23 @@ fn open_store(store: &BackupStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
 
 async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let store = open_store(&settings.store)?;
-    let client = connect(settings).await?;
-
     let file = settings.scratch_directory.join("snapshot.db");
-    let created_at = Some(Timestamp::now());
-    download_snapshot(&client, &file, SNAPSHOT_IDLE_TIMEOUT).await?;
-    let status: SnapshotStatus =
-        run_metastoreutl(&["snapshot", "status", path_str(&file)?, "--write-out=json"])
-            .await
-            .and_then(|output| Ok(serde_json::from_str(&output)?))
-            .context("failed to read the snapshot")?;
 
-    // HashKV fails if the revision has been compacted. Keep the backup anyway: it still has a
-    // SHA-256 checksum.
-    let hash = client.hash_kv(status.revision).await;
-    let hash = hash
-        .inspect_err(|error| tracing::warn!(%error, "the backup has no KV hash"))
-        .ok();
+    // A compaction or a write between the snapshot and the hash can make them incomparable. The
+    // last snapshot is kept in any case, and its verification says what is wrong with it.
+    let mut attempts = 1;
+    let (created_at, revision, hash) = loop {
+        let created_at = Some(Timestamp::now());
+        let snapshot = take_snapshot(settings, &file).await?;
+        let live = live_hash(settings, snapshot).await;
+        if attempts == SNAPSHOT_ATTEMPTS || live.as_ref().is_ok_and(|live| *live == snapshot) {
+            let live = live.inspect_err(|error| tracing::warn!(%error, "the backup has no hash"));
+            break (created_at, snapshot.revision, live.ok());
+        }
+
+        tracing::info!(?snapshot, ?live, "taking another snapshot");
+        attempts += 1;
+    };
 
     let file = std::fs::File::open(file)?;
     let upload = artifact::upload(
@@ -173,7 +177,7 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         cluster: settings.cluster.clone(),
         size_bytes,
         sha256,
-        revision: status.revision,
+        revision,
         hash_kv: hash.map(|hash| hash.hash),
         compact_revision: hash.map(|hash| hash.compact_revision),
         created_at,
@@ -186,6 +190,39 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     };
     backup_store::write_manifest(&*store, &settings.artifact, &manifest).await?;
     Ok(manifest.report)
+}
+
+/// Downloads a snapshot, checks its structure, and returns its hash.
+async fn take_snapshot(settings: &AgentSettings, file: &Path) -> anyhow::Result<KvHash> {
+    download_snapshot(&connect(settings).await?, file, SNAPSHOT_IDLE_TIMEOUT).await?;
+
+    let read = async {
+        run_metastoreutl(&["snapshot", "status", path_str(file)?]).await?;
+        let output = run_metastoreutl(&["hashkv", path_str(file)?, "--write-out=json"]).await?;
+        anyhow::Ok(serde_json::from_str::<HashKv>(&output)?)
+    };
+    let hash = read.await.context("failed to read the snapshot")?;
+    Ok(KvHash {
+        hash: hash.hash,
+        revision: hash.hash_revision,
+        compact_revision: hash.compact_revision,
+    })
+}
+
+/// Returns the member's hash at the revision of the snapshot.
+async fn live_hash(settings: &AgentSettings, snapshot: KvHash) -> anyhow::Result<KvHash> {
+    // Log in again, because the token may have expired during the download.
+    let client = connect(settings).await?;
+
+    // For the revision of a compaction, a member returns the hash from before that compaction, as
+    // etcd does. Only the hash of the current revision, 0, is always computed afresh.
+    let is_compacted = snapshot.revision == snapshot.compact_revision;
+    let revision = if is_compacted { 0 } else { snapshot.revision };
+    let live = client.hash_kv(revision).await?;
+    if live.revision != snapshot.revision {
+        bail!("a key was written between the snapshot and the hash");
+    }
+    Ok(live)
 }
 
 async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
@@ -202,7 +239,7 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
     let client = MemberClient::new(&settings.endpoint, host, tls.as_ref())?;
     wait_until_reachable(&client).await.with_context(|| {
         format!(
-            "cannot reach {}; check the member and the NetworkPolicies",
+            "cannot reach {}; check the member, DNS and the NetworkPolicies",
             settings.endpoint
         )
     })?;

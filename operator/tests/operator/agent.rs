@@ -1,5 +1,6 @@
 //! Unit tests of the Job agent. Complete Jobs are tested on a real Kubernetes cluster.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,9 +12,10 @@ use metastore_operator::testing::{
     download_snapshot, wait_until_reachable,
 };
 use metastore_operator_core::{BackupReport, Manifest};
-use metastore_proto::etcdserverpb::SnapshotResponse;
+use metastore_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, SnapshotResponse};
 use metastore_tests::Member;
 use metastore_tests::binaries::server_under_test;
+use metastore_tests::member::MemberBuilder;
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -46,7 +48,7 @@ async fn faulty_member(disconnects: bool) -> MemberClient {
 }
 
 /// Runs a command of the agent, with `dir` as its backup store and scratch space. Returns the
-/// termination message, as `Err` if the command failed.
+/// termination message, as `Err` if the command failed. `settings.environment` has extra variables.
 async fn run_agent(dir: &Path, command: &str, mut settings: Value) -> Result<String, String> {
     let config = "initial-cluster-state: \"new\"\ninitial-cluster-token: \"t\"\n";
     std::fs::write(dir.join("config"), config).unwrap();
@@ -63,6 +65,9 @@ async fn run_agent(dir: &Path, command: &str, mut settings: Value) -> Result<Str
     agent.env("METASTORE_AGENT_SETTINGS", settings.to_string());
     agent.env("METASTORE_BACKUP_DIRECTORY", dir);
     agent.env("METASTORE_TERMINATION_LOG", dir.join("message"));
+    for (name, value) in settings["environment"].as_object().into_iter().flatten() {
+        agent.env(name, value.as_str().unwrap());
+    }
     let status = agent.output().await.unwrap().status;
     let message = std::fs::read_to_string(dir.join("message")).unwrap();
     if status.success() {
@@ -82,6 +87,7 @@ fn hashes_are_compared_only_at_the_same_compact_revision() {
     let outcome = |hash, compact_revision| {
         let actual = HashKv {
             hash,
+            hash_revision: 9,
             compact_revision,
         };
         compare_hashes(&report, 7, &actual).map_err(|error| error.to_string())
@@ -261,4 +267,96 @@ async fn backup_store_alone_shows_the_state_of_a_backup() {
         "false",
         "only the manifest is left"
     );
+}
+
+/// Takes a backup and verifies it. The shell command `meanwhile` runs between the first snapshot
+/// and its hash. Returns the revision of the backup.
+async fn verified_backup(dir: &Path, member: &Member, meanwhile: &str) -> i64 {
+    let (utility, marker) = (dir.join("utility"), dir.join("has-run"));
+    let _ = std::fs::remove_file(&marker);
+    let script = format!(
+        "#!/bin/sh\nset -e\nctl() {{ metastorectl --endpoints={} \"$@\" >&2; }}\n\
+         [ -e {marker:?} ] || {{ : >{marker:?}; {meanwhile}; }}\nexec metastoreutl \"$@\"\n",
+        member.endpoint()
+    );
+    std::fs::write(&utility, script).unwrap();
+    std::fs::set_permissions(&utility, PermissionsExt::from_mode(0o700)).unwrap();
+
+    let settings = json!({
+        "artifact": "n/c/1/a.db", "endpoint": member.endpoint(),
+        "environment": {"METASTORE_UTILITY": utility, "METASTORE_OPERATOR_PASSWORD": "secret"},
+    });
+    let report = run_agent(dir, "backup", settings.clone()).await.unwrap();
+    let message = run_agent(dir, "verify", settings).await.unwrap();
+    assert!(message.contains("matches the live data"), "{message}");
+
+    serde_json::from_str::<BackupReport>(&report)
+        .unwrap()
+        .revision
+}
+
+async fn compact(member: &Member, revision: i64) {
+    let request = CompactionRequest {
+        revision,
+        physical: true,
+    };
+    member.client().kv.clone().compact(request).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_of_a_quiet_cluster_are_verified() {
+    let member = Member::start(server_under_test()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let (dir, client) = (directory.path(), member.client());
+    assert_eq!(verified_backup(dir, &member, ":").await, 1, "never written");
+
+    compact(&member, client.put("key", "value").await.unwrap()).await;
+    assert_eq!(verified_backup(dir, &member, ":").await, 2, "compacted");
+
+    let delete = DeleteRangeRequest {
+        key: "key".into(),
+        ..DeleteRangeRequest::default()
+    };
+    client.kv.clone().delete_range(delete).await.unwrap();
+    compact(&member, 3).await;
+    assert_eq!(verified_backup(dir, &member, ":").await, 3, "emptied");
+
+    let settings = json!({"artifact": "n/c/1/a.db", "bumpRevision": 1000});
+    run_agent(dir, "restore", settings).await.unwrap();
+    let restored = MemberBuilder::new(server_under_test()).name("m");
+    let restored = restored.data_dir(&dir.join("data")).start().await;
+    assert_eq!(verified_backup(dir, &restored, ":").await, 1003, "restored");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_is_verified_despite_a_change_between_the_snapshot_and_the_hash() {
+    let member = Member::start(server_under_test()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+
+    // A second snapshot has the write, too.
+    for (meanwhile, revision) in [
+        ("ctl put first 1", 1),
+        ("ctl compact --physical 2", 2),
+        ("ctl put after-compaction 1", 3),
+        ("ctl put later 1; ctl compact --physical 4", 4),
+    ] {
+        let actual = verified_backup(dir, &member, meanwhile).await;
+        assert_eq!(actual, revision, "{meanwhile}");
+    }
+}
+
+/// Changing a password ends the user's tokens, as their TTL does during a long download.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_is_verified_if_its_token_expires_during_the_download() {
+    let member = MemberBuilder::new(server_under_test()).flag("--bcrypt-cost=4");
+    let member = member.start().await;
+    let admin = MemberClient::new(&member.endpoint(), "localhost", None).unwrap();
+    admin.enable_auth("root", "secret").await.unwrap();
+
+    let directory = tempfile::tempdir().unwrap();
+    let meanwhile = "ctl --user=root:root put key 1; \
+        echo secret | ctl --user=root:root user passwd --interactive=false metastore-operator";
+    let revision = verified_backup(directory.path(), &member, meanwhile).await;
+    assert_eq!(revision, 1, "the first snapshot is kept");
 }

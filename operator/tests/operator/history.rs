@@ -284,3 +284,31 @@ async fn archived_history_supports_verify_restore_and_undo() {
     let reverted = node.undo(undo).await.unwrap();
     assert_eq!((reverted.delete, reverted.written), (3, 3), "{reverted:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archive_of_a_quiet_cluster_is_verified() {
+    let node = Node::start(json!({"history": {"storeRef": {"name": "s"}, "interval": "1s"}})).await;
+    let _archiver = node.start_archiver();
+    let verify = async |revision: i64| {
+        node.wait_until_archived(revision).await;
+        let job = json!(history_test_restore(&node.cluster(), false));
+        let message = node.run(&job).await.unwrap();
+        assert!(message.contains("matches the live data"), "{message}");
+    };
+    verify(1).await;
+
+    let revision = node.put_and_delete_keys().await + 1;
+    node.wait_until_archived(revision).await;
+    let request = pb::CompactionRequest {
+        revision,
+        physical: true,
+    };
+    node.member
+        .client()
+        .kv
+        .clone()
+        .compact(request)
+        .await
+        .unwrap();
+    verify(revision).await;
+}

@@ -131,6 +131,19 @@ step_under_load core-clients "a NOSPACE alarm" recover_from_nospace
 step "the clients' history is checked" stop_clients core-clients
 show_verdict core-clients
 
+# As on a quiet cluster, once the periodic compaction has reached the last write.
+back_up_compacted_cluster() {
+    local revision backup
+    revision=$(in_shell example metastorectl put last 1 -w json | jq -e .header.revision)
+    in_shell example metastorectl compact --physical "$revision"
+
+    timeout "$timeout_seconds" kubectl metastore backup example --store volume --wait
+    backup=$(kubectl get msb -l '!metastore.io/schedule' -o jsonpath='{.items[0].metadata.name}')
+    output_is "$revision" field msb "$backup" '{.status.revision}'
+    is_verified "$backup"
+}
+step "a backup after a compaction at the newest revision is verified" back_up_compacted_cluster
+
 restore_scheduled_backup() {
     timeout "$timeout_seconds" kubectl metastore restore "$(cat "$work/backup")" --to from-schedule --wait
     eventually "the restored cluster has the data" output_is hello value from-schedule greeting
