@@ -25,8 +25,8 @@ pub struct RetentionCandidate {
 ///
 /// The newest complete backup and the newest verified one are always kept. Backups that failed
 /// verification are counted separately: they may be the only copy from their period, but must not
-/// displace a good backup. A backup whose upload failed expires once a newer complete backup
-/// exists.
+/// displace a good backup, nor fill the store. A backup whose upload failed expires once a newer
+/// complete backup exists.
 pub fn expired_backups(
     backups: &[RetentionCandidate],
     rules: &RetentionSpec,
@@ -39,23 +39,22 @@ pub fn expired_backups(
         matching
     };
     let complete = newest_first(|backup| backup.is_complete);
-    let Some(newest) = complete.first() else {
-        return Vec::new();
-    };
-    let newest_verified = complete.iter().find(|backup| backup.is_verified);
+    let unverified = newest_first(|backup| backup.has_failed_verification);
+    let completed_at = complete.first().map(|backup| backup.taken_at);
+    let is_superseded = |backup: &RetentionCandidate| Some(backup.taken_at) < completed_at;
 
     let mut kept = kept_by_rules(&complete, rules, time_zone);
-    kept.extend(kept_by_rules(
-        &newest_first(|backup| backup.has_failed_verification),
-        rules,
-        time_zone,
-    ));
-    kept.insert(&newest.name);
-    kept.extend(newest_verified.map(|backup| backup.name.as_str()));
+    kept.extend(kept_by_rules(&unverified, rules, time_zone));
+    let always_kept = [
+        complete.first(),
+        complete.iter().find(|backup| backup.is_verified),
+        unverified.first().filter(|backup| !is_superseded(backup)),
+    ];
+    kept.extend(always_kept.into_iter().flatten().map(|it| it.name.as_str()));
 
     let is_expired = |backup: &&RetentionCandidate| {
-        let may_expire = backup.is_complete || backup.taken_at < newest.taken_at;
-        may_expire && !kept.contains(backup.name.as_str())
+        let is_stored = backup.is_complete || backup.has_failed_verification;
+        (is_stored || is_superseded(backup)) && !kept.contains(backup.name.as_str())
     };
     let expired = backups.iter().filter(is_expired);
     expired.map(|backup| backup.name.clone()).collect()
@@ -168,6 +167,22 @@ mod tests {
             ["2026-01-02T00:00:00Z"]
         );
         assert_eq!(expired(&all, &rules(0, 0, 3, 0, 0)).len(), 0);
+    }
+
+    #[test]
+    fn unverified_backups_do_not_accumulate() {
+        let mut all = daily_backups(4);
+        for backup in &mut all[1..] {
+            backup.is_complete = false;
+            backup.has_failed_verification = true;
+        }
+        for backups in [&all[..], &all[1..]] {
+            assert_eq!(expired(backups, &rules(2, 0, 0, 0, 0)), [&*all[1].name]);
+            assert_eq!(
+                expired(backups, &rules(0, 0, 0, 0, 0)),
+                [&*all[1].name, &*all[2].name]
+            );
+        }
     }
 
     #[test]
