@@ -11,7 +11,7 @@ groups:
           summary: 'No MetaStore operator is running as leader, or Prometheus is not scraping it. No MetaStoreCluster alert can fire.'
           runbook: docs/operations/runbooks.md#the-operator-is-absent
       - alert: MetaStoreOperatorReconcileErrors
-        expr: 'sum(increase(metastore_operator_reconcile_duration_seconds_count{outcome="failure"}[15m])) > 20'
+        expr: 'sum(increase(metastore_operator_reconcile_duration_seconds_count{outcome="failure"}[5m])) > 3'
         for: 15m
         labels:
           severity: warning

@@ -2,6 +2,7 @@
 #
 # A cluster is a job whose name contains "etcd" or "metastore", in one namespace if it runs on Kubernetes.
 # metastore-operator and metastore-archiver are not clusters. `and on (job) up` resolves long-range alerts when a job is removed.
+# A burst stays in a rate for its whole range, so `for` is twice the range: only lasting trouble fires.
 # Tests check that every metric and runbook exists, and that promtool accepts this file.
 groups:
   - name: metastore-members
@@ -47,8 +48,8 @@ groups:
           description: 'Each election pauses writes for about a second. Likely causes are overloaded members, slow disks or packet loss.'
           runbook: docs/operations/runbooks.md#leader-changes
       - alert: MetaStoreHeartbeatsLate
-        expr: 'rate(etcd_server_heartbeat_send_failures_total{job=~".*(etcd|metastore).*"}[5m]) > 0.2'
-        for: 5m
+        expr: 'rate(etcd_server_heartbeat_send_failures_total{job=~".*(etcd|metastore).*"}[3m]) > 0.2'
+        for: 6m
         labels:
           severity: warning
         annotations:
@@ -79,12 +80,12 @@ groups:
       - alert: MetaStoreRequestsFailing
         expr: |
           (
-            sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job=~".*(etcd|metastore).*", grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|DataLoss|Internal|Unknown"}[10m]))
-            / sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job=~".*(etcd|metastore).*"}[10m]))
+            sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job=~".*(etcd|metastore).*", grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|DataLoss|Internal|Unknown"}[3m]))
+            / sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job=~".*(etcd|metastore).*"}[3m]))
             > 0.05
           )
-          and sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job=~".*(etcd|metastore).*"}[10m])) > 0.1
-        for: 5m
+          and sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job=~".*(etcd|metastore).*"}[3m])) > 0.1
+        for: 6m
         labels:
           severity: critical
         annotations:
@@ -92,7 +93,7 @@ groups:
           description: 'Client errors are excluded. See the grpc_code label of grpc_server_handled_total for the error codes.'
           runbook: docs/operations/runbooks.md#failed-requests
       - alert: MetaStoreRequestsSlow
-        expr: 'histogram_quantile(0.99, sum by (job, namespace, instance, type, le) (rate(etcd_server_request_duration_seconds_bucket{job=~".*(etcd|metastore).*"}[10m]))) > 0.5'
+        expr: 'histogram_quantile(0.99, sum by (job, namespace, instance, type, le) (rate(etcd_server_request_duration_seconds_bucket{job=~".*(etcd|metastore).*"}[5m]))) > 0.5'
         for: 10m
         labels:
           severity: warning
@@ -101,8 +102,8 @@ groups:
           description: 'Check disk latency, read index wait time and request sizes.'
           runbook: docs/operations/runbooks.md#slow-requests
       - alert: MetaStoreProposalsFailing
-        expr: 'rate(etcd_server_proposals_failed_total{job=~".*(etcd|metastore).*"}[5m]) > 1'
-        for: 5m
+        expr: 'rate(etcd_server_proposals_failed_total{job=~".*(etcd|metastore).*"}[3m]) > 1'
+        for: 6m
         labels:
           severity: warning
         annotations:
@@ -121,7 +122,7 @@ groups:
   - name: metastore-resources
     rules:
       - alert: MetaStoreLogSyncSlow
-        expr: '1 - rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="0.128"}[10m]) / ignoring (le) rate(etcd_disk_wal_fsync_duration_seconds_count{job=~".*(etcd|metastore).*"}[10m]) > 0.02'
+        expr: '1 - rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="0.128"}[5m]) / ignoring (le) rate(etcd_disk_wal_fsync_duration_seconds_count{job=~".*(etcd|metastore).*"}[5m]) > 0.02'
         for: 10m
         labels:
           severity: warning
@@ -130,8 +131,8 @@ groups:
           description: 'Every write waits for this fsync on a quorum of members.'
           runbook: docs/operations/runbooks.md#slow-disk
       - alert: MetaStoreLogSyncStalls
-        expr: '1 - rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="1.024"}[10m]) / ignoring (le) rate(etcd_disk_wal_fsync_duration_seconds_count{job=~".*(etcd|metastore).*"}[10m]) > 0.02'
-        for: 5m
+        expr: '1 - rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="1.024"}[3m]) / ignoring (le) rate(etcd_disk_wal_fsync_duration_seconds_count{job=~".*(etcd|metastore).*"}[3m]) > 0.02'
+        for: 6m
         labels:
           severity: critical
         annotations:
@@ -139,7 +140,7 @@ groups:
           description: 'That is as long as an election timeout: a leader on this disk repeatedly stalls all writes.'
           runbook: docs/operations/runbooks.md#slow-disk
       - alert: MetaStoreCommitsSlow
-        expr: '1 - rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="0.256"}[10m]) / ignoring (le) rate(etcd_disk_backend_commit_duration_seconds_count{job=~".*(etcd|metastore).*"}[10m]) > 0.02'
+        expr: '1 - rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="0.256"}[5m]) / ignoring (le) rate(etcd_disk_backend_commit_duration_seconds_count{job=~".*(etcd|metastore).*"}[5m]) > 0.02'
         for: 10m
         labels:
           severity: warning
@@ -148,7 +149,7 @@ groups:
           description: 'Writes and reads on this member wait for them.'
           runbook: docs/operations/runbooks.md#slow-disk
       - alert: MetaStoreNetworkSlow
-        expr: 'rate(etcd_network_peer_round_trip_time_seconds_sum{job=~".*(etcd|metastore).*"}[10m]) / rate(etcd_network_peer_round_trip_time_seconds_count{job=~".*(etcd|metastore).*"}[10m]) > 0.1'
+        expr: 'rate(etcd_network_peer_round_trip_time_seconds_sum{job=~".*(etcd|metastore).*"}[5m]) / rate(etcd_network_peer_round_trip_time_seconds_count{job=~".*(etcd|metastore).*"}[5m]) > 0.1'
         for: 10m
         labels:
           severity: warning
@@ -166,8 +167,8 @@ groups:
           description: 'The member is applying entries more slowly than they arrive. At 5000 it rejects new requests.'
           runbook: docs/operations/runbooks.md#apply-backlog
       - alert: MetaStoreThrottling
-        expr: 'sum by (job, namespace, instance, resource) (rate(metastore_throttled_requests_total{job=~".*(etcd|metastore).*"}[5m])) > 1'
-        for: 5m
+        expr: 'sum by (job, namespace, instance, resource) (rate(metastore_throttled_requests_total{job=~".*(etcd|metastore).*"}[3m])) > 1'
+        for: 6m
         labels:
           severity: warning
         annotations:
@@ -200,6 +201,7 @@ groups:
             predict_linear(metastore_quota_used_bytes{job=~".*(etcd|metastore).*"}[6h], 86400)
             or predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|metastore).*"}[6h], 86400)
           ) > (etcd_server_quota_backend_bytes{job=~".*(etcd|metastore).*"} > 0)
+          unless changes(metastore_quota_used_bytes{job=~".*(etcd|metastore).*"}[30m]) == 0
         for: 1h
         labels:
           severity: warning

@@ -67,7 +67,7 @@ tests:
       - series: metastore_operator_reconcile_duration_seconds_count{outcome="failure"}
         values: "0+2x60"
     promql_expr_test:
-      - eval_time: 20m
+      - eval_time: 15m
         expr: *firing
         exp_samples: []
       - eval_time: 40m
@@ -196,3 +196,33 @@ tests:
           - {labels: '{alertname="MetaStoreClusterNotSpread",namespace="a",metastore_cluster="crowded"}', value: 1}
           - {labels: '{alertname="MetaStoreClusterNotAccepted",namespace="a",metastore_cluster="notaccepted"}', value: 1}
           - {labels: '{alertname="MetaStoreClusterArchiveBehind",namespace="a",metastore_cluster="behind"}', value: 1}
+  # These check that no alert has fired at any time.
+  - name: the API server is down for three minutes, and the operator restarts
+    interval: 1m
+    input_series:
+      - series: metastore_operator_leader{namespace="system",instance="o"}
+        values: "1x20 stale _ 0 1x20"
+      - series: metastore_operator_reconcile_duration_seconds_count{outcome="failure"}
+        values: "0x5 60 120 180x35"
+      - series: metastore_operator_watch_healthy{namespace="system",instance="o",kind="Pod"}
+        values: "1x5 0x3 1x35"
+      - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="c",condition="Available"}
+        values: "1x5 -1x2 1x35"
+    promql_expr_test: &silent
+      - eval_time: 40m
+        expr: count_over_time(ALERTS{alertstate="firing"}[40m])
+        exp_samples: []
+  - name: a rolling restart takes ten minutes, with an election and a member that has no Pod for a while
+    interval: 1m
+    input_series:
+      - series: metastore_operator_leader{pod="o"}
+        values: "1x40"
+      - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="c",condition="AllMembersReady"}
+        values: "1x5 0x9 1x25"
+      - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="c",condition="Available"}
+        values: "1x12 0 1x27"
+      - series: metastore_operator_expected_targets{namespace="a",metastore_cluster="c"}
+        values: "1x40"
+      - series: up{job="metastore-etcd/a/c",namespace="a",metastore_cluster="c",pod="1"}
+        values: "1x5 stale _ 0 1x32"
+    promql_expr_test: *silent

@@ -483,3 +483,99 @@ tests:
         exp_samples:
           - {labels: '{alertname="MetaStoreMirrorStalled",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreDataInconsistent",job="metastore",server_id="1"}', value: 1}
+  # These check that no alert has fired at any time.
+  - name: member c is down for two minutes, and member a has a burst of errors
+    interval: 1m
+    input_series:
+      - series: up{job="metastore",instance="a"}
+        values: "1x40"
+      - series: up{job="metastore",instance="b"}
+        values: "1x40"
+      - series: up{job="metastore",instance="c"}
+        values: "1x10 0x2 1x27"
+      - series: grpc_server_handled_total{job="metastore",instance="a",grpc_method="Watch",grpc_code="Unavailable"}
+        values: "0x10 500 1000x29"
+      - series: etcd_server_proposals_failed_total{job="metastore",instance="a"}
+        values: "0x10 1000 2000x29"
+      - series: etcd_server_heartbeat_send_failures_total{job="metastore",instance="a"}
+        values: "0x10 100 200x29"
+      - series: metastore_throttled_requests_total{job="metastore",instance="a",resource="writes"}
+        values: "0x10 1000 2000x29"
+      - series: metastore_peer_match_lag_entries{job="metastore",instance="a",To="c"}
+        values: "0x10 50000 100000 20000 0x26"
+    promql_expr_test: &silent
+      - eval_time: 3h
+        expr: count_over_time(ALERTS{alertstate="firing"}[3h])
+        exp_samples: []
+  - name: the operator keeps asking a healthy member about one that is down
+    interval: 1m
+    input_series:
+      - series: grpc_server_handled_total{job="metastore",instance="a",grpc_method="Status",grpc_code="OK"}
+        values: "0+30x40"
+      - series: grpc_server_handled_total{job="metastore",instance="a",grpc_method="Status",grpc_code="Aborted"}
+        values: "0+30x40"
+    promql_expr_test: *silent
+  - name: a rolling restart, in which each member is the leader when it stops
+    interval: 1m
+    input_series:
+      - series: up{job="metastore",instance="a"}
+        values: "1x5 0 1x30"
+      - series: up{job="metastore",instance="b"}
+        values: "1x7 0 1x28"
+      - series: up{job="metastore",instance="c"}
+        values: "1x9 0 1x26"
+      - series: etcd_server_has_leader{job="metastore",instance="a"}
+        values: "1x5 stale 0 1x29"
+      - series: etcd_server_leader_changes_seen_total{job="metastore",instance="a"}
+        values: "7x5 stale 1 2 2 3x26"
+      - series: etcd_server_leader_changes_seen_total{job="metastore",instance="c"}
+        values: "7x5 8 8 9 9 stale 1x26"
+      - series: etcd_debugging_mvcc_slow_watcher_total{job="metastore",instance="b"}
+        values: "0x5 5000 2000 0x28"
+      - series: metastore_apply_backlog_entries{job="metastore",instance="a"}
+        values: "0x6 4000 0x28"
+      - series: metastore_storage_repairs_total{job="metastore",instance="a"}
+        values: "0x5 stale 0x30"
+    promql_expr_test: *silent
+  - name: a cluster with one write a minute has three slow ones, and a slow ping
+    interval: 1m
+    input_series:
+      - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="metastore",instance="a",le="0.128"}
+        values: "0+1x10 10 10 10+1x30"
+      - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="metastore",instance="a",le="1.024"}
+        values: "0+1x10 10 10 10+1x30"
+      - series: etcd_disk_wal_fsync_duration_seconds_count{job="metastore",instance="a"}
+        values: "0+1x43"
+      - series: etcd_disk_backend_commit_duration_seconds_bucket{job="metastore",instance="a",le="0.256"}
+        values: "0+1x10 10 10 10+1x30"
+      - series: etcd_disk_backend_commit_duration_seconds_count{job="metastore",instance="a"}
+        values: "0+1x43"
+      - series: etcd_server_request_duration_seconds_bucket{job="metastore",instance="a",le="0.5"}
+        values: "0+1x10 10 10 10+1x30"
+      - series: etcd_server_request_duration_seconds_bucket{job="metastore",instance="a",le="2"}
+        values: "0+1x43"
+      - series: etcd_server_request_duration_seconds_bucket{job="metastore",instance="a",le="+Inf"}
+        values: "0+1x43"
+      - series: etcd_network_peer_round_trip_time_seconds_sum{job="metastore",instance="a"}
+        values: "0x10 2 4 6x30"
+      - series: etcd_network_peer_round_trip_time_seconds_count{job="metastore",instance="a"}
+        values: "0+1x43"
+    promql_expr_test: *silent
+  - name: member a is never written to, and b is idle after an import
+    interval: 1m
+    input_series:
+      - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="metastore",instance="a",le="1.024"}
+        values: "0x180"
+      - series: etcd_disk_wal_fsync_duration_seconds_count{job="metastore",instance="a"}
+        values: "0x180"
+      - series: grpc_server_handled_total{job="metastore",instance="a",grpc_method="Put",grpc_code="Unavailable"}
+        values: "0x180"
+      - series: metastore_quota_used_bytes{job="metastore",instance="a"}
+        values: "0x180"
+      - series: etcd_server_quota_backend_bytes{job="metastore",instance="a"}
+        values: "1000x180"
+      - series: metastore_quota_used_bytes{job="metastore",instance="b"}
+        values: "0x10 0+100x4 500x165"
+      - series: etcd_server_quota_backend_bytes{job="metastore",instance="b"}
+        values: "1000x180"
+    promql_expr_test: *silent
