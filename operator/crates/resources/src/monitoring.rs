@@ -20,7 +20,17 @@ pub(crate) fn pod_monitors(cluster: &Cluster<'_>) -> Vec<Value> {
     // etcd's dashboard and alerts select scrape jobs with "etcd" in their name, and treat each job
     // as one cluster.
     let job = format!("metastore-etcd/{namespace}/{name}");
-    let mut monitors = vec![pod_monitor(cluster, name, cluster.selector(), &job)];
+    // Alerts and dashboards show `instance`, which is the Pod's IP address by default. A member's
+    // name starts with that of its cluster.
+    let member_label = names::MEMBER_LABEL.replace(['.', '/'], "_");
+    let instance = Relabeling {
+        source_labels: vec![format!("__meta_kubernetes_pod_label_{member_label}")],
+        target_label: "instance",
+        replacement: format!("{namespace}/$1"),
+    };
+
+    let selector = cluster.selector();
+    let mut monitors = vec![pod_monitor(cluster, name, selector, &job, Some(instance))];
     if cluster.spec.history.is_some() {
         // Use a fixed job name: if a cluster were named "etcd", etcd's alerts would mistake
         // archivers for members.
@@ -30,12 +40,19 @@ pub(crate) fn pod_monitors(cluster: &Cluster<'_>) -> Vec<Value> {
             &names::history(name),
             selector,
             "metastore-archiver",
+            None,
         ));
     }
     monitors
 }
 
-fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str) -> Value {
+fn pod_monitor(
+    cluster: &Cluster<'_>,
+    name: &str,
+    selector: StringMap,
+    job: &str,
+    instance: Option<Relabeling>,
+) -> Value {
     let mut labels = cluster.platform.pod_monitor_labels.clone();
     labels.extend(cluster.spec.monitoring.labels.clone());
     // Add the operator's own labels last, so that they cannot be overridden.
@@ -44,6 +61,7 @@ fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str
     let relabelings =
         [("job", job), (names::CLUSTER_METRIC_LABEL, cluster.name)].map(|(target_label, value)| {
             Relabeling {
+                source_labels: Vec::new(),
                 target_label,
                 replacement: value.to_owned(),
             }
@@ -52,7 +70,7 @@ fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str
         port: "metrics",
         path: "/metrics",
         interval: "30s",
-        relabelings: relabelings.into(),
+        relabelings: relabelings.into_iter().chain(instance).collect(),
     };
     let spec = PodMonitorSpec {
         selector: label_selector(selector),

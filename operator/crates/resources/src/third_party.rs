@@ -78,6 +78,8 @@ pub(crate) struct PodMetricsEndpoint {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Relabeling {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) source_labels: Vec<String>,
     pub(crate) target_label: &'static str,
     pub(crate) replacement: String,
 }

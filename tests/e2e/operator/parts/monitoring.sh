@@ -27,7 +27,7 @@ configure_prometheus() {
                 {action: "keep", source_labels: ["__meta_kubernetes_pod_container_port_name"], regex: .port},
                 {source_labels: ["__meta_kubernetes_namespace"], target_label: "namespace"},
                 {source_labels: ["__meta_kubernetes_pod_name"], target_label: "pod"},
-                (.relabelings[]? | {target_label: .targetLabel, replacement})
+                (.relabelings[]? | {source_labels: (.sourceLabels // []), target_label: .targetLabel, replacement})
             ]
         }]
     }' >"$work/prometheus.json"
