@@ -165,6 +165,8 @@ pub(crate) async fn observe(
             let ca = ca_by_name.get(ca);
             if leaf.needs_issuing(secret.as_ref(), ca, now, renewal_horizon) {
                 observed.due.push(leaf.secret.clone());
+                let missing_ca = leaf.ca.clone().filter(|_| ca.is_none());
+                observed.missing_cas.extend(missing_ca);
             }
         }
 

@@ -12,8 +12,8 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{BackupStore, ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
     Action, ClusterName, Decision, EffectiveSpec, Observation, ReconcileFailure, StartMode,
-    StatusChange, StorageEvent, decide, status_after_action, status_after_failed_observation,
-    storage_events,
+    StatusChange, StorageEvent, Warning, decide, new_warnings, status_after_action,
+    status_after_failed_observation, storage_events,
 };
 use metastore_operator_resources::{Cluster, has_pod_monitor};
 
@@ -244,6 +244,9 @@ async fn act_and_report(
             };
             publish(context, object, kind, reason, &note).await;
         }
+        for Warning { reason, note } in new_warnings(previous, &status) {
+            publish(context, object, EventType::Warning, &reason, &note).await;
+        }
     }
 
     if matches!(decision.action, Action::Wait(_)) {
@@ -396,6 +399,10 @@ async fn report_action(
     context
         .telemetry
         .record_action(action_name, error.is_none());
+
+    if let Some(Warning { reason, note }) = &decision.warning {
+        publish(context, object, EventType::Warning, reason, note).await;
+    }
 
     let is_routine = matches!(
         action,

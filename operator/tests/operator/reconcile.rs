@@ -39,6 +39,7 @@ mod plugin;
 mod settings;
 mod user_errors;
 mod users;
+mod warnings;
 
 use faults::{Fault, FaultInjector};
 use members::{Addresses, ClusterState, RunningMember};
@@ -74,6 +75,8 @@ struct World {
     repairing_member: Option<u64>,
     /// The reasons of the recorded Events.
     events: Vec<String>,
+    /// The Warning Events, as `reason: note`.
+    warnings: Vec<String>,
 }
 
 /// Selects the writes after which the operator crashes. The write takes effect, but the operator
@@ -563,9 +566,12 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         .query()
         .is_some_and(|query| query.contains("dryRun"));
     if is_dry_run || segments[0] == "events" && parts.method != Method::GET {
-        server
-            .world
-            .lock()
+        let mut world = server.world.lock();
+        if body["type"] == "Warning" {
+            let parts = ["reason", "note"].map(|field| body[field].as_str().unwrap());
+            world.warnings.push(parts.join(": "));
+        }
+        world
             .events
             .extend(body["reason"].as_str().map(ToOwned::to_owned));
         return axum::Json(body).into_response();

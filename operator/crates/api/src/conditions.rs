@@ -126,6 +126,12 @@ pub mod reasons {
     pub const OBSERVATION_FAILED: &str = "ObservationFailed";
     /// A member is not responding.
     pub const MEMBER_DOWN: &str = "MemberDown";
+    /// Events only: a member has failed for good, and is removed.
+    pub const MEMBER_FAILED: &str = "MemberFailed";
+    /// Events only: the Secret of a CA is gone, so the operator creates another CA.
+    pub const CA_REGENERATED: &str = "CARegenerated";
+    /// Events only: a task has failed, or was rejected.
+    pub const TASK_FAILED: &str = "TaskFailed";
     /// A member has been slow for longer than `unhealthyAfter`.
     pub const MEMBER_SLOW: &str = "MemberSlow";
     /// A learner's node is unresponsive, so the learner is being replaced.

@@ -16,6 +16,7 @@ use crate::rules::{
 };
 use crate::status::status;
 use crate::step::{Context, Decision, Scope, Step};
+use crate::warnings::action_warning;
 
 /// Requeue delay after an action: long enough for its effect to be visible to the next step.
 const REQUEUE_AFTER_ACTION: Duration = Duration::from_millis(300);
@@ -127,6 +128,7 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
 
     Decision {
         status: status(&context, &why),
+        warning: action_warning(&context, &action),
         action,
         why: why.text,
         requeue_after,

@@ -205,7 +205,7 @@ fn fits_in(quantity: &QuantityText, bytes: u64) -> bool {
     quantity.units().is_some_and(|units| units <= bytes)
 }
 
-fn good_spec(persisted: &PersistedState) -> Option<ClusterSpec> {
+pub(crate) fn good_spec(persisted: &PersistedState) -> Option<ClusterSpec> {
     serde_json::from_str(persisted.good_spec.as_ref()?).ok()
 }
 

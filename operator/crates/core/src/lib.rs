@@ -49,6 +49,7 @@ mod task_status;
 mod topology;
 mod user;
 mod version;
+mod warnings;
 
 pub use action::*;
 pub use assignment::{Assignment, Candidate};
@@ -71,6 +72,7 @@ pub use rollouts::RolloutLimiter;
 pub use rules::storage::needs_reconcile;
 pub use rules::tasks::task_wait_reason;
 pub use status_change::StatusChange;
-pub use step::Decision;
+pub use step::{Decision, Warning};
 pub use task_status::*;
 pub use user::*;
+pub use warnings::new_warnings;

@@ -544,6 +544,8 @@ pub struct CertificatesObservation {
     /// Secrets that the operator must write, because a certificate is missing, expires soon or
     /// lacks a required SAN.
     pub due: Vec<String>,
+    /// The Secrets of the CAs that must sign those certificates, but do not exist.
+    pub missing_cas: Vec<String>,
 }
 
 /// A task.

@@ -28,6 +28,7 @@ use crate::schedule::is_window_open;
 use crate::step::{Context, Explanation, UNREACHABLE_MESSAGE};
 use crate::topology::{FailureDomain, HOSTNAME, domains_with_quorum};
 use crate::version::Version;
+use crate::warnings::mark_lasting_outages;
 
 /// A certificate this close to expiry should have been renewed long ago.
 const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(7 * 86400);
@@ -95,6 +96,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
 
     status.conditions = all_conditions(context, why, &status);
     status.phase = phase(context, &status);
+    mark_lasting_outages(context, &mut status);
     status
 }
 
@@ -452,7 +454,7 @@ fn accepted(context: &Context<'_>) -> ConditionDraft {
     match (&context.rejection, &observed.rollback) {
         (Some((reason, message)), _) => false_condition(reason, message.clone()),
         (None, Some((reason, message))) => {
-            let message = format!("{message}; using the last known good spec and template");
+            let message = format!("{message}; rolled back to the last known good spec");
             false_condition(reason, message)
         }
         (None, None) => {

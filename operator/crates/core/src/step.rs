@@ -36,6 +36,17 @@ pub struct Decision {
     pub requeue_after: Duration,
     /// Whether another needed action was skipped because it is backing off.
     pub in_backoff: bool,
+    /// The Event to publish with the action, if that deals with real trouble.
+    pub warning: Option<Warning>,
+}
+
+/// The reason and the message of a Warning Event.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Warning {
+    /// The reason of a condition, or one of those that only Events have.
+    pub reason: String,
+    /// What is wrong.
+    pub note: String,
 }
 
 /// The input of every rule.

@@ -28,6 +28,7 @@ mod history;
 mod nodes;
 mod readiness;
 mod space;
+mod warnings;
 
 const TEMPLATE_HASH: &str = "hash";
 

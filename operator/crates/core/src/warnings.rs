@@ -1,0 +1,148 @@
+//! Decides what is real trouble, and so gets a Warning Event. Routine work never does.
+
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use metastore_operator_api::conditions::{self, reasons};
+use metastore_operator_api::{ClusterStatus, JobPhase, MemberState, names};
+
+use crate::action::{Action, TaskStep};
+use crate::classify::observed_member;
+use crate::effective_spec::good_spec;
+use crate::queries::{failure_reason, should_delete_claims, voters};
+use crate::step::{Context, Warning};
+use crate::topology::is_volume_stranded;
+
+/// A cluster may be unavailable for this long, as during an election or a restart.
+const OUTAGE_GRACE: Duration = Duration::from_secs(60);
+/// A member may be down for this long, as during the reboot of its node.
+const MEMBER_DOWN_GRACE: Duration = Duration::from_secs(180);
+/// Starts the part of a condition's message that says that it has outlasted its grace period.
+const SINCE: &str = " (since ";
+
+/// Adds to the message of an outage when it began, once it has outlasted its grace period. That
+/// change of the status triggers the Event, so no restart of the operator loses or repeats it.
+pub(crate) fn mark_lasting_outages(context: &Context<'_>, status: &mut ClusterStatus) {
+    let down = status.members.iter();
+    let down = down.filter(|member| member.state == MemberState::Unhealthy);
+    let times = down.filter_map(|member| Some(member.since.as_ref()?.0));
+
+    for condition in &mut status.conditions {
+        let (since, grace) = match (condition.type_.as_str(), condition.reason.as_str()) {
+            (
+                conditions::AVAILABLE,
+                reasons::QUORUM_LOST | reasons::NO_LEADER | reasons::UNREACHABLE,
+            ) => (times.clone().max(), OUTAGE_GRACE),
+            (conditions::ALL_MEMBERS_READY, reasons::MEMBER_DOWN) => {
+                (times.clone().min(), MEMBER_DOWN_GRACE)
+            }
+            _ => continue,
+        };
+        if let Some(since) = since.filter(|since| context.has_elapsed(*since, grace)) {
+            condition.message += &format!("{SINCE}{since})");
+        }
+    }
+}
+
+fn is_trouble(condition: &&Condition) -> bool {
+    match (condition.type_.as_str(), condition.reason.as_str()) {
+        // `storage_events` reports damage for each member.
+        (
+            _,
+            reasons::HIBERNATED
+            | reasons::MEMBERS_NOT_READY
+            | reasons::ISSUING
+            | reasons::RESIZE_PENDING
+            | reasons::STORAGE_CORRUPT
+            | reasons::STORAGE_REPAIRING,
+        ) => false,
+        (conditions::AVAILABLE, _) | (conditions::ALL_MEMBERS_READY, reasons::MEMBER_DOWN) => {
+            condition.message.contains(SINCE)
+        }
+        (conditions::STALLED, reason) => reason == reasons::PROGRESS_DEADLINE_EXCEEDED,
+        (
+            conditions::ACCEPTED
+            | conditions::ALL_MEMBERS_READY
+            | conditions::CLUSTER_ID_CONSISTENT
+            | conditions::STORAGE_HEALTHY
+            | conditions::BACKUP_HEALTHY
+            | conditions::CERTIFICATES_READY,
+            _,
+        ) => condition.status == "False",
+        _ => false,
+    }
+}
+
+/// Returns a warning for each trouble that is in `status`, but was not in `previous`.
+pub fn new_warnings(previous: &ClusterStatus, status: &ClusterStatus) -> Vec<Warning> {
+    let old = previous.conditions.iter().filter(is_trouble);
+    let mut reported: Vec<_> = old.map(|condition| &condition.reason).collect();
+
+    let mut warnings = Vec::new();
+    for condition in status.conditions.iter().filter(is_trouble) {
+        if !reported.contains(&&condition.reason) {
+            reported.push(&condition.reason);
+            warnings.push(Warning {
+                reason: condition.reason.clone(),
+                note: condition.message.clone(),
+            });
+        }
+    }
+    warnings
+}
+
+/// Returns the warning for an action that deals with trouble which no condition shows afterwards.
+pub(crate) fn action_warning(context: &Context<'_>, action: &Action) -> Option<Warning> {
+    let (reason, note) = match action {
+        Action::RemoveMember { id, .. } => (reasons::MEMBER_FAILED, failed_member(context, *id)?),
+        Action::ApplySharedObjects | Action::SignCertificates => {
+            (reasons::CA_REGENERATED, lost_ca(context)?)
+        }
+        Action::Task {
+            name,
+            step: TaskStep::Finish { phase, result } | TaskStep::FinishUndo { phase, result, .. },
+        } if *phase != JobPhase::Succeeded => {
+            (reasons::TASK_FAILED, format!("task {name}: {result}"))
+        }
+        _ => return None,
+    };
+    let reason = reason.to_owned();
+    Some(Warning { reason, note })
+}
+
+fn failed_member(context: &Context<'_>, id: u64) -> Option<String> {
+    let observed = context.observed;
+    let voter = voters(observed).into_iter().find(|voter| voter.id == id)?;
+    // A drain is routine.
+    if observed_member(observed, voter).is_some_and(|it| is_volume_stranded(observed, it)) {
+        return None;
+    }
+
+    let why = failure_reason(context, voter)?;
+    let verb = if should_delete_claims(context) {
+        "deleting"
+    } else {
+        "retaining"
+    };
+    Some(format!("{why}: removing the member, and {verb} its PVC"))
+}
+
+/// A missing CA is lost if the members have served with it. Otherwise, TLS is being turned on.
+fn lost_ca(context: &Context<'_>) -> Option<String> {
+    let observed = context.observed;
+    let tls = good_spec(context.persisted)?.tls;
+    let issuer = tls.issuer.unwrap_or_default();
+    let signs_clients = tls.client.mode.is_encrypted() && issuer.operator_ca.is_some();
+    let signs_peers = tls.peer.mode.is_encrypted() && issuer.secrets.is_none();
+
+    let used = [
+        signs_clients.then(|| names::ca_secret(&observed.cluster)),
+        signs_peers.then(|| names::peer_ca_secret(&observed.cluster)),
+    ];
+    let missing = &observed.certificates.missing_cas;
+    let name = used.into_iter().flatten().find(|it| missing.contains(it))?;
+    Some(format!(
+        "the Secret {name} is gone: creating a new CA. Whatever has a copy of the old ca.crt needs \
+         the new one"
+    ))
+}
