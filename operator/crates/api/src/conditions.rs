@@ -140,7 +140,7 @@ pub mod reasons {
     pub const DUPLICATE_OPERATOR: &str = "DuplicateOperator";
     /// A learner is not catching up.
     pub const LEARNER_STUCK: &str = "LearnerStuck";
-    /// The NOSPACE alarm is active: the store is full.
+    /// The store is full: the NOSPACE alarm is active, or the next write raises it.
     pub const NOSPACE: &str = "NoSpace";
     /// The CORRUPT alarm is active: a member's data has diverged.
     pub const CORRUPT: &str = "Corrupt";

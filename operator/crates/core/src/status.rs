@@ -777,6 +777,15 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         .as_ref()
         .filter(|_| observed.responses().next().is_some())
     {
+        // As after a restore: only a write raises the alarm. A mirror has its source's quota.
+        Some(capacity) if capacity.quota_used_percent >= 100 && !observed.is_mirroring() => {
+            let message = format!(
+                "the data needs {}% of the quota, so writes will be rejected: raise config.quota \
+                 (or, without it, storage.size), or delete keys",
+                capacity.quota_used_percent
+            );
+            false_condition(reasons::NOSPACE, message)
+        }
         Some(capacity) if capacity.quota_used_percent >= NEAR_QUOTA_PERCENT => false_condition(
             reasons::NEAR_QUOTA,
             format!("{}% of the quota is in use", capacity.quota_used_percent),

@@ -26,6 +26,9 @@ pub(crate) async fn wait_for_rollout(
         }
         let kinds = ["Available", "AllMembersReady", "AllMembersUpdated"];
         if kinds.iter().all(|kind| find(kind, "True").is_some()) {
+            if let Some(problem) = find("StorageHealthy", "False") {
+                eprintln!("warning: {}", problem.message);
+            }
             println!(
                 "metastorecluster/{name} is available: {} ready",
                 status.ready

@@ -321,3 +321,15 @@ fn alarm_or_rising_usage_triggers_a_reconciliation() {
         }
     ));
 }
+
+/// As after a restore with a quota below the data.
+#[test]
+fn store_above_its_quota_is_not_ready_even_without_an_alarm() {
+    let (spec, mut observed) = healthy_cluster(3);
+    for (percent, reason, ready) in [(99, "NearQuota", "True"), (195, "NoSpace", "False")] {
+        set_usage(&mut observed, 100, percent);
+        let decision = decide(&spec, &observed, now());
+        assert_condition(&decision, "StorageHealthy", "False", reason);
+        assert_eq!(condition_of(&decision, "Ready").0, ready);
+    }
+}
