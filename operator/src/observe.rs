@@ -3,6 +3,7 @@
 
 mod backups;
 mod calls;
+mod dns;
 mod history;
 mod members;
 mod objects;
@@ -179,6 +180,7 @@ pub(crate) async fn observe(
     let passwords = Passwords::read(context, cluster).await?;
     let (is_auth_enabled, login) = calls::log_in(cluster, &passwords, &mut clients).await;
     calls::probe(&mut members, &clients).await;
+    dns::add_unresolved_hosts(cluster, &mut members, &clients).await;
     let (list, alarms) = calls::list_members_and_alarms(&members, &clients).await;
     let mirror = calls::mirror_status(cluster, &members, &clients).await;
     let tasks = tasks::observe(context, cluster, persisted.as_ref()).await?;

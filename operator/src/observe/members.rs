@@ -67,6 +67,7 @@ pub(crate) fn member(
         has_config_drift: false,
         lacks_tls: serves_tls(&name, config_maps) == Some(false),
         pod_error: None,
+        unresolved_host: None,
         template_applied_at: template_applied_at(set),
         defragmented_at: annotation(DEFRAGMENTED_ANNOTATION).and_then(|time| time.parse().ok()),
         pod: pods.get(&names::pod(&name)).map(observe_pod),

@@ -360,6 +360,8 @@ pub struct MemberObservation {
     pub pod: Option<PodObservation>,
     /// Why its Pod could not be created, if Kubernetes reports a reason.
     pub pod_error: Option<String>,
+    /// Its host name, if the member is not serving and DNS cannot resolve that name.
+    pub unresolved_host: Option<String>,
     /// Its PVC.
     pub claim: Option<ClaimObservation>,
     /// The result of the status request to the member.

@@ -221,7 +221,7 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
         pod.node_unresponsive_since
             .is_some_and(|since| context.has_elapsed(since, KUBELET_TIMEOUT))
     };
-    match (&member.probe, &member.pod) {
+    let reason = match (&member.probe, &member.pod) {
         (_, Some(pod)) if is_node_unresponsive(pod) => Some(format!(
             "its node {} is unresponsive",
             pod.node.as_deref().unwrap_or("(unknown)")
@@ -237,6 +237,10 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
         }
         (_, Some(pod)) if !pod.is_ready => Some("its Pod is not ready".into()),
         _ => None,
+    };
+    match &member.unresolved_host {
+        Some(host) => Some(format!("{}, and DNS cannot resolve {host}", reason?)),
+        None => reason,
     }
 }
 

@@ -46,3 +46,14 @@ fn hibernation_does_not_count_towards_an_outage() {
     spec.hibernated = false;
     assert_eq!(warnings(&spec, observed)[0], "60 QuorumLost");
 }
+
+#[test]
+fn status_names_a_host_that_dns_cannot_resolve() {
+    let (spec, mut observed) = with_member_down_for(10);
+    observed.members[2].unresolved_host = Some("m3-0.c-peer.n.svc".into());
+    let status = decide(&spec, &observed, now()).status;
+    assert_eq!(
+        condition(&status, "AllMembersReady").message,
+        "m3: no response, and DNS cannot resolve m3-0.c-peer.n.svc"
+    );
+}
