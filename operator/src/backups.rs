@@ -129,17 +129,18 @@ pub async fn reconcile_backup_once(
         return Ok(Requeue::await_change());
     }
 
+    let now = Timestamp::now();
     let BackupView {
         observation: observed,
         awaited_purpose,
         store,
         cluster,
         spec,
-    } = observe_backup(backup, context).await?;
+    } = observe_backup(backup, context, now).await?;
     let cluster = cluster.as_ref().zip(spec.as_ref());
     let api: Api<MetaStoreBackup> = context.api(&observed.namespace);
 
-    let mut decision = decide_backup(&backup.spec, &observed, Timestamp::now());
+    let mut decision = decide_backup(&backup.spec, &observed, now);
     let requeue_after = match &decision.action {
         BackupAction::Wait(interval) => *interval,
         BackupAction::Delete => {
@@ -175,7 +176,6 @@ pub async fn reconcile_backup_once(
 
             let mut delay = JOB_POLL_INTERVAL;
             if let Err(rejection) = start.await {
-                let now = Timestamp::now();
                 (decision.status, delay) =
                     status_after_rejected_job(&backup.spec, &observed, *purpose, &rejection, now);
             }
@@ -216,7 +216,11 @@ struct BackupView {
     spec: Option<ClusterSpec>,
 }
 
-async fn observe_backup(backup: &MetaStoreBackup, context: &Context) -> anyhow::Result<BackupView> {
+async fn observe_backup(
+    backup: &MetaStoreBackup,
+    context: &Context,
+    now: Timestamp,
+) -> anyhow::Result<BackupView> {
     let name = backup.name_any();
     let namespace = backup.namespace().unwrap_or_default();
     let clusters: Api<MetaStoreCluster> = context.api(&namespace);
@@ -235,7 +239,7 @@ async fn observe_backup(backup: &MetaStoreBackup, context: &Context) -> anyhow::
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
 
-    let awaited_purpose = awaited_job(&status, is_expired);
+    let awaited_purpose = awaited_job(&status, is_expired, now);
     let store_name = &backup.spec.store_ref.name;
     let (cluster, store) = match awaited_purpose {
         Some(_) => (

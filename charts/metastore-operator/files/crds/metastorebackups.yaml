@@ -91,6 +91,13 @@ spec:
                 description: Path of the artifact relative to the backup store's prefix.
                 nullable: true
                 type: string
+              checkedAt:
+                description: |-
+                  When the operator last looked for the artifact of a verified backup. It does so after two
+                  hours, and then at growing intervals of up to a day. Absent before the first time.
+                format: date-time
+                nullable: true
+                type: string
               clusterID:
                 description: Cluster ID in hexadecimal.
                 nullable: true
@@ -98,7 +105,7 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  The conditions Ready, Reconciling, Stalled, Complete and Verified.
+                  The conditions Ready, Reconciling, Stalled, Complete, Verified and Stored.
                   The Deleted condition is False while the artifact of an expired backup cannot be deleted.
                 items:
                   description: >-

@@ -110,11 +110,15 @@ pub struct BackupStatus {
     /// Duration of the test restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_seconds: Option<i64>,
+    /// When the operator last looked for the artifact of a verified backup. It does so after two
+    /// hours, and then at growing intervals of up to a day. Absent before the first time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checked_at: Option<Time>,
     /// When deleting the artifact of an expired backup will be retried. Only set after a failed
     /// attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_retry_at: Option<Time>,
-    /// The conditions Ready, Reconciling, Stalled, Complete and Verified.
+    /// The conditions Ready, Reconciling, Stalled, Complete, Verified and Stored.
     /// The Deleted condition is False while the artifact of an expired backup cannot be deleted.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]

@@ -23,6 +23,9 @@ pub const COMPLETE: &str = "Complete";
 /// Backups: a test restore produced the same hash as the live data. In-place restores: the test
 /// restore succeeded.
 pub const VERIFIED: &str = "Verified";
+/// Verified backups only: the last check has found the artifact in the backup store. Unknown if the
+/// store could not be read.
+pub const STORED: &str = "Stored";
 /// Expired backups only: False while the artifact cannot be deleted. Never True: once the artifact
 /// is gone, the `MetaStoreBackup` is deleted too.
 pub const DELETED: &str = "Deleted";
@@ -170,7 +173,7 @@ pub mod reasons {
     pub const NOT_VERIFIED: &str = "NotVerified";
     /// A backup object was recreated, and its artifact has not been found in the backup store yet.
     pub const RECREATED: &str = "Recreated";
-    /// The artifact of a recreated backup object is gone or unreadable.
+    /// The artifact of a backup is gone or unreadable.
     pub const ARTIFACT_UNAVAILABLE: &str = "ArtifactUnavailable";
     /// The newest verified backup is too old.
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";

@@ -19,6 +19,10 @@ const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_DELETION_BACKOFF: SignedDuration = SignedDuration::from_hours(1);
 /// Maximum delay between attempts to delete an artifact.
 const MAX_DELETION_BACKOFF: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// Minimum time between two checks that an artifact still exists. It exceeds the TTL of the last
+/// check's Job, whose result would otherwise be used again.
+const MIN_CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(2);
+const MAX_CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 /// Maximum delay before retrying a Job that the API server rejected.
 const MAX_REJECTION_BACKOFF: Duration = Duration::from_secs(300);
 /// How many characters of the object's UID go into the artifact path.
@@ -88,7 +92,7 @@ pub struct BackupDecision {
 }
 
 /// Returns the Job that the next step depends on, if any.
-pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose> {
+pub fn awaited_job(status: &BackupStatus, is_expired: bool, now: Timestamp) -> Option<JobPurpose> {
     if is_expired {
         // The cluster id is set once a backup has started. Even a failed backup may have uploaded
         // something.
@@ -98,8 +102,30 @@ pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose
         JobPhase::Pending | JobPhase::Running => Some(JobPurpose::Backup),
         JobPhase::Verifying => Some(JobPurpose::Verify),
         JobPhase::Succeeded if status.unconfirmed => Some(JobPurpose::Check),
-        JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => None,
+        JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => next_check(status)
+            .filter(|at| *at <= now)
+            .map(|_| JobPurpose::Check),
     }
+}
+
+/// Returns when to check next that the artifact of a verified backup still exists. A lifecycle rule
+/// or a person may have deleted it. The interval grows with the age, because each check is a Pod.
+fn next_check(status: &BackupStatus) -> Option<Timestamp> {
+    if !status.has_condition(conditions::VERIFIED, "True") && !is_lost(status) {
+        return None;
+    }
+
+    let finished_at = status.finished_at.as_ref()?.0;
+    let last = status.checked_at.as_ref().map_or(finished_at, |at| at.0);
+    let age = last.duration_since(finished_at);
+    last.checked_add(age.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL))
+        .ok()
+}
+
+/// Whether the backup was verified, but a check has not found its artifact since.
+fn is_lost(status: &BackupStatus) -> bool {
+    let mut all = status.conditions.iter();
+    all.any(|it| it.type_ == conditions::VERIFIED && it.reason == reasons::ARTIFACT_UNAVAILABLE)
 }
 
 /// Serializes a backup's outcome for its annotation. Returns `None` while there is no new outcome.
@@ -109,6 +135,7 @@ pub fn serialize_backup_outcome(status: &BackupStatus) -> Option<String> {
     }
     serde_json::to_string(&BackupStatus {
         pods: None,
+        checked_at: None,
         ..status.clone()
     })
     .ok()
@@ -185,8 +212,18 @@ pub fn decide_backup(
             JobPhase::Running => transition.poll_backup(),
             JobPhase::Verifying => transition.poll_verification(),
             JobPhase::Succeeded if observed.status.unconfirmed => transition.poll_check(),
-            JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => BackupAction::Wait(None),
+            JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => {
+                transition.poll_periodic_check()
+            }
         }
+    };
+
+    let action = match (action, next_check(&transition.status)) {
+        (BackupAction::Wait(None), Some(at)) => {
+            let delay = at.duration_since(now).max(SignedDuration::ZERO);
+            BackupAction::Wait(Some(delay.unsigned_abs() + WAIT_INTERVAL))
+        }
+        (action, _) => action,
     };
     BackupDecision {
         action,
@@ -207,8 +244,12 @@ pub fn status_after_rejected_job(
         JobPurpose::Backup => (conditions::COMPLETE, None),
         JobPurpose::Verify => (conditions::VERIFIED, None),
         JobPurpose::Delete => (conditions::DELETED, Some(false)),
-        JobPurpose::Check => {
+        JobPurpose::Check if observed.status.unconfirmed => {
             transition.report_check(Some(rejection));
+            return (transition.into_status(), MAX_REJECTION_BACKOFF);
+        }
+        JobPurpose::Check => {
+            transition.record_check(Err(rejection));
             return (transition.into_status(), MAX_REJECTION_BACKOFF);
         }
     };
@@ -245,6 +286,50 @@ impl<'a> BackupTransition<'a> {
         }
     }
 
+    /// Runs the Job that looks for the artifact of a verified backup, if that is due.
+    fn poll_periodic_check(&mut self) -> BackupAction {
+        if next_check(&self.status).is_none_or(|at| at > self.now) {
+            return BackupAction::Wait(None);
+        }
+
+        let observed = self.observed;
+        match &observed.job {
+            JobState::Missing => return self.start_job(JobPurpose::Check),
+            JobState::Succeeded(JobReport::Check(exists)) => self.record_check(Ok(*exists)),
+            JobState::Failed(why) | JobState::Succeeded(JobReport::Lost(why)) => {
+                self.record_check(Err(why));
+            }
+            JobState::Running | JobState::Waiting(_) | JobState::Succeeded(_) => {
+                return BackupAction::Wait(Some(JOB_POLL_INTERVAL));
+            }
+        }
+        BackupAction::Wait(None)
+    }
+
+    /// Records whether the artifact exists. A backup recovers if its artifact comes back, because
+    /// the store may only have been misconfigured.
+    fn record_check(&mut self, exists: Result<bool, &str>) {
+        self.status.checked_at = Some(Time(self.now));
+        let exists = match exists {
+            Ok(exists) => exists,
+            Err(why) => {
+                return self.set_condition(conditions::STORED, None::<bool>, reasons::UNKNOWN, why);
+            }
+        };
+
+        let (phase, reason, verb) = if exists {
+            (JobPhase::Succeeded, reasons::AS_EXPECTED, "is")
+        } else {
+            (JobPhase::Failed, reasons::ARTIFACT_UNAVAILABLE, "is not")
+        };
+        let message = format!("{} {verb} in the backup store", self.artifact());
+        if self.status.phase != phase {
+            self.status.phase = phase;
+            self.set_condition(conditions::VERIFIED, exists, reason, &message);
+        }
+        self.set_condition(conditions::STORED, exists, reason, message);
+    }
+
     /// Runs the Job that looks for the artifact of a recreated backup. A failed Job is repeated
     /// after its TTL.
     fn poll_check(&mut self) -> BackupAction {
@@ -275,6 +360,7 @@ impl<'a> BackupTransition<'a> {
     fn finish_check(&mut self, exists: bool) {
         if exists {
             self.status.unconfirmed = false;
+            self.status.checked_at = Some(Time(self.now));
             return;
         }
 

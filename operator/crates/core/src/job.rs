@@ -13,7 +13,7 @@ pub enum JobPurpose {
     Verify,
     /// Deletes an artifact.
     Delete,
-    /// Looks for the artifact of a recreated backup object.
+    /// Looks for the artifact of a verified or recreated backup.
     Check,
 }
 

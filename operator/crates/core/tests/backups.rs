@@ -67,7 +67,7 @@ struct World {
 impl World {
     fn step(&mut self, random: &mut StdRng) {
         self.now += SignedDuration::from_secs(15);
-        let awaited = awaited_job(&self.observed.status, self.observed.is_expired);
+        let awaited = awaited_job(&self.observed.status, self.observed.is_expired, self.now);
         for (purpose, job) in &mut self.jobs {
             if *job == JobState::Running && random.random_bool(0.5) {
                 *job = random_job_outcome(purpose, random);
@@ -493,4 +493,34 @@ fn failed_or_unverified_backup_is_retried_with_backoff() {
             );
         }
     }
+}
+
+#[test]
+fn verified_backup_is_checked_at_growing_intervals() {
+    let mut observed = observed();
+    observed.status.phase = JobPhase::Verifying;
+    observed.status.finished_at = Some(Time(now()));
+    observed.job = JobState::Succeeded(JobReport::Verify(VerifyReport {
+        is_compared: true,
+        ..VerifyReport::default()
+    }));
+
+    let (mut time, mut hours) = (now(), Vec::new());
+    for _ in 0..15 {
+        let decision = decide_backup(&spec(), &observed, time);
+        observed.status = decision.status;
+        observed.job = match decision.action {
+            BackupAction::Wait(Some(delay)) => {
+                time += delay;
+                JobState::Missing
+            }
+            BackupAction::StartJob { purpose, .. } => {
+                assert_eq!(awaited_job(&observed.status, false, time), Some(purpose));
+                hours.push(time.duration_since(now()).as_hours());
+                JobState::Succeeded(JobReport::Check(true))
+            }
+            other => panic!("{other:?}"),
+        };
+    }
+    assert_eq!(hours, [2, 4, 8, 16, 32, 56, 80]);
 }

@@ -315,3 +315,36 @@ async fn only_a_good_backup_of_the_same_cluster_displaces_an_older_one() {
         assert_eq!(expired_backups(&harness).await, expected, "{change}");
     }
 }
+
+#[tokio::test]
+async fn backup_is_not_verified_while_its_artifact_is_gone() {
+    let harness = three_member_cluster().await;
+    add_schedule(&harness);
+    for (report, stored, verified, healthy) in [
+        (json!("garbage"), "Unknown", "True", "True"),
+        (json!(false), "False", "False", "False"),
+        (json!("garbage"), "Unknown", "False", "False"),
+        (json!(true), "True", "True", "True"),
+    ] {
+        harness.world().object_mut("metastorebackups/b")["status"]["checkedAt"] = hours_ago(3);
+        harness.world().objects.remove("jobs/b-check");
+        reconcile_backup(&harness).await;
+        set_job_report(&harness, &report);
+        let backup = reconcile_backup(&harness).await;
+        assert!(condition(&backup, "Stored").starts_with(stored), "{backup}");
+        assert!(
+            condition(&backup, "Verified").starts_with(verified),
+            "{backup}"
+        );
+
+        harness.pass().await;
+        assert!(
+            harness.condition("BackupHealthy").starts_with(healthy),
+            "{report}"
+        );
+    }
+    assert_eq!(
+        harness.world().warnings,
+        ["VerificationFailed: see the backup b"]
+    );
+}
