@@ -9,6 +9,7 @@ mod incidents;
 mod log;
 mod plan;
 mod plugin;
+mod proxy;
 mod restart;
 mod restore;
 mod rollout;

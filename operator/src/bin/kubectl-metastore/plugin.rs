@@ -15,6 +15,8 @@ use kube::{Client, Config, Resource, ResourceExt};
 use metastore_operator_api::MetaStoreCluster;
 use serde::de::DeserializeOwned;
 
+use crate::proxy::proxy_url;
+
 /// How often a command checks whether its operation is complete.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The field manager for this plugin's changes.
@@ -50,6 +52,12 @@ impl Connection {
             (None, Some(_)) => Config::from_kubeconfig(&options).await?,
             (None, None) => Config::infer().await?,
         };
+        // In a Pod, there may be no kubeconfig.
+        let path = self.kubeconfig.as_ref();
+        if let Ok(kubeconfig) = path.map_or_else(Kubeconfig::read, Kubeconfig::read_from) {
+            let context = self.context.as_deref();
+            config.proxy_url = proxy_url(&kubeconfig, context, &config.cluster_url)?;
+        }
         if let Some(user) = &self.impersonate {
             config.auth_info.impersonate = Some(user.clone());
         }

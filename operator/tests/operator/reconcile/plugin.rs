@@ -213,23 +213,54 @@ fn plugin_forwards_connection_flags_and_rejects_unknown_commands() {
 }
 
 #[tokio::test]
-async fn plugin_works_with_a_proxy_in_its_environment() {
+async fn plugin_chooses_its_proxy_as_kubectl_does() {
     let harness = Harness::new(Server::default()).await;
-    let dir = tempfile::tempdir().unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
-        .arg("status")
-        .env("KUBECONFIG", harness.write_kubeconfig(dir.path()))
-        .envs([
-            ("HTTPS_PROXY", "http://127.0.0.1:1"),
-            ("NO_PROXY", "127.0.0.1"),
-        ])
-        .output();
-    let output = output.await.unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    let (_, port) = harness.url.rsplit_once(':').unwrap();
+    let requests = Arc::new(AtomicU64::new(0));
+    let counter = requests.clone();
+    let refuse = move || async move {
+        counter.fetch_add(1, Ordering::Relaxed);
+        StatusCode::FORBIDDEN
+    };
+    let proxy = crate::spawn_server(axum::Router::new().fallback(refuse)).await;
+
+    // 0.0.0.0 reaches this machine, but is not a loopback address.
+    for (server, no_proxy, proxy_url, is_proxied) in [
+        ("http://0.0.0.0", "", "", true),
+        ("https://0.0.0.0", "", "", true),
+        ("http://0.0.0.0", "127.0.0.1", "", true),
+        ("http://0.0.0.0", "0.0.0.0:1", "", true),
+        ("http://0.0.0.0", "0.0.0.0,127.0.0.1", &*proxy, true),
+        ("http://0.0.0.0", "example.com,0.0.0.0", "", false),
+        ("http://0.0.0.0", &*format!("0.0.0.0:{port}"), "", false),
+        ("http://0.0.0.0", "0.0.0.0/8", "", false),
+        ("http://0.0.0.0", "*", "", false),
+        ("http://127.0.0.1", "", "", false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = harness.write_kubeconfig(dir.path());
+        let mut config: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        config["clusters"][0]["cluster"] =
+            json!({"server": format!("{server}:{port}"), "proxy-url": proxy_url});
+        std::fs::write(&path, config.to_string()).unwrap();
+
+        let output = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
+            .arg("status")
+            .env_clear()
+            .env("KUBECONFIG", path)
+            .envs([("HTTP_PROXY", &*proxy), ("HTTPS_PROXY", &*proxy)])
+            .env("NO_PROXY", no_proxy)
+            .output();
+        let output = output.await.unwrap();
+        assert_eq!(
+            (
+                requests.swap(0, Ordering::Relaxed) > 0,
+                output.status.success()
+            ),
+            (is_proxied, !is_proxied),
+            "{server} with NO_PROXY={no_proxy}: {output:?}"
+        );
+    }
 }
 
 /// The new cluster would serve the old volumes, and look restored.
