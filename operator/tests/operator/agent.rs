@@ -1,12 +1,15 @@
 //! Unit tests of the Job agent. Complete Jobs are tested on a real Kubernetes cluster.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use futures::StreamExt;
+use metastore_operator::backup_store;
 use metastore_operator::testing::{
     HashKv, MemberClient, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes,
     download_snapshot, wait_until_reachable,
@@ -359,4 +362,48 @@ async fn backup_is_verified_if_its_token_expires_during_the_download() {
         echo secret | ctl --user=root:root user passwd --interactive=false metastore-operator";
     let revision = verified_backup(directory.path(), &member, meanwhile).await;
     assert_eq!(revision, 1, "the first snapshot is kept");
+}
+
+#[tokio::test]
+async fn line_break_in_a_credential_is_ignored_at_its_end_and_an_error_elsewhere() {
+    let empty_bucket = async |headers: HeaderMap| {
+        let signature = headers["authorization"].to_str().unwrap();
+        if signature.contains("Credential=id/") && signature.contains("/region/") {
+            StatusCode::NOT_FOUND
+        } else {
+            StatusCode::FORBIDDEN
+        }
+    };
+    let endpoint = crate::spawn_server(axum::Router::new().fallback(empty_bucket)).await;
+    let directory = tempfile::tempdir().unwrap();
+    let s3 = json!({"bucket": "b", "endpoint": endpoint, "region": "region"});
+    let store = serde_json::from_value(json!({"s3": s3})).unwrap();
+
+    for (id, expected) in [
+        ("id\n", "false"),
+        ("id\r\n", "false"),
+        ("i\nd", "AWS_ACCESS_KEY_ID has a line break"),
+    ] {
+        let credentials = [
+            ("AWS_ACCESS_KEY_ID", id),
+            ("AWS_SECRET_ACCESS_KEY", "secret\n"),
+            ("AWS_SESSION_TOKEN", "token\n"),
+        ];
+
+        // A Job has them in its environment.
+        let environment = BTreeMap::from(credentials);
+        let settings = json!({"store": {"s3": s3}, "artifact": "a", "environment": environment});
+        let (Ok(message) | Err(message)) = run_agent(directory.path(), "check", settings).await;
+        assert!(message.starts_with(expected), "{message}");
+
+        // The plugin passes them.
+        let mut location = backup_store::location(&store, "").unwrap();
+        location.credentials = &credentials;
+        let check = async { backup_store::read_manifest(&*location.open()?, "a").await };
+        let message = match check.await {
+            Ok(manifest) => manifest.is_some().to_string(),
+            Err(error) => error.to_string(),
+        };
+        assert!(message.starts_with(expected), "{message}");
+    }
 }

@@ -115,11 +115,31 @@ impl<'a> Location<'a> {
         self.credentials.iter().any(|(name, _)| keys.contains(name))
     }
 
-    /// The credentials that the provider with the configuration keys `K` knows.
-    fn credentials<K: FromStr>(&self) -> impl Iterator<Item = (K, &'a str)> {
+    /// The variables that start with `prefix`, and then the credentials, as far as the provider
+    /// with the configuration keys `K` knows them.
+    fn variables<K: FromStr>(&self, prefix: &str) -> anyhow::Result<Vec<(K, String)>> {
+        let environment = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+            .filter(|(name, _)| name.starts_with(prefix) && !self.has_key());
         let credentials = self.credentials.iter();
-        credentials
-            .filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, *value)))
+        let credentials = credentials.map(|&(name, value)| (name.to_owned(), value.to_owned()));
+
+        let mut variables = Vec::new();
+        for (name, value) in environment.chain(credentials) {
+            let Ok(key) = name.to_ascii_lowercase().parse() else {
+                continue;
+            };
+            // `echo KEY | base64` adds a newline, and `object_store` panics on one in a header.
+            let value = value.trim();
+            let is_document = ["_ACCOUNT_KEY", "_CA_CERTIFICATE"]
+                .iter()
+                .any(|it| name.ends_with(it));
+            if value.contains(char::is_control) && !is_document {
+                bail!("{name} has a line break or another control character: remove it");
+            }
+            variables.push((key, value.to_owned()));
+        }
+        Ok(variables)
     }
 
     fn options_with_private_ca(&self) -> anyhow::Result<Option<ClientOptions>> {
@@ -159,7 +179,7 @@ impl<'a> Location<'a> {
                 } else {
                     GoogleCloudStorageBuilder::from_env()
                 };
-                for (key, value) in self.credentials() {
+                for (key, value) in self.variables("GOOGLE_")? {
                     builder = builder.with_config(key, value);
                 }
                 for (key, value) in TIMEOUTS {
@@ -191,29 +211,14 @@ impl<'a> Location<'a> {
             (Endpoint, self.endpoint),
         ];
 
-        let mut builder = if self.has_key() {
-            AmazonS3Builder::new()
-        } else {
-            AmazonS3Builder::from_env()
-        };
-
+        let mut builder = AmazonS3Builder::new();
         if let Some(options) = self.options_with_private_ca()? {
             builder = builder.with_client_options(options);
-            // That has replaced the client's settings from the environment.
-            for (name, value) in std::env::vars_os() {
-                let key = name.to_str().filter(|name| name.starts_with("AWS_"));
-                if let (Some(Ok(key @ Client(_))), Some(value)) = (
-                    key.map(|key| key.to_ascii_lowercase().parse()),
-                    value.to_str(),
-                ) {
-                    builder = builder.with_config(key, value);
-                }
-            }
         }
-
-        for (key, value) in self.credentials() {
+        for (key, value) in self.variables("AWS_")? {
             builder = builder.with_config(key, value);
         }
+
         let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
         for (key, value) in settings
             .into_iter()
@@ -235,7 +240,7 @@ impl<'a> Location<'a> {
         } else {
             MicrosoftAzureBuilder::from_env()
         };
-        for (key, value) in self.credentials() {
+        for (key, value) in self.variables("AZURE_")? {
             builder = builder.with_config(key, value);
         }
 
