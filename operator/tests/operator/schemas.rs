@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use metastore_operator_api::extra_config::{ALLOWED_KEYS, KEYS_WITH_FIELDS};
+use metastore_operator_api::extra_config::{
+    ALLOWED_KEYS, BOOLEANS, DURATIONS, KEYS_WITH_FIELDS, LISTS, NUMBERS,
+};
 use metastore_operator_api::{
     BackupSpec, BackupStore, ClusterSpec, DurationText, QuantityText, RestoreSource, ScheduleSpec,
     TaskSpec, UserSpec, definitions, root_schema,
@@ -20,7 +22,7 @@ use metastore_operator_resources::{
     Capabilities, Cluster, JobBuilder, JobOwner, MemberStart, PlatformSettings, claim, config_file,
     history_objects, shared_objects, stateful_set,
 };
-use metastore_options::{OPTIONS, Status};
+use metastore_options::{Kind, OPTIONS, Status};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::string::{RegexGeneratorStrategy, string_regex};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
@@ -136,7 +138,9 @@ impl Generator {
             return (*times.choose(&mut self.random).unwrap()).to_owned();
         }
 
-        let pattern = schema["pattern"].as_str().unwrap_or("[ -~ä]*");
+        let rule = schema["x-kubernetes-validations"][0]["rule"].as_str();
+        let rule = rule.and_then(|it| it.strip_prefix("self.matches(r'")?.strip_suffix("')"));
+        let pattern = schema["pattern"].as_str().or(rule).unwrap_or("[ -~ä]*");
         let length = |name: &str, default| schema[name].as_u64().unwrap_or(default);
         let lengths = length("minLength", 0)..=length("maxLength", u64::MAX);
         for _ in 0..1000 {
@@ -470,7 +474,21 @@ fn rendered_config(extra_config: &Value) -> BTreeMap<String, String> {
 fn every_allowed_key_of_extra_config_reaches_the_config_file() {
     let config = rendered_config(&ALLOWED_KEYS.iter().map(|key| (*key, "4711")).collect());
     for key in ALLOWED_KEYS {
-        assert_eq!(config[*key], "4711", "{key}");
+        // Only text is quoted, so that the server reads each value with the type that it expects.
+        let option = OPTIONS
+            .iter()
+            .find(|it| it.file_key_path() == *key)
+            .unwrap();
+        let typed = match option.kind {
+            Kind::Unsigned | Kind::Unsigned32 | Kind::Signed => Some(NUMBERS),
+            Kind::Duration => Some(DURATIONS),
+            Kind::Boolean => Some(BOOLEANS),
+            Kind::List | Kind::Set if *key != "host-whitelist" => Some(LISTS),
+            _ => None,
+        };
+        assert!(typed.is_none_or(|it| it.keys.contains(key)), "{key}");
+        let expected = if typed.is_some() { "4711" } else { "\"4711\"" };
+        assert_eq!(config[*key], expected, "{key}");
     }
 
     let own = rendered_config(&json!({}));

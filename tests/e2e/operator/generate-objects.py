@@ -12,6 +12,7 @@ import http.client
 import json
 import os
 import random
+import re
 import ssl
 import sys
 import tempfile
@@ -77,6 +78,9 @@ def generate(schema):
 
     keywords = ("type", "enum", "pattern", "format", "minimum", "maximum", "minLength", "maxLength")
     scalar = {"type": ["integer", "string"]} | {key: schema[key] for key in keywords if key in schema}
+    for rule in schema.get("x-kubernetes-validations", []):
+        if match := re.fullmatch(r"self\.matches\(r'([^']*)'\)", rule["rule"]):
+            scalar["pattern"] = match[1]
     return rng.choice(examples(json.dumps(scalar)))
 
 

@@ -314,11 +314,12 @@ spec:
                     type: string
                   extraConfig:
                     additionalProperties:
+                      maxLength: 2048
                       type: string
                     default: {}
                     description: |-
                       Additional keys for the server's config file. Keys that are unknown, have no effect or are
-                      set by the operator are rejected.
+                      set by the operator are rejected, as are values of the wrong type.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -341,24 +342,22 @@ spec:
                     - message: >-
                         extraConfig has a key that is unknown, has no effect, or is set by the operator
                         (identity, addresses, certificates, bootstrap)
-                      rule: >-
-                        self.all(key, key in ["quota-backend-bytes", "auto-compaction-mode",
-                        "auto-compaction-retention", "heartbeat-interval", "election-timeout", "log-level",
-                        "audit-level", "enable-http-api", "auth-token", "auth-token-ttl", "bcrypt-cost",
-                        "bootstrap-defrag-threshold-megabytes", "cipher-suites", "client-threads",
-                        "compact-hash-check-time", "compaction-batch-limit", "compaction-sleep-interval",
-                        "corrupt-check-time", "cors", "distributed-tracing-address",
-                        "distributed-tracing-instance-id", "distributed-tracing-sampling-rate", "distributed-tracing-service-name",
-                        "downgrade-check-time", "enable-distributed-tracing", "enable-early-watch-progress",
-                        "enable-grpc-gateway", "enable-http-cert-auth", "enable-log-rotation",
-                        "enable-pprof", "enable-ui", "engine", "feature-gates", "grpc-keepalive-interval",
-                        "grpc-keepalive-min-time", "grpc-keepalive-timeout", "host-whitelist", "log-format",
-                        "log-outputs", "log-rotation-config-json", "logger", "max-concurrent-streams",
-                        "max-learners", "max-request-bytes", "max-txn-ops", "memory-budget-bytes",
-                        "memory-mlock", "metrics", "pre-vote", "scrub-bytes-per-second", "scrub-interval",
-                        "snapshot-catchup-entries", "snapshot-count", "strict-reconfig-check", "tls-max-version",
-                        "tls-min-version", "ui-read-only", "warning-apply-duration",
-                        "warning-unary-request-duration", "watch-progress-notify-interval"])
+                      messageExpression: "self.map(key, !(key in [\"quota-backend-bytes\", \"auto-compaction-mode\", \"auto-compaction-retention\", \"heartbeat-interval\", \"election-timeout\", \"log-level\", \"audit-level\", \"enable-http-api\", \"auth-token\", \"auth-token-ttl\", \"bcrypt-cost\", \"bootstrap-defrag-threshold-megabytes\", \"cipher-suites\", \"client-threads\", \"compact-hash-check-time\", \"compaction-batch-limit\", \"compaction-sleep-interval\", \"corrupt-check-time\", \"cors\", \"distributed-tracing-address\", \"distributed-tracing-instance-id\", \"distributed-tracing-sampling-rate\", \"distributed-tracing-service-name\", \"downgrade-check-time\", \"enable-distributed-tracing\", \"enable-early-watch-progress\", \"enable-grpc-gateway\", \"enable-http-cert-auth\", \"enable-log-rotation\", \"enable-pprof\", \"enable-ui\", \"engine\", \"feature-gates\", \"grpc-keepalive-interval\", \"grpc-keepalive-min-time\", \"grpc-keepalive-timeout\", \"host-whitelist\", \"log-format\", \"log-outputs\", \"log-rotation-config-json\", \"logger\", \"max-concurrent-streams\", \"max-learners\", \"max-request-bytes\", \"max-txn-ops\", \"memory-budget-bytes\", \"memory-mlock\", \"metrics\", \"pre-vote\", \"scrub-bytes-per-second\", \"scrub-interval\", \"snapshot-catchup-entries\", \"snapshot-count\", \"strict-reconfig-check\", \"tls-max-version\", \"tls-min-version\", \"ui-read-only\", \"warning-apply-duration\", \"warning-unary-request-duration\", \"watch-progress-notify-interval\"]), 'extraConfig has a key that is unknown, has no effect, or is set by the operator (identity, addresses, certificates, bootstrap): ' + key)[0]"
+                      rule: "!self.exists(key, !(key in [\"quota-backend-bytes\", \"auto-compaction-mode\", \"auto-compaction-retention\", \"heartbeat-interval\", \"election-timeout\", \"log-level\", \"audit-level\", \"enable-http-api\", \"auth-token\", \"auth-token-ttl\", \"bcrypt-cost\", \"bootstrap-defrag-threshold-megabytes\", \"cipher-suites\", \"client-threads\", \"compact-hash-check-time\", \"compaction-batch-limit\", \"compaction-sleep-interval\", \"corrupt-check-time\", \"cors\", \"distributed-tracing-address\", \"distributed-tracing-instance-id\", \"distributed-tracing-sampling-rate\", \"distributed-tracing-service-name\", \"downgrade-check-time\", \"enable-distributed-tracing\", \"enable-early-watch-progress\", \"enable-grpc-gateway\", \"enable-http-cert-auth\", \"enable-log-rotation\", \"enable-pprof\", \"enable-ui\", \"engine\", \"feature-gates\", \"grpc-keepalive-interval\", \"grpc-keepalive-min-time\", \"grpc-keepalive-timeout\", \"host-whitelist\", \"log-format\", \"log-outputs\", \"log-rotation-config-json\", \"logger\", \"max-concurrent-streams\", \"max-learners\", \"max-request-bytes\", \"max-txn-ops\", \"memory-budget-bytes\", \"memory-mlock\", \"metrics\", \"pre-vote\", \"scrub-bytes-per-second\", \"scrub-interval\", \"snapshot-catchup-entries\", \"snapshot-count\", \"strict-reconfig-check\", \"tls-max-version\", \"tls-min-version\", \"ui-read-only\", \"warning-apply-duration\", \"warning-unary-request-duration\", \"watch-progress-notify-interval\"]))"
+                    - message: a count or a size must be a whole number without a unit, such as 10485760
+                      messageExpression: "self.map(key, key in [\"auth-token-ttl\", \"bcrypt-cost\", \"bootstrap-defrag-threshold-megabytes\", \"client-threads\", \"compaction-batch-limit\", \"distributed-tracing-sampling-rate\", \"max-concurrent-streams\", \"max-learners\", \"max-request-bytes\", \"max-txn-ops\", \"memory-budget-bytes\", \"scrub-bytes-per-second\", \"snapshot-catchup-entries\", \"snapshot-count\"] && !self[key].matches(r'^(0|[1-9][0-9]{0,17})$'), 'a count or a size must be a whole number without a unit, such as 10485760: ' + key)[0]"
+                      rule: "!self.exists(key, key in [\"auth-token-ttl\", \"bcrypt-cost\", \"bootstrap-defrag-threshold-megabytes\", \"client-threads\", \"compaction-batch-limit\", \"distributed-tracing-sampling-rate\", \"max-concurrent-streams\", \"max-learners\", \"max-request-bytes\", \"max-txn-ops\", \"memory-budget-bytes\", \"scrub-bytes-per-second\", \"snapshot-catchup-entries\", \"snapshot-count\"] && !self[key].matches(r'^(0|[1-9][0-9]{0,17})$'))"
+                    - message: >-
+                        a duration must be in nanoseconds, as in the config file of etcd, such as
+                        5000000000
+                      messageExpression: "self.map(key, key in [\"compact-hash-check-time\", \"compaction-sleep-interval\", \"corrupt-check-time\", \"downgrade-check-time\", \"grpc-keepalive-interval\", \"grpc-keepalive-min-time\", \"grpc-keepalive-timeout\", \"scrub-interval\", \"warning-apply-duration\", \"warning-unary-request-duration\", \"watch-progress-notify-interval\"] && !self[key].matches(r'^(0|[1-9][0-9]{0,17})$'), 'a duration must be in nanoseconds, as in the config file of etcd, such as 5000000000: ' + key)[0]"
+                      rule: "!self.exists(key, key in [\"compact-hash-check-time\", \"compaction-sleep-interval\", \"corrupt-check-time\", \"downgrade-check-time\", \"grpc-keepalive-interval\", \"grpc-keepalive-min-time\", \"grpc-keepalive-timeout\", \"scrub-interval\", \"warning-apply-duration\", \"warning-unary-request-duration\", \"watch-progress-notify-interval\"] && !self[key].matches(r'^(0|[1-9][0-9]{0,17})$'))"
+                    - message: a switch must be true or false
+                      messageExpression: "self.map(key, key in [\"enable-distributed-tracing\", \"enable-early-watch-progress\", \"enable-grpc-gateway\", \"enable-http-cert-auth\", \"enable-log-rotation\", \"enable-pprof\", \"enable-ui\", \"memory-mlock\", \"pre-vote\", \"strict-reconfig-check\", \"ui-read-only\"] && !self[key].matches(r'^(true|false)$'), 'a switch must be true or false: ' + key)[0]"
+                      rule: "!self.exists(key, key in [\"enable-distributed-tracing\", \"enable-early-watch-progress\", \"enable-grpc-gateway\", \"enable-http-cert-auth\", \"enable-log-rotation\", \"enable-pprof\", \"enable-ui\", \"memory-mlock\", \"pre-vote\", \"strict-reconfig-check\", \"ui-read-only\"] && !self[key].matches(r'^(true|false)$'))"
+                    - message: a list must be a JSON array of strings
+                      messageExpression: "self.map(key, key in [\"cipher-suites\", \"log-outputs\"] && !self[key].matches(r'^\\[ *(\"[^\"]*\" *(, *\"[^\"]*\" *)*)?\\]$'), 'a list must be a JSON array of strings: ' + key)[0]"
+                      rule: "!self.exists(key, key in [\"cipher-suites\", \"log-outputs\"] && !self[key].matches(r'^\\[ *(\"[^\"]*\" *(, *\"[^\"]*\" *)*)?\\]$'))"
                   extraEnvironment:
                     additionalProperties:
                       type: string
@@ -590,9 +589,13 @@ spec:
                       schedule:
                         description: Start of the window, as a five-field cron expression.
                         maxLength: 100
-                        pattern: >-
-                          ^(@(yearly|annually|monthly|weekly|daily|hourly)|(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?(,(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?)* +(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?(,(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?)* +(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?(,(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?)*)$
                         type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            schedule must be a cron expression (minute, hour, day of month, month, day of
+                            week), such as 0 3 * * *, or a name such as @daily
+                          rule: >-
+                            self.matches(r'^(@(yearly|annually|monthly|weekly|daily|hourly)|(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?(,(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?)* +(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?(,(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?)* +(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?(,(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?)*)$')
                       timeZone:
                         default: UTC
                         description: Time zone of the schedule, such as `Europe/Berlin`.

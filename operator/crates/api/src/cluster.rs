@@ -567,7 +567,7 @@ pub struct ServerConfig {
     /// one.
     pub http_api: bool,
     /// Additional keys for the server's config file. Keys that are unknown, have no effect or are
-    /// set by the operator are rejected.
+    /// set by the operator are rejected, as are values of the wrong type.
     #[schemars(schema_with = "extra_config::schema")]
     pub extra_config: BTreeMap<String, String>,
     /// Additional environment variables for the server, such as `HTTPS_PROXY`.

@@ -71,6 +71,99 @@ pub const ALLOWED_KEYS: &[&str] = &[
     "watch-progress-notify-interval",
 ];
 
+/// The keys whose values are not plain text in the configuration file.
+#[derive(Clone, Copy, Debug)]
+pub struct TypedKeys {
+    /// The keys.
+    pub keys: &'static [&'static str],
+    /// What their values must match.
+    pattern: &'static str,
+    /// The start of the API server's error for any other value.
+    pub message: &'static str,
+}
+
+const WHOLE_NUMBER: &str = "^(0|[1-9][0-9]{0,17})$";
+
+/// Keys with a count or a size.
+pub const NUMBERS: TypedKeys = TypedKeys {
+    keys: &[
+        "auth-token-ttl",
+        "bcrypt-cost",
+        "bootstrap-defrag-threshold-megabytes",
+        "client-threads",
+        "compaction-batch-limit",
+        "distributed-tracing-sampling-rate",
+        "max-concurrent-streams",
+        "max-learners",
+        "max-request-bytes",
+        "max-txn-ops",
+        "memory-budget-bytes",
+        "scrub-bytes-per-second",
+        "snapshot-catchup-entries",
+        "snapshot-count",
+    ],
+    pattern: WHOLE_NUMBER,
+    message: "a count or a size must be a whole number without a unit, such as 10485760",
+};
+
+/// Keys with a duration.
+pub const DURATIONS: TypedKeys = TypedKeys {
+    keys: &[
+        "compact-hash-check-time",
+        "compaction-sleep-interval",
+        "corrupt-check-time",
+        "downgrade-check-time",
+        "grpc-keepalive-interval",
+        "grpc-keepalive-min-time",
+        "grpc-keepalive-timeout",
+        "scrub-interval",
+        "warning-apply-duration",
+        "warning-unary-request-duration",
+        "watch-progress-notify-interval",
+    ],
+    pattern: WHOLE_NUMBER,
+    message: "a duration must be in nanoseconds, as in the config file of etcd, such as 5000000000",
+};
+
+/// Keys with a switch.
+pub const BOOLEANS: TypedKeys = TypedKeys {
+    keys: &[
+        "enable-distributed-tracing",
+        "enable-early-watch-progress",
+        "enable-grpc-gateway",
+        "enable-http-cert-auth",
+        "enable-log-rotation",
+        "enable-pprof",
+        "enable-ui",
+        "memory-mlock",
+        "pre-vote",
+        "strict-reconfig-check",
+        "ui-read-only",
+    ],
+    pattern: "^(true|false)$",
+    message: "a switch must be true or false",
+};
+
+/// Keys with a list.
+pub const LISTS: TypedKeys = TypedKeys {
+    keys: &["cipher-suites", "log-outputs"],
+    pattern: r#"^\[ *("[^"]*" *(, *"[^"]*" *)*)?\]$"#,
+    message: "a list must be a JSON array of strings",
+};
+
+/// All keys whose values are JSON. The others are text.
+pub const TYPED_KEYS: [TypedKeys; 4] = [NUMBERS, DURATIONS, BOOLEANS, LISTS];
+
+/// A rule that rejects the map if `is_wrong` holds for a `key`, and names that key.
+fn key_rule(is_wrong: &str, message: &str) -> Schema {
+    json_schema!({
+        "rule": format!("!self.exists(key, {is_wrong})"),
+        "message": message,
+        // The API server cannot estimate the cost of appending to an element of a computed list.
+        "messageExpression": format!("self.map(key, {is_wrong}, '{message}: ' + key)[0]"),
+    })
+}
+
 /// The schema of `config.extraConfig`.
 pub(crate) fn schema(_: &mut SchemaGenerator) -> Schema {
     let rule = |rule: String, message: String| json_schema!({"rule": rule, "message": message});
@@ -87,17 +180,26 @@ pub(crate) fn schema(_: &mut SchemaGenerator) -> Schema {
         .map(|(key, _)| key)
         .chain(ALLOWED_KEYS)
         .collect();
-    rules.push(rule(
-        format!("self.all(key, key in {known:?})"),
+    rules.push(key_rule(
+        &format!("!(key in {known:?})"),
         "extraConfig has a key that is unknown, has no effect, or is set by the operator (identity, \
-         addresses, certificates, bootstrap)"
-            .to_owned(),
+         addresses, certificates, bootstrap)",
+    ));
+    rules.extend(TYPED_KEYS.map(
+        |TypedKeys {
+             keys,
+             pattern,
+             message,
+         }| {
+            let is_wrong = format!("key in {keys:?} && !self[key].matches(r'{pattern}')");
+            key_rule(&is_wrong, message)
+        },
     ));
 
     json_schema!({
         "type": "object",
         "maxProperties": 64,
-        "additionalProperties": {"type": "string"},
+        "additionalProperties": {"type": "string", "maxLength": 2048},
         "x-kubernetes-validations": rules,
     })
 }

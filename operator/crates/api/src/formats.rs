@@ -102,5 +102,14 @@ pub(crate) fn cron(_: &mut SchemaGenerator) -> Schema {
 
     let pattern = fields.map(field).join(" +");
     let pattern = format!("^(@(yearly|annually|monthly|weekly|daily|hourly)|{pattern})$");
-    json_schema!({"type": "string", "maxLength": 100, "pattern": pattern})
+    // With `pattern`, the error would be the whole regular expression.
+    json_schema!({
+        "type": "string",
+        "maxLength": 100,
+        "x-kubernetes-validations": [{
+            "rule": format!("self.matches(r'{pattern}')"),
+            "message": "schedule must be a cron expression (minute, hour, day of month, month, day of \
+                        week), such as 0 3 * * *, or a name such as @daily",
+        }],
+    })
 }

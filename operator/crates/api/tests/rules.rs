@@ -65,6 +65,7 @@ const USER: &str = "MetaStoreUser";
 /// kube-cel has no tz database, so only the e2e suite checks that this rule rejects an unknown
 /// name.
 const TIME_ZONE: &str = "timeZone must be in the tz database";
+const CRON: &str = "schedule must be a cron expression";
 
 /// A rule about one field of a cluster's spec. `path` has dots between its parts.
 fn field_case(message_prefix: &'static str, path: &str, accepted: Value, rejected: Value) -> Case {
@@ -92,6 +93,14 @@ fn setting_cases() -> Vec<Case> {
     });
     let window = |duration: &str, zone: &str| json!({"schedule": "0 3 * * *", "duration": duration, "timeZone": zone});
     let schedule = |zone: &str| json!({"clusterRef": {"name": "a"}, "storeRef": {"name": "a"}, "schedule": "@daily", "timeZone": zone});
+    let with_cron = |mut spec: Value, text: &str| {
+        spec["schedule"] = json!(text);
+        spec
+    };
+    let typed = |typed: extra_config::TypedKeys, accepted: &str, rejected: &str| {
+        let [accepted, rejected] = [accepted, rejected].map(|it| json!({typed.keys[0]: it}));
+        field_case(typed.message, "config.extraConfig", accepted, rejected)
+    };
     let user = |length: usize| json!({"clusterRef": {"name": "a"}, NAME: "a".repeat(length)});
     let secrets = json!({"secrets": {"server": "s", "peer": "p", "client": "c"}});
     let ca = json!({"operatorCA": {}});
@@ -109,6 +118,22 @@ fn setting_cases() -> Vec<Case> {
             user(248),
             user(249),
         ),
+        rule_case(
+            SCHEDULE,
+            CRON,
+            with_cron(schedule("UTC"), "*/5 1-3 * JAN MON"),
+            with_cron(schedule("UTC"), "0 25 * * *"),
+        ),
+        field_case(
+            CRON,
+            "maintenance.window",
+            window("1h", "UTC"),
+            with_cron(window("1h", "UTC"), "daily"),
+        ),
+        typed(extra_config::NUMBERS, "10485760", "10Mi"),
+        typed(extra_config::DURATIONS, "5000000000", "5s"),
+        typed(extra_config::BOOLEANS, "true", "yes"),
+        typed(extra_config::LISTS, r#"["a", "b"]"#, "a,b"),
         rule_case(SCHEDULE, TIME_ZONE, schedule("UTC"), schedule("Local")),
         field_case(
             TIME_ZONE,
@@ -706,5 +731,18 @@ fn every_kind_has_a_default_observed_generation() {
     for kind in [CLUSTER, BACKUP, SCHEDULE, TASK, USER] {
         let status = &schema(kind)["properties"]["status"];
         assert_eq!(status["default"]["observedGeneration"], -1, "{kind}");
+    }
+}
+
+#[test]
+fn error_names_the_wrong_key_of_extra_config() {
+    let schema = compile_schema(schema(CLUSTER));
+    for key in ["max-request-bytes", "scrub-interval", "max-txn-opps"] {
+        let spec = json!({"config": {"extraConfig": {"enable-ui": "true", key: "10Mi"}}});
+        let messages = rejections(&schema, &spec, None);
+        assert!(
+            matches!(&messages[..], [message] if message.ends_with(key)),
+            "{messages:?}"
+        );
     }
 }

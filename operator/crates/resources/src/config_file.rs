@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use metastore_operator_api::extra_config::TYPED_KEYS;
 use metastore_operator_api::{CompactionMode, DurationText, TlsMode, names};
 use serde_json::{Value, json};
 
@@ -134,8 +135,12 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     add_mirror_settings(cluster, &mut file);
 
     for (key, text) in &config.extra_config {
-        // Values that parse as JSON, such as numbers and booleans, keep their type.
-        let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
+        // Text stays text, even if it looks like JSON.
+        let is_typed = TYPED_KEYS.iter().any(|it| it.keys.contains(&key.as_str()));
+        let value = serde_json::from_str::<Value>(text)
+            .ok()
+            .filter(|_| is_typed);
+        let value = value.unwrap_or_else(|| Value::from(text.as_str()));
         file.entry(key.clone()).or_insert(value);
     }
 

@@ -35,7 +35,7 @@ random_pod() {
 the_user_scales() { kubectl scale msc busy --replicas="$(one_of "$1" 3 5)"; }
 the_user_writes_an_invalid_spec() {
     local spec
-    spec=$(one_of "$1" '{"image": {"repository": "nowhere"}}' '{"config": {"extraConfig": {"max-txn-ops": "many"}}}' \
+    spec=$(one_of "$1" '{"image": {"repository": "nowhere"}}' '{"config": {"extraConfig": {"tls-min-version": "many"}}}' \
         '{"pods": {"resources": {"requests": {"memory": "8Mi"}, "limits": {"memory": "8Mi"}}}}' \
         '{"pods": {"resources": {"limits": {"memory": "30Gi"}}}}' \
         '{"pods": {"overlay": {"spec": {"dnsPolicy": "Nowhere"}}}}' '{"storage": {"storageClassName": "nowhere"}}')

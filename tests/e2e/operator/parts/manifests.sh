@@ -73,7 +73,8 @@ Cluster|pods: {resources: {limits: {memory: 1GB}}}|spec.pods.resources.limits.me
 Cluster|pods: {labels: {"my team": shop}}|keys must be valid in a label
 Cluster|config: {extraConfig: {quota-backend-bytes: "900000000"}}|set config.quota instead
 Cluster|config: {extraConfig: {auto-compaction-retention: 24h}}|set config.compaction.retention instead
-Cluster|config: {extraConfig: {max-txn-opps: "256"}}|a key that is unknown
+Cluster|config: {extraConfig: {max-txn-opps: "256"}}|bootstrap): max-txn-opps
+Cluster|config: {extraConfig: {max-request-bytes: 10Mi}}|such as 10485760: max-request-bytes
 Cluster|config: {extraEnvironment: {ETCD_LOG_LEVEL: debug}}|use extraConfig
 Cluster|config: {electionTimeout: 200ms}|at least five heartbeats
 Cluster|config: {quota: 2Gi}, storage: {size: 1Gi}|must not be larger than storage.size
@@ -85,7 +86,7 @@ Cluster|service: {nodePort: 30379}|need the type NodePort or LoadBalancer
 Cluster|maintenance: {window: {schedule: "0 3 * * *", duration: 1h, timeZone: Europe/Munich}}|tz database
 BackupSchedule|$references, schedule: "0 3 * * *", timeZone: Europe/Munich|tz database
 BackupSchedule|$references, schedule: "0 3 * * *", timeZone: Local|tz database
-BackupSchedule|$references, schedule: "0 25 * * *"|spec.schedule
+BackupSchedule|$references, schedule: "0 25 * * *"|must be a cron expression
 BackupStore|s3: {bucket: backups}, pvc: {claimName: backups}|exactly one of
 BackupStore|s3: {bucket: backups, endpoint: "minio:9000"}|spec.s3.endpoint
 TABLE

@@ -78,7 +78,7 @@ expect_rollback() {
     patch_cluster shop 3 "$2"
 }
 step "a wrong image is rolled back" expect_rollback '{"spec":{"image":{"repository":"nowhere"}}}' '{"spec":{"image":{"repository":""}}}'
-step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraConfig":{"max-txn-ops":"many"}}}}' '{"spec":{"config":{"extraConfig":null}}}'
+step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraConfig":{"tls-min-version":"many"}}}}' '{"spec":{"config":{"extraConfig":null}}}'
 # memory_limit LIMIT [EXTRA_CONFIG]
 memory_limit() {
     echo '{"spec": {"config": {"extraConfig": '"${2:-null}"'},
