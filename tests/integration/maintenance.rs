@@ -109,7 +109,7 @@ async fn status_reports_the_quota_usage_only_on_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_is_forwarded_to_the_requested_member() {
     with_test_timeout(async {
-        let cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let clients = cluster.clients();
         let status = |member| {
             let mut maintenance = clients[0].maintenance.clone();
@@ -129,6 +129,11 @@ async fn status_is_forwarded_to_the_requested_member() {
         }
         let error = status(77).await.unwrap_err();
         assert_eq!(error.message(), "etcdserver: member not found");
+
+        // No alert counts this code as a failure of the member that responds.
+        let peer = clients[1].status().await.unwrap().header.unwrap().member_id;
+        cluster.members[1].kill();
+        assert_eq!(status(peer).await.unwrap_err().code(), Code::Aborted);
     })
     .await;
 }

@@ -7,7 +7,6 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use metastore_keyspace::auth::Credentials;
 use metastore_member::scrub::ScrubRate;
-use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
@@ -16,6 +15,7 @@ use metastore_proto::etcdserverpb::{
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use metastore_proto::v1::{ScrubRequest, ScrubResponse};
+use metastore_proto::{MemberId, RequestError};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;
@@ -47,10 +47,13 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
 }
 
 pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusResponse, Status> {
-    let mut response = call
-        .member()
-        .member_status(MemberId(request.member))
-        .await?;
+    let is_forwarded = ![0, call.member().replication.member_id.0].contains(&request.member);
+    let mut response = match call.member().member_status(MemberId(request.member)).await {
+        // A peer that is down is no failure of this member. Our alerts and etcd's count `Unknown`
+        // and `Unavailable` as one.
+        Err(RequestError::Unknown(text)) if is_forwarded => return Err(Status::aborted(text)),
+        result => result?,
+    };
     if !request.with_quota_usage {
         response.quota_used_bytes = 0;
     }
