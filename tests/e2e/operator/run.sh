@@ -9,8 +9,9 @@
 # target/e2e-operator.
 #
 #   PARTS="core history"     the parts to run, in this order. CI runs `core`. The default is all of
-#                            them except `chaos`
+#                            them except `chaos` and `quiet`
 #   PARTS=chaos MINUTES=60   random user errors and infrastructure faults. SEED=N replays them
+#   REST_MINUTES=18          how long `quiet` leaves its clusters alone: 5 or more
 #   JOBS=2                   how many parts run side by side (default: one for every two cores)
 #   IP_FAMILY=ipv6           IPv6-only clusters
 #   SEED=N                   replays the objects that `isolation` generates
@@ -116,6 +117,7 @@ run_part() {
     # For a command that hangs without a timeout of its own.
     local minutes=$((60 * ${TIMEOUT_FACTOR:-1}))
     [ "$part" != chaos ] || minutes=$((minutes + ${MINUTES:-60}))
+    [ "$part" != quiet ] || minutes=$((minutes + ${REST_MINUTES:-0}))
     export SAY_AS=operator/$part
     use_cluster "$part"
     rm -rf "$directory"

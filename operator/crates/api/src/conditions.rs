@@ -23,6 +23,9 @@ pub const COMPLETE: &str = "Complete";
 /// Backups: a test restore produced the same hash as the live data. In-place restores: the test
 /// restore succeeded.
 pub const VERIFIED: &str = "Verified";
+/// Verified backups only: the last check has found the artifact in the backup store. Unknown if the
+/// store could not be read.
+pub const STORED: &str = "Stored";
 /// Expired backups only: False while the artifact cannot be deleted. Never True: once the artifact
 /// is gone, the `MetaStoreBackup` is deleted too.
 pub const DELETED: &str = "Deleted";
@@ -126,6 +129,12 @@ pub mod reasons {
     pub const OBSERVATION_FAILED: &str = "ObservationFailed";
     /// A member is not responding.
     pub const MEMBER_DOWN: &str = "MemberDown";
+    /// Events only: a member has failed for good, and is removed.
+    pub const MEMBER_FAILED: &str = "MemberFailed";
+    /// Events only: the Secret of a CA is gone, so the operator creates another CA.
+    pub const CA_REGENERATED: &str = "CARegenerated";
+    /// Events only: a task has failed, or was rejected.
+    pub const TASK_FAILED: &str = "TaskFailed";
     /// A member has been slow for longer than `unhealthyAfter`.
     pub const MEMBER_SLOW: &str = "MemberSlow";
     /// A learner's node is unresponsive, so the learner is being replaced.
@@ -134,7 +143,7 @@ pub mod reasons {
     pub const DUPLICATE_OPERATOR: &str = "DuplicateOperator";
     /// A learner is not catching up.
     pub const LEARNER_STUCK: &str = "LearnerStuck";
-    /// The NOSPACE alarm is active: the store is full.
+    /// The store is full: the NOSPACE alarm is active, or the next write raises it.
     pub const NOSPACE: &str = "NoSpace";
     /// The CORRUPT alarm is active: a member's data has diverged.
     pub const CORRUPT: &str = "Corrupt";
@@ -164,7 +173,7 @@ pub mod reasons {
     pub const NOT_VERIFIED: &str = "NotVerified";
     /// A backup object was recreated, and its artifact has not been found in the backup store yet.
     pub const RECREATED: &str = "Recreated";
-    /// The artifact of a recreated backup object is gone or unreadable.
+    /// The artifact of a backup is gone or unreadable.
     pub const ARTIFACT_UNAVAILABLE: &str = "ArtifactUnavailable";
     /// The newest verified backup is too old.
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
