@@ -55,15 +55,27 @@ pub struct LeafCertificate {
     pub dns_names: Vec<String>,
     /// Whether the certificate is also valid for server authentication.
     pub is_server: bool,
+    /// The user that a client certificate names. `None` for the shared client certificate.
+    pub user: Option<String>,
     /// The Secret of the built-in CA that signs the certificate. `None` if cert-manager or the
     /// user provides it.
     pub ca: Option<String>,
 }
 
 impl LeafCertificate {
+    /// With client certificate auth, the common name is a user name. The shared client certificate
+    /// has none, or the JSON gateway and the web UI would reject it.
+    fn common_name(&self) -> Option<&str> {
+        if self.is_server {
+            Some(names::MEMBER_COMMON_NAME)
+        } else {
+            self.user.as_deref()
+        }
+    }
+
     /// Whether the certificate must be issued: it is missing, is not valid from `now` to
-    /// `renewal_horizon`, lacks a required SAN, or was signed by another CA. Losing the CA's
-    /// Secret does not by itself cause reissuing.
+    /// `renewal_horizon`, has another common name, lacks a required SAN, or was signed by another
+    /// CA. Losing the CA's Secret does not by itself cause reissuing.
     pub fn needs_issuing(
         &self,
         secret: Option<&Secret>,
@@ -78,7 +90,9 @@ impl LeafCertificate {
         };
         let has_san = |name: &String| cert.names.contains(&normalize_name(name));
         let is_valid = cert.not_before <= now && cert.not_after >= renewal_horizon;
-        let needs_renewal = !is_valid || !self.dns_names.iter().all(has_san);
+        let needs_renewal = !is_valid
+            || cert.common_name.as_deref() != self.common_name()
+            || !self.dns_names.iter().all(has_san);
         match ca {
             Some(ca) => !ca.is_leaf_current(secret) || (needs_renewal && ca.has_signing_key()),
             None => needs_renewal || secret.annotations().contains_key(CERT_MANAGER_ANNOTATION),
@@ -104,12 +118,14 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<LeafCertificate> {
             secret: secrets.server,
             dns_names: server_alt_names(cluster),
             is_server: true,
+            user: None,
             ca: ca.clone(),
         });
         leaves.push(LeafCertificate {
             secret: secrets.client,
             dns_names: Vec::new(),
             is_server: false,
+            user: None,
             ca,
         });
     }
@@ -119,6 +135,7 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<LeafCertificate> {
             secret: secrets.peer,
             dns_names: peer_alt_names(cluster),
             is_server: true,
+            user: None,
             // Peers get their own CA: a cert-manager issuer could let other namespaces obtain a
             // certificate for a member's host name, and peer traffic must not depend on
             // the issuer's availability.
@@ -236,6 +253,8 @@ fn to_signed(duration: Duration) -> jiff::SignedDuration {
 struct IssuedCertificate {
     not_before: Timestamp,
     not_after: Timestamp,
+    /// The last common name of the subject, which is the one that members use.
+    common_name: Option<String>,
     /// Subject alternative names (SANs): host names and IP addresses.
     names: Vec<String>,
 }
@@ -252,9 +271,12 @@ impl IssuedCertificate {
         let names = parsed.subject_alternative_name().ok()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let (not_before, not_after) = validity(&parsed)?;
+        let common_name = parsed.subject().iter_common_name().last();
+        let common_name = common_name.map(|name| String::from_utf8_lossy(name.as_slice()).into());
         Some(Self {
             not_before,
             not_after,
+            common_name,
             names: names.filter_map(san_text).collect(),
         })
     }
@@ -741,15 +763,12 @@ pub fn sign(
         ));
     }
 
-    // With client certificate auth, the common name is a user name. The shared client certificate
-    // has none, or the JSON gateway and the web UI would reject it.
-    let field = if leaf.is_server {
-        DnType::CommonName
-    } else {
-        DnType::OrganizationName
-    };
     parameters.distinguished_name = DistinguishedName::new();
-    parameters.distinguished_name.push(field, "metastore");
+    let subject = &mut parameters.distinguished_name;
+    match leaf.common_name() {
+        Some(name) => subject.push(DnType::CommonName, name),
+        None => subject.push(DnType::OrganizationName, "metastore"),
+    }
 
     let now = OffsetDateTime::now_utc();
     parameters.not_before = now - CLOCK_SKEW;

@@ -68,6 +68,7 @@ fn leaf(names: &[&str]) -> LeafCertificate {
         secret: "leaf".into(),
         dns_names: names.iter().map(ToString::to_string).collect(),
         is_server: true,
+        user: None,
         ca: Some("c-ca".into()),
     }
 }
@@ -98,6 +99,28 @@ fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
         assert!(needs_issuing(&["c.n.svc", "store.example.org"], 30));
         assert!(needs_issuing(&["c.n.svc", "192.0.2.7"], 30));
         assert!(needs_issuing(&["c.n.svc"], 90));
+    });
+}
+
+/// An older operator gave the shared client certificate a common name.
+#[test]
+fn certificate_with_another_common_name_is_reissued() {
+    with_cluster(0, |cluster| {
+        let (ca, now) = (test_ca(cluster), Timestamp::now());
+        let secret = leaf_secret(&ca);
+        for (user, needs_issuing) in [
+            (None, true),
+            (Some("orders"), true),
+            (Some("metastore"), false),
+        ] {
+            let client = LeafCertificate {
+                is_server: false,
+                user: user.map(Into::into),
+                ..leaf(&[])
+            };
+            let result = client.needs_issuing(Some(&secret), Some(&ca), now, now);
+            assert_eq!(result, needs_issuing, "{user:?}");
+        }
     });
 }
 

@@ -133,6 +133,9 @@ pub fn root_secret(cluster: &str) -> String {
 /// The user that the operator and its Jobs authenticate as. It has the `root` role.
 pub const OPERATOR_USER: &str = "metastore-operator";
 
+/// The common name of the members' certificates, if the operator signs them.
+pub const MEMBER_COMMON_NAME: &str = "metastore";
+
 /// The Secret with the operator's own password, so that changes to `root` cannot lock the operator
 /// out. The Secret also holds the last applied root password, under [`ROOT_PASSWORD_KEY`].
 pub fn operator_secret(cluster: &str) -> String {
