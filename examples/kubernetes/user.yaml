@@ -1,5 +1,5 @@
-# A user of the cluster in secure-cluster.yaml. The operator writes its name and password into the
-# Secret orders-user.
+# A user of the cluster in secure-cluster.yaml. The operator writes its password, the endpoint and
+# the TLS files into the Secret orders-user.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreUser
 metadata:

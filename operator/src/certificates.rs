@@ -37,7 +37,7 @@ const ROTATION_DELAY: Duration = Duration::from_secs(86400);
 /// Kubelets sync a changed Secret within two minutes.
 const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
 /// Annotation that cert-manager sets on its Secrets.
-const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
+pub(crate) const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
 /// Annotation on the CA Secret: the spec's `rotation` value when the CA was last created or
 /// rotated.
 const ROTATION_ANNOTATION: &str = "metastore.io/ca-rotation";
@@ -158,8 +158,7 @@ pub(crate) async fn observe(
         ..CertificatesObservation::default()
     };
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
-    let renewal_horizon = now.checked_add(to_signed(renew_before(cluster)));
-    let renewal_horizon = renewal_horizon.unwrap_or(Timestamp::MAX);
+    let renewal_horizon = renewal_horizon(cluster, now);
 
     let leaves = leaves(cluster);
     let mut ca_by_name = BTreeMap::new();
@@ -245,23 +244,29 @@ pub fn renew_before(cluster: &Cluster<'_>) -> Duration {
     desired.min(leaf_lifetime(cluster) / 3 * 2)
 }
 
+/// A certificate that expires before this time is due for renewal.
+fn renewal_horizon(cluster: &Cluster<'_>, now: Timestamp) -> Timestamp {
+    let horizon = now.checked_add(to_signed(renew_before(cluster)));
+    horizon.unwrap_or(Timestamp::MAX)
+}
+
 fn to_signed(duration: Duration) -> jiff::SignedDuration {
     jiff::SignedDuration::try_from(duration).unwrap_or(jiff::SignedDuration::MAX)
 }
 
 /// The validity period and names of the certificate in a Secret.
-struct IssuedCertificate {
+pub(crate) struct IssuedCertificate {
     not_before: Timestamp,
-    not_after: Timestamp,
+    pub(crate) not_after: Timestamp,
     /// The last common name of the subject, which is the one that members use.
-    common_name: Option<String>,
+    pub(crate) common_name: Option<String>,
     /// Subject alternative names (SANs): host names and IP addresses.
     names: Vec<String>,
 }
 
 impl IssuedCertificate {
     /// Returns `None` if the Secret lacks a valid certificate, a key or a CA bundle.
-    fn read(secret: &Secret) -> Option<Self> {
+    pub(crate) fn read(secret: &Secret) -> Option<Self> {
         let data = secret.data.as_ref()?;
         let certificate = &data.get("tls.crt")?.0;
         data.get("tls.key").filter(|key| !key.0.is_empty())?;
@@ -345,34 +350,14 @@ async fn reconcile_ca(
         return Ok(());
     }
 
-    let issuer = ca.issuer()?;
-    let duration = leaf_lifetime(cluster);
     for leaf in leaves {
         if !stale.contains(&leaf.secret) {
             continue;
         }
 
         let existing = api.get_opt(&leaf.secret).await?;
-        let existing_key_pair = existing.as_ref().filter(|_| !ca.has_signing_key());
-        let existing_key_pair = existing_key_pair.and_then(|existing| {
-            Some((
-                secret_string(existing, "tls.crt")?,
-                secret_string(existing, "tls.key")?,
-            ))
-        });
-        let (certificate, key) = match existing_key_pair {
-            Some(existing_key_pair) => existing_key_pair,
-            None => sign(leaf, &issuer, duration)?,
-        };
-
-        let mut secret = secret_object(
-            cluster.metadata(&leaf.secret),
-            &[
-                ("tls.crt", certificate),
-                ("tls.key", key),
-                ("ca.crt", ca.trust_bundle()),
-            ],
-        );
+        let entries = issue(cluster, leaf, &ca, existing.as_ref())?;
+        let mut secret = secret_object(cluster.metadata(&leaf.secret), &entries);
         // The type of a Secret is immutable, and cert-manager uses a different one.
         if let Some(kind) = existing.and_then(|existing| existing.type_) {
             secret.type_ = Some(kind);
@@ -386,6 +371,58 @@ async fn reconcile_ca(
         );
     }
     Ok(())
+}
+
+/// The keys and values of a TLS Secret.
+type TlsEntries = [(&'static str, String); 3];
+
+/// Issues a certificate. While the CA cannot sign, an existing one only gets the new trust bundle.
+fn issue(
+    cluster: &Cluster<'_>,
+    leaf: &LeafCertificate,
+    ca: &CertificateAuthority,
+    existing: Option<&Secret>,
+) -> anyhow::Result<TlsEntries> {
+    let kept = existing.filter(|_| !ca.has_signing_key());
+    let kept = kept.and_then(|it| secret_string(it, "tls.crt").zip(secret_string(it, "tls.key")));
+    let (certificate, key) = match kept {
+        Some(key_pair) => key_pair,
+        None => sign(leaf, &ca.issuer()?, leaf_lifetime(cluster))?,
+    };
+    Ok([
+        ("tls.crt", certificate),
+        ("tls.key", key),
+        ("ca.crt", ca.trust_bundle()),
+    ])
+}
+
+/// Issues the client certificate of `user` with the built-in CA, unless the one in `existing` is
+/// up to date. `ca` is `None` if the CA's Secret is lost.
+pub(crate) async fn issue_for_user(
+    api: &Api<Secret>,
+    cluster: &Cluster<'_>,
+    ca: Option<&CertificateAuthority>,
+    user: &str,
+    existing: Option<&Secret>,
+    now: Timestamp,
+) -> anyhow::Result<Option<TlsEntries>> {
+    let ca_name = names::ca_secret(cluster.name);
+    let leaf = LeafCertificate {
+        secret: String::new(),
+        dns_names: Vec::new(),
+        is_server: false,
+        user: Some(user.to_owned()),
+        ca: Some(ca_name.clone()),
+    };
+    if !leaf.needs_issuing(existing, ca, now, renewal_horizon(cluster, now)) {
+        return Ok(None);
+    }
+
+    // Only the cluster's own certificates say which CAs the members trust.
+    let leaves = leaves(cluster);
+    let leaves: Vec<_> = leaves.iter().filter(|own| own.ca == leaf.ca).collect();
+    let (_, ca) = load_or_create_ca(api, cluster, &ca_name, &leaves, now).await?;
+    issue(cluster, &leaf, &ca, existing).map(Some)
 }
 
 /// Builds an opaque Secret from string values.

@@ -55,11 +55,11 @@ pub mod testing {
     pub use crate::kubernetes::{client_with_timeout, is_superset};
     pub use crate::long_calls::LongCalls;
     pub use crate::manager::{capabilities, check_crds, make_context, missing_field};
-    pub use crate::member_client::{MemberClient, mirror_phase};
+    pub use crate::member_client::{MemberClient, TlsFiles, mirror_phase};
     pub use crate::observe::{image_tag, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};
     pub use crate::reconcile::{reconcile_once, should_write_counters};
     pub use crate::schedules::reconcile_schedule_once;
     pub use crate::telemetry::Telemetry;
-    pub use crate::users::{ClusterIdentity, sync_users};
+    pub use crate::users::{UserAdmin, sync_users};
 }

@@ -116,11 +116,11 @@ fn parse_alarm(error: &str) -> Option<Alarm> {
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     /// CA bundle, in PEM format.
-    pub(crate) ca: Vec<u8>,
+    pub ca: Vec<u8>,
     /// Client certificate, in PEM format.
-    pub(crate) certificate: Vec<u8>,
+    pub certificate: Vec<u8>,
     /// Private key, in PEM format.
-    pub(crate) key: Vec<u8>,
+    pub key: Vec<u8>,
 }
 
 impl TlsFiles {

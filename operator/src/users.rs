@@ -1,34 +1,36 @@
 //! Reconciles `MetaStoreUser` objects: their Secrets, and the users and roles in the cluster.
 
+mod secrets;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Secret;
-use kube::api::{Api, ListParams, ObjectMeta, PostParams};
+use kube::api::{Api, ListParams};
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::{Controller, watcher};
-use kube::{Client, Resource, ResourceExt};
+use kube::{Client, ResourceExt};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
-    Access, AppliedPassword, MetaStoreCluster, MetaStoreUser, UserPermission, names,
+    Access, AppliedPassword, Authentication, MetaStoreCluster, MetaStoreUser, UserPermission, names,
 };
 use metastore_operator_core::{
-    KeyRange, USER_ROLE_PREFIX, may_change_users, user_changes, user_status, user_wait_reason,
+    KeyRange, USER_ROLE_PREFIX, UserChange, may_change_users, user_changes, user_name_error,
+    user_status, user_wait_reason,
 };
-use metastore_operator_resources::string_map;
+use metastore_operator_resources::Cluster;
 use metastore_revision_model::prefix_end;
 
 use crate::apply::{Applier, PASSWORD_LENGTH};
-use crate::certificates::secret_object;
 use crate::context::Context;
 use crate::controller;
 use crate::kubernetes::{format_error_chain, scoped_api, secret_string, write_status};
 use crate::member_client::{CallError, MemberClient};
 use crate::random::random_string;
+use secrets::UserSecrets;
 
 /// Requeue interval for users whose cluster is missing or not ready.
 const WAIT_INTERVAL: Duration = Duration::from_secs(60);
@@ -42,15 +44,17 @@ struct Rejection {
     message: String,
 }
 
-/// The cluster whose users are synced.
+fn rejection(reason: &'static str, message: String) -> anyhow::Error {
+    Rejection { reason, message }.into()
+}
+
+/// A member through which users can be changed.
 #[derive(Clone, Copy, Debug)]
-pub struct ClusterIdentity<'a> {
-    /// Namespace of the MetaStoreCluster.
-    pub namespace: &'a str,
-    /// Name of the MetaStoreCluster.
-    pub name: &'a str,
-    /// Cluster ID in hexadecimal. A restore changes it, so the passwords are then set again.
-    pub id: &'a str,
+pub struct UserAdmin<'a> {
+    /// A client with the `root` role.
+    pub client: &'a MemberClient,
+    /// Cluster ID in hexadecimal. A restore changes it, so the passwords are then checked again.
+    pub cluster_id: &'a str,
 }
 
 /// A controller that only reports why a MetaStoreUser is pending. The cluster controller creates
@@ -79,14 +83,14 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
     let Some((reason, message)) = user_wait_reason(user, cluster.as_ref()) else {
         return Ok(());
     };
-    let rejection = Rejection { reason, message };
-    update_status(context, user, Err(&rejection.into()), Timestamp::now()).await
+    let outcome = Err(rejection(reason, message));
+    update_status(context, user, None, &outcome, Timestamp::now()).await
 }
 
-/// Syncs a cluster's users, if [`may_change_users`] allows it and this replica is the leader.
+/// Syncs a cluster's users, if this replica is the leader.
 pub(crate) async fn sync(applier: &Applier<'_>) {
     let (cluster, observed) = (applier.cluster, &applier.observed.observation);
-    if !may_change_users(cluster.spec, observed) || !applier.context.leadership.is_held() {
+    if !cluster.spec.auth.enabled || observed.is_deleting || !applier.context.leadership.is_held() {
         return;
     }
     let id = observed
@@ -94,18 +98,14 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
         .as_ref()
         .and_then(|persisted| persisted.cluster_id);
     let id = format!("{:x}", id.unwrap_or(0));
-    let outcome = match applier.leader() {
-        Ok(client) => {
-            let cluster = ClusterIdentity {
-                namespace: cluster.namespace,
-                name: cluster.name,
-                id: &id,
-            };
-            sync_users(applier.context, cluster, client, applier.now).await
-        }
-        Err(error) => Err(error),
-    };
-    if let Err(error) = outcome {
+    let client = applier.leader().ok();
+    let admin = client
+        .filter(|_| may_change_users(cluster.spec, observed))
+        .map(|client| UserAdmin {
+            client,
+            cluster_id: &id,
+        });
+    if let Err(error) = sync_users(applier.context, cluster, admin, applier.now).await {
         tracing::warn!(
             namespace = cluster.namespace,
             cluster = cluster.name,
@@ -116,22 +116,19 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
 }
 
 /// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user whose
-/// MetaStoreUser was deleted.
+/// MetaStoreUser was deleted. Without `admin`, it only keeps their Secrets up to date, because
+/// certificates also expire while a cluster is paused or down.
 ///
 /// # Errors
 /// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into
 /// the status.
 pub async fn sync_users(
     context: &Context,
-    cluster: ClusterIdentity<'_>,
-    client: &MemberClient,
+    cluster: &Cluster<'_>,
+    admin: Option<UserAdmin<'_>>,
     now: Timestamp,
 ) -> anyhow::Result<()> {
-    let ClusterIdentity {
-        namespace,
-        name: cluster_name,
-        id: cluster_id,
-    } = cluster;
+    let (namespace, cluster_name) = (cluster.namespace, cluster.name);
     let api: Api<DeserializeGuard<MetaStoreUser>> = context.api(namespace);
     let users = api.list(&ListParams::default()).await?.items;
     let are_all_known = users.iter().all(|user| user.0.is_ok());
@@ -139,22 +136,37 @@ pub async fn sync_users(
     users.retain(|user| {
         user.spec.cluster_ref.name == cluster_name && user.metadata.deletion_timestamp.is_none()
     });
+    // Creation times have whole seconds, so a newcomer could sort before the user in effect.
     users.sort_by_key(|user| {
         let created_at = user.creation_timestamp().map(|time| time.0);
-        (created_at, user.name_any())
+        (
+            created_at,
+            applied_password(user).is_none(),
+            user.name_any(),
+        )
     });
 
+    let secrets = UserSecrets::new(context, cluster, now);
     let mut managed_names = BTreeSet::new();
     for user in &users {
-        let name = user.login_name();
-        let outcome = if managed_names.insert(name.clone()) {
-            sync_user(context, user, cluster_id, client).await
-        } else {
-            let message = format!("an older MetaStoreUser already manages the user {name}");
-            let reason = reasons::NAME_CONFLICT;
-            Err(Rejection { reason, message }.into())
+        let claim = claim_name(user, &mut managed_names);
+        let Some(admin) = admin else {
+            if claim.is_ok()
+                && let Err(error) = renew(&secrets, user).await
+                && !error.is::<Rejection>()
+            {
+                let (user, error) = (user.name_any(), format_error_chain(&error));
+                tracing::warn!(namespace, user, error, "failed to update a user's Secret");
+            }
+            continue;
         };
-        update_status(context, user, outcome.as_ref(), now).await?;
+
+        let mut password = None;
+        let outcome = match claim {
+            Ok(()) => sync_user(&secrets, user, admin, &mut password).await,
+            Err(error) => Err(error),
+        };
+        update_status(context, user, password, &outcome, now).await?;
         // The member is unavailable, so the remaining users would fail too.
         if let Err(error) = outcome
             && let Some(CallError::Transient(_) | CallError::UnknownOutcome(_)) =
@@ -165,11 +177,12 @@ pub async fn sync_users(
     }
 
     // An object that cannot be decoded may be the one that names a user.
-    if !are_all_known {
+    let Some(UserAdmin { client, .. }) = admin.filter(|_| are_all_known) else {
         return Ok(());
-    }
+    };
     for role in client.roles().await? {
         let name = role.strip_prefix(USER_ROLE_PREFIX);
+        let name = name.filter(|name| !["root", names::OPERATOR_USER].contains(name));
         if let Some(name) = name.filter(|name| !managed_names.contains(*name)) {
             tracing::info!(
                 namespace,
@@ -183,38 +196,81 @@ pub async fn sync_users(
     Ok(())
 }
 
+/// Adds the user's name to `taken`, or fails if the user cannot have it.
+fn claim_name(user: &MetaStoreUser, taken: &mut BTreeSet<String>) -> anyhow::Result<()> {
+    if let Some((reason, message)) = user_name_error(user) {
+        return Err(rejection(reason, message));
+    }
+
+    let name = user.login_name();
+    if taken.insert(name.clone()) {
+        return Ok(());
+    }
+    let message = format!("an older MetaStoreUser already manages the user {name}");
+    Err(rejection(reasons::NAME_CONFLICT, message))
+}
+
+fn applied_password(user: &MetaStoreUser) -> Option<&AppliedPassword> {
+    user.status.as_ref()?.password.as_ref()
+}
+
+/// Updates a user's existing Secret without asking the cluster. So it issues a certificate only for
+/// a name that was this user's at the last sync.
+async fn renew(secrets: &UserSecrets<'_>, user: &MetaStoreUser) -> anyhow::Result<()> {
+    let Some(secret) = secrets.read(user).await? else {
+        return Ok(());
+    };
+
+    let mut conditions = user.status.iter().flat_map(|status| &status.conditions);
+    let has_conflict = conditions.any(|condition| condition.reason == reasons::NAME_CONFLICT);
+    match user.spec.authentication {
+        Authentication::Password => secrets.sync_password(user, Some(secret)).await.map(drop),
+        Authentication::Certificate if applied_password(user).is_some() && !has_conflict => {
+            secrets.sync_certificate(user, Some(secret)).await
+        }
+        Authentication::Certificate => Ok(()),
+    }
+}
+
+/// Syncs one user, and returns a remark for its status. `applied` is set once the password is in
+/// effect, so that a later error does not cause it to be set again.
 async fn sync_user(
-    context: &Context,
+    secrets: &UserSecrets<'_>,
     user: &MetaStoreUser,
-    cluster_id: &str,
-    client: &MemberClient,
-) -> anyhow::Result<AppliedPassword> {
+    UserAdmin { client, cluster_id }: UserAdmin<'_>,
+    applied: &mut Option<AppliedPassword>,
+) -> anyhow::Result<Option<String>> {
     let name = user.login_name();
     let observed = client.user(&name).await?;
     if observed.is_unmanaged() {
         let message = format!(
             "the cluster has a user {name} that the operator did not create. Delete it or choose another name"
         );
-        let reason = reasons::NAME_CONFLICT;
-        return Err(Rejection { reason, message }.into());
+        return Err(rejection(reasons::NAME_CONFLICT, message));
     }
 
-    let secret = get_or_create_secret(context, user, &name).await?;
-    let Some(password) = secret_string(&secret, "password") else {
-        let message = format!("the Secret {} has no `password` key", secret.name_any());
-        let reason = reasons::SECRET_NOT_FOUND;
-        return Err(Rejection { reason, message }.into());
+    let has_password = user.spec.authentication == Authentication::Password;
+    let (password, secret_version, remark) = if has_password {
+        let existing = secrets.read(user).await?;
+        let (secret, remark) = secrets.sync_password(user, existing).await?;
+        let password = secret_string(&secret, "password").unwrap_or_default();
+        (password, secret.resource_version(), remark)
+    } else {
+        // This replaces the password of an earlier user of this name. With etcd's `no_password`,
+        // a later user of this name could never get one.
+        (random_string(PASSWORD_LENGTH), None, None)
     };
-
     let desired = AppliedPassword {
-        secret_version: secret.metadata.resource_version.unwrap_or_default(),
+        secret_version: secret_version.unwrap_or_default(),
         cluster_id: cluster_id.to_owned(),
     };
-    let applied = user.status.as_ref();
-    let applied = applied.and_then(|status| status.password.as_ref());
-    let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
-    let is_password_current = applied == Some(&desired);
 
+    // Setting a password invalidates the user's tokens, and a renewal also changes the Secret.
+    let is_password_current = applied_password(user) == Some(&desired)
+        || (has_password && observed.roles.is_some() && accepts(client, &name, &password).await?);
+    *applied = is_password_current.then(|| desired.clone());
+
+    let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
     for change in user_changes(
         &name,
         &permissions,
@@ -224,38 +280,25 @@ async fn sync_user(
     ) {
         tracing::info!(user = name, ?change, "changing a user");
         client.change_user(&name, &password, &change).await?;
+        if matches!(change, UserChange::AddUser | UserChange::SetPassword) {
+            *applied = Some(desired.clone());
+        }
     }
-    Ok(desired)
+
+    // Only now is it certain that the name is this user's.
+    if !has_password {
+        let existing = secrets.read(user).await?;
+        secrets.sync_certificate(user, existing).await?;
+    }
+    Ok(remark)
 }
 
-/// Returns a user's Secret, creating it with a random password if it is missing.
-async fn get_or_create_secret(
-    context: &Context,
-    user: &MetaStoreUser,
-    name: &str,
-) -> anyhow::Result<Secret> {
-    let namespace = user.namespace().unwrap_or_default();
-    let api: Api<Secret> = context.api(&namespace);
-    let secret_name = names::user_secret(&user.name_any());
-    if let Some(existing) = api.get_opt(&secret_name).await? {
-        return Ok(existing);
+/// Whether the user can log in with this password.
+async fn accepts(client: &MemberClient, name: &str, password: &str) -> Result<bool, CallError> {
+    match client.log_in(name, password).await {
+        Err(error) if error.is_password_rejected() => Ok(false),
+        result => result.map(|token| token.is_some()),
     }
-    let metadata = ObjectMeta {
-        name: Some(secret_name),
-        namespace: Some(namespace),
-        labels: Some(string_map([
-            (names::MANAGED_BY_LABEL, names::MANAGED_BY),
-            (names::CLUSTER_LABEL, &user.spec.cluster_ref.name),
-        ])),
-        owner_references: Some(user.owner_ref(&()).into_iter().collect()),
-        ..Default::default()
-    };
-    let entries = [
-        ("username", name.to_owned()),
-        ("password", random_string(PASSWORD_LENGTH)),
-    ];
-    let object = secret_object(metadata, &entries);
-    Ok(api.create(&PostParams::default(), &object).await?)
 }
 
 /// Converts a permission to the key range that the server's API expects.
@@ -273,14 +316,16 @@ fn to_key_range(permission: &UserPermission) -> (KeyRange, Access) {
 async fn update_status(
     context: &Context,
     user: &MetaStoreUser,
-    outcome: Result<&AppliedPassword, &anyhow::Error>,
+    password: Option<AppliedPassword>,
+    outcome: &anyhow::Result<Option<String>>,
     now: Timestamp,
 ) -> kube::Result<()> {
+    let outcome = outcome.as_ref().map(Option::as_deref);
     let outcome = outcome.map_err(|error| match error.downcast_ref::<Rejection>() {
         Some(rejection) => (rejection.reason, rejection.message.clone()),
         None => (reasons::RECONCILE_FAILED, format_error_chain(error)),
     });
-    let status = user_status(user, outcome, now);
+    let status = user_status(user, password, outcome, now);
     if user.status.as_ref() == Some(&status) {
         return Ok(());
     }

@@ -31,11 +31,22 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A user of a MetaStoreCluster. Its password is in the Secret `<name>-user`.
+        description: "A user of a MetaStoreCluster. The Secret `<name>-user` has all that its application needs: `endpoint`, `host`, `port` and `username`, a `password` unless it authenticates by certificate, and with TLS also `ca.crt`, `tls.crt` and `tls.key`."
         properties:
           spec:
             description: A user of a cluster whose `auth.enabled` is true.
             properties:
+              authentication:
+                default: Password
+                description: |-
+                  How the user authenticates. Immutable. With `Password`, the Secret's certificate names no
+                  user, as the JSON gateway requires. With `Certificate`, it names this user, and there is no
+                  password. That needs `tls.client.clientAuth`, and the issuer `operatorCA` or `certManager`.
+                  Otherwise the user is `Ready=False CertificateUnavailable`.
+                enum:
+                - Password
+                - Certificate
+                type: string
               clusterRef:
                 description: The cluster, in the same namespace. Immutable.
                 properties:
@@ -49,9 +60,10 @@ spec:
                 type: object
               name:
                 default: ""
-                description: >-
-                  The user name for authentication. Defaults to the name of this object.
-                  Immutable.
+                description: |-
+                  The user name for authentication. Defaults to the name of this object. Immutable. These
+                  names are reserved, and give `Ready=False NameConflict`: `root`, `metastore`,
+                  `metastore-operator`, `<cluster>-server-tls` and `<cluster>-client-tls`.
                 maxLength: 253
                 type: string
               permissions:
@@ -109,6 +121,9 @@ spec:
             x-kubernetes-validations:
             - message: clusterRef and name are immutable
               rule: self.clusterRef == oldSelf.clusterRef && self.name == oldSelf.name
+            - fieldPath: .authentication
+              message: "authentication is immutable: create another user"
+              rule: self.authentication == oldSelf.authentication
           status:
             default:
               observedGeneration: -1
@@ -182,7 +197,9 @@ spec:
                       the passwords.
                     type: string
                   secretVersion:
-                    description: Resource version of the Secret that held the password.
+                    description: |-
+                      Resource version of the Secret that held the password. Empty for a user with a
+                      certificate, whose password is random and stored nowhere.
                     type: string
                 required:
                 - clusterID

@@ -189,6 +189,8 @@ pub mod reasons {
     pub const RENEWAL_FAILED: &str = "RenewalFailed";
     /// A certificate has not been issued yet.
     pub const ISSUING: &str = "Issuing";
+    /// The cluster's TLS settings allow no certificate for a user.
+    pub const CERTIFICATE_UNAVAILABLE: &str = "CertificateUnavailable";
     /// Paused by `spec.paused`.
     pub const SPEC: &str = "Spec";
     /// Paused by the annotation `metastore.io/paused`.

@@ -203,6 +203,12 @@ fn values_schema() -> String {
     schedule["properties"]["clusterRef"] = json!(false);
     schedule["required"] = json!(["schedule"]);
 
+    let mut user = spec_of(MetaStoreUser::crd());
+    // The chart derives the object's name from `name`.
+    user["properties"]["clusterRef"] = json!(false);
+    user["properties"]["name"]["pattern"] = json!(formats::NAME);
+    user["required"] = json!(["name"]);
+
     let string_map = json!({"type": "object", "additionalProperties": {"type": "string"}});
     let schema = json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
@@ -220,6 +226,7 @@ fn values_schema() -> String {
             "spec": spec_of(MetaStoreCluster::crd()),
             "backupStore": spec_of(MetaStoreBackupStore::crd()),
             "backups": {"type": "object", "additionalProperties": schedule},
+            "users": {"type": "array", "items": user},
             "test": {
                 "type": "object",
                 "additionalProperties": false,

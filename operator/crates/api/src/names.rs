@@ -36,6 +36,9 @@ pub const CUSTOM_METADATA_ANNOTATION: &str = "metastore.io/custom-metadata";
 /// Annotation on a scheduled backup: when its schedule will have missed two backups, if none
 /// follows. Backups are overdue from then on, even if the schedule has been deleted.
 pub const ABANDONED_AT_ANNOTATION: &str = "metastore.io/abandoned-at";
+/// Annotation on a Secret that was created with a user's password: the MetaStoreUser whose other
+/// keys the operator keeps in it.
+pub const USER_ANNOTATION: &str = "metastore.io/user";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 /// Annotation on a backup: `"true"` deletes the stored snapshot, and then the backup object. This
@@ -145,7 +148,7 @@ pub fn operator_secret(cluster: &str) -> String {
 /// Key of the last applied root password in the [`operator_secret`].
 pub const ROOT_PASSWORD_KEY: &str = "rootPassword";
 
-/// The Secret with the name and password of a MetaStoreUser.
+/// The Secret with the endpoint and the credentials of a MetaStoreUser.
 pub fn user_secret(user: &str) -> String {
     format!("{user}-user")
 }
@@ -158,6 +161,14 @@ pub fn claim(member: &str) -> String {
 /// The only Pod of a member.
 pub fn pod(member: &str) -> String {
     format!("{member}-0")
+}
+
+/// The host name of the client Service.
+pub fn service_host(cluster: &str, namespace: &str, cluster_domain: &str) -> String {
+    match cluster_domain {
+        "" => format!("{cluster}.{namespace}.svc"),
+        domain => format!("{cluster}.{namespace}.svc.{domain}"),
+    }
 }
 
 /// The host name of a member. If `cluster_domain` is empty, the name ends in `.svc`, which resolves

@@ -1,4 +1,4 @@
-//! `MetaStoreUser`: a user of a cluster, its password and its permissions.
+//! `MetaStoreUser`: a user of a cluster, its credentials and its permissions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube_derive::{CustomResource, KubeSchema};
@@ -20,7 +20,7 @@ use crate::shared::LocalReference;
     status = "UserStatus",
     derive = "PartialEq",
     crates(kube_core = "::kube_core"),
-    doc = "A user of a MetaStoreCluster. Its password is in the Secret `<name>-user`.",
+    doc = "A user of a MetaStoreCluster. The Secret `<name>-user` has all that its application needs: `endpoint`, `host`, `port` and `username`, a `password` unless it authenticates by certificate, and with TLS also `ca.crt`, `tls.crt` and `tls.key`.",
     printcolumn(
         name = "Cluster",
         type_ = "string",
@@ -44,14 +44,23 @@ use crate::shared::LocalReference;
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.clusterRef == oldSelf.clusterRef && self.name == oldSelf.name").message("clusterRef and name are immutable"))]
+#[x_kube(validation = Rule::new("self.authentication == oldSelf.authentication").message("authentication is immutable: create another user").field_path(".authentication"))]
 #[serde(rename_all = "camelCase")]
 pub struct UserSpec {
     /// The cluster, in the same namespace. Immutable.
     pub cluster_ref: LocalReference,
-    /// The user name for authentication. Defaults to the name of this object. Immutable.
+    /// The user name for authentication. Defaults to the name of this object. Immutable. These
+    /// names are reserved, and give `Ready=False NameConflict`: `root`, `metastore`,
+    /// `metastore-operator`, `<cluster>-server-tls` and `<cluster>-client-tls`.
     #[serde(default)]
     #[schemars(length(max = 253))]
     pub name: String,
+    /// How the user authenticates. Immutable. With `Password`, the Secret's certificate names no
+    /// user, as the JSON gateway requires. With `Certificate`, it names this user, and there is no
+    /// password. That needs `tls.client.clientAuth`, and the issuer `operatorCA` or `certManager`.
+    /// Otherwise the user is `Ready=False CertificateUnavailable`.
+    #[serde(default)]
+    pub authentication: Authentication,
     /// Keys that the user may read or write.
     #[serde(default)]
     #[schemars(length(max = 64))]
@@ -71,6 +80,16 @@ impl MetaStoreUser {
             name => name.to_owned(),
         }
     }
+}
+
+/// How a user authenticates.
+#[derive(JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Authentication {
+    /// With its name and password.
+    #[default]
+    Password,
+    /// With a client certificate whose common name is the user name.
+    Certificate,
 }
 
 /// A permission on a key, range or prefix.
@@ -137,7 +156,8 @@ pub struct UserStatus {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AppliedPassword {
-    /// Resource version of the Secret that held the password.
+    /// Resource version of the Secret that held the password. Empty for a user with a
+    /// certificate, whose password is random and stored nowhere.
     pub secret_version: String,
     /// ID of the cluster that the password was applied to. A restore changes the ID and reverts
     /// the passwords.

@@ -486,6 +486,13 @@ fn structure_cases() -> Vec<Case> {
             json!({"clusterRef": a, "name": "x", "roles": ["root"]}),
             json!({"clusterRef": a, "name": "y"}),
         ),
+        transition_case(
+            USER,
+            "authentication is immutable",
+            json!({"clusterRef": a}),
+            json!({"clusterRef": a, "authentication": "Password"}),
+            json!({"clusterRef": a, "authentication": "Certificate"}),
+        ),
         rule_case(
             USER,
             "exactly one of prefix and key",

@@ -207,14 +207,8 @@ fn endpoint(context: &Context<'_>) -> String {
         cluster, namespace, ..
     } = context.observed;
     let scheme = context.spec.tls.client.mode.schemes()[0];
-    let domain = match context.spec.cluster_domain.as_str() {
-        "" => String::new(),
-        domain => format!(".{domain}"),
-    };
-    format!(
-        "{scheme}://{cluster}.{namespace}.svc{domain}:{}",
-        names::CLIENT_PORT
-    )
+    let host = names::service_host(cluster, namespace, &context.spec.cluster_domain);
+    format!("{scheme}://{host}:{}", names::CLIENT_PORT)
 }
 
 fn operation(context: &Context<'_>, why: &Explanation) -> Option<OperationStatus> {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
-    Access, AppliedPassword, ClusterSpec, MetaStoreCluster, MetaStoreUser, UserStatus,
+    Access, AppliedPassword, Authentication, ClusterSpec, MetaStoreCluster, MetaStoreUser,
+    MirrorPhase, UserStatus, names,
 };
 
 use crate::classify::classify;
@@ -16,6 +17,9 @@ use crate::readiness::Readiness;
 /// before the user and deleted after it, so a user without such a role must have been created by an
 /// administrator, and is left alone.
 pub const USER_ROLE_PREFIX: &str = "metastore-operator/";
+
+/// The longest common name that RFC 5280 allows.
+const MAX_COMMON_NAME_LENGTH: usize = 64;
 
 /// Key and range end, as in the etcd API.
 pub type KeyRange = (Vec<u8>, Vec<u8>);
@@ -68,6 +72,41 @@ pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
         && !is_paused
 }
 
+/// Whether no MetaStoreUser may have this name: it is an administrator's, or the common name of a
+/// certificate that others hold, now or from an older operator. Case is ignored, because an issuer
+/// may change it.
+fn is_reserved_user_name(name: &str, cluster: &str) -> bool {
+    [
+        "root",
+        names::OPERATOR_USER,
+        names::MEMBER_COMMON_NAME,
+        &names::server_secret(cluster),
+        &names::client_secret(cluster),
+    ]
+    .iter()
+    .any(|reserved| reserved.eq_ignore_ascii_case(name))
+}
+
+/// Returns a reason and message if the user cannot have its name.
+pub fn user_name_error(user: &MetaStoreUser) -> Option<(&'static str, String)> {
+    let name = user.login_name();
+    if is_reserved_user_name(&name, &user.spec.cluster_ref.name) {
+        let message = format!("the user name {name} is reserved: choose another name");
+        return Some((reasons::NAME_CONFLICT, message));
+    }
+
+    // An issuer may trim or drop other characters, which would give the name of another user.
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:@".contains(c);
+    let is_common_name = name.len() <= MAX_COMMON_NAME_LENGTH && name.chars().all(is_plain);
+    (user.spec.authentication == Authentication::Certificate && !is_common_name).then(|| {
+        let message = format!(
+            "a certificate cannot name the user {name:?}: use at most {MAX_COMMON_NAME_LENGTH} \
+             letters, digits and characters of -_.:@"
+        );
+        (reasons::INVALID_SPEC, message)
+    })
+}
+
 /// Returns a reason and message if a user cannot be reconciled yet. `None` if it is up to date, or
 /// will be after the cluster's next reconcile.
 pub fn user_wait_reason(
@@ -88,6 +127,11 @@ pub fn user_wait_reason(
         return None;
     }
     let status = cluster.status.as_ref();
+    let mirror = status.and_then(|status| status.mirror.as_ref());
+    if mirror.is_some_and(|mirror| mirror.phase != MirrorPhase::Authoritative) {
+        let message = format!("waiting for the cutover of {name}: until then, etcd has the users");
+        return Some((reasons::UNKNOWN, message));
+    }
     let mut conditions = status.into_iter().flat_map(|status| &status.conditions);
     let blocker = conditions.find(|condition| match condition.type_.as_str() {
         conditions::PAUSED => condition.status == "True",
@@ -98,17 +142,27 @@ pub fn user_wait_reason(
     Some((reasons::UNKNOWN, message))
 }
 
-/// Returns a user's status. A failed `outcome` holds a condition reason and message.
+/// Returns a user's status. `password` is `None` if it was not checked. A successful `outcome` may
+/// hold a remark, and a failed one holds a condition reason and message.
 pub fn user_status(
     user: &MetaStoreUser,
-    outcome: Result<&AppliedPassword, (&str, String)>,
+    password: Option<AppliedPassword>,
+    outcome: Result<Option<&str>, (&str, String)>,
     now: Timestamp,
 ) -> UserStatus {
     let old = user.status.clone().unwrap_or_default();
-    let password = outcome.as_ref().ok().copied().cloned().or(old.password);
+    let password = password.or(old.password);
     let readiness = match outcome {
-        Ok(_) => Readiness::ready(reasons::AS_EXPECTED, "the user is up to date"),
-        Err((reason @ reasons::NAME_CONFLICT, message)) => Readiness::stalled(reason, message),
+        Ok(remark) => Readiness::ready(
+            reasons::AS_EXPECTED,
+            remark.unwrap_or("the user is up to date"),
+        ),
+        Err((
+            reason @ (reasons::NAME_CONFLICT
+            | reasons::INVALID_SPEC
+            | reasons::CERTIFICATE_UNAVAILABLE),
+            message,
+        )) => Readiness::stalled(reason, message),
         Err((reason @ reasons::RECONCILE_FAILED, message)) => Readiness::unknown(reason, message),
         Err((reason, message)) => Readiness::reconciling(reason, message),
     };

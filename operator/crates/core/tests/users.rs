@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
     AuthSpec, ClusterSpec, ClusterStatus, LocalReference, MetaStoreCluster, MetaStoreUser,
-    UserSpec, UserStatus,
+    MirrorStatus, UserSpec, UserStatus,
 };
 use metastore_operator_core::{
     LoginState, MemberObservation, Observation, PersistedState, Probe, ProbeResponse,
@@ -128,6 +128,10 @@ fn user_reports_why_it_is_pending() {
     user.status = None;
     cluster.status = Some(available("True"));
     assert_eq!(reason(&user, Some(&cluster)), None);
+
+    cluster.status.as_mut().unwrap().mirror = Some(MirrorStatus::default());
+    let message = reason(&user, Some(&cluster)).unwrap();
+    assert!(message.contains("cutover"), "{message}");
 }
 
 #[test]
@@ -135,10 +139,13 @@ fn name_conflict_sets_the_stalled_condition_but_a_failed_sync_does_not() {
     let user = MetaStoreUser::new("orders", UserSpec::default());
     for (reason, expected) in [
         (reasons::NAME_CONFLICT, "Stalled"),
+        (reasons::CERTIFICATE_UNAVAILABLE, "Stalled"),
+        (reasons::ISSUING, "Reconciling"),
         (reasons::RECONCILE_FAILED, "Reconciling"),
     ] {
         let status = user_status(
             &user,
+            None,
             Err((reason, String::new())),
             jiff::Timestamp::UNIX_EPOCH,
         );

@@ -36,4 +36,6 @@ pub use member::{
 pub use monitoring::has_pod_monitor;
 pub use parts::{StringMap, annotate, storage_request, string_map, to_json};
 pub use pod::BACKUP_VOLUME_DIR;
-pub use shared::{obsolete_objects, peer_alt_names, server_alt_names, shared_objects};
+pub use shared::{
+    obsolete_objects, peer_alt_names, server_alt_names, shared_objects, user_certificate,
+};

@@ -13,7 +13,7 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use metastore_operator_api::{ServiceType, names};
+use metastore_operator_api::{IssuerReference, ServiceType, names};
 use serde_json::Value;
 
 use crate::context::{Capabilities, Cluster};
@@ -21,7 +21,9 @@ use crate::monitoring::{has_pod_monitor, pod_monitors};
 use crate::parts::{
     StringMap, add_metadata, label_selector, non_empty, port_number, string_map, strings, to_json,
 };
-use crate::third_party::{CERTIFICATE, CertificateSpec, Kind, POD_MONITOR, PrivateKey, object};
+use crate::third_party::{
+    CERTIFICATE, CertificateSpec, Kind, POD_MONITOR, PrivateKey, SecretTemplate, Subject, object,
+};
 
 /// Builds all shared objects. The PodDisruptionBudget is omitted if `min_available` is `None`, and
 /// the client Service is omitted unless `is_open_to_clients` is set.
@@ -378,28 +380,16 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     };
 
     let secrets = cluster.tls_secrets();
-    let (duration, renew_before) = (tls.duration.go_notation(), tls.renew_before.go_notation());
     let certificate = |secret: &str, alt_names: Vec<String>, usages: &[&str]| {
         let is_address = |name: &String| name.parse::<IpAddr>().is_ok();
         let (ip_addresses, dns_names) = alt_names.into_iter().partition(is_address);
         let spec = CertificateSpec {
-            secret_name: secret,
             // The JSON gateway and the web UI reject a client certificate with a common name.
             common_name: (secret != secrets.client).then_some(secret),
-            duration: &duration,
-            // cert-manager requires `renewBefore` < `duration`, and defaults to a third of
-            // `duration`.
-            renew_before: (tls.renew_before.parse() < tls.duration.parse())
-                .then_some(&renew_before),
-            private_key: PrivateKey {
-                algorithm: "ECDSA",
-                size: 256,
-                rotation_policy: "Always",
-            },
             usages,
-            issuer_ref: &issuer.issuer_ref,
             dns_names,
             ip_addresses,
+            ..client_certificate(cluster, &issuer.issuer_ref, secret)
         };
         object(CERTIFICATE, cluster.metadata(secret), Some(spec))
     };
@@ -411,7 +401,65 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
             &secrets.client,
             // cert-manager requires some name.
             vec![format!("client.{}.{}", cluster.name, cluster.namespace)],
-            &["digital signature", "client auth"],
+            CLIENT_USAGES,
         ),
     ]
+}
+
+const CLIENT_USAGES: &[&str] = &["digital signature", "client auth"];
+
+/// The spec of a client Certificate without any name.
+fn client_certificate<'a>(
+    cluster: &Cluster<'_>,
+    issuer_ref: &'a IssuerReference,
+    secret_name: &'a str,
+) -> CertificateSpec<'a> {
+    let tls = &cluster.spec.tls;
+    CertificateSpec {
+        secret_name,
+        common_name: None,
+        subject: None,
+        secret_template: None,
+        duration: tls.duration.go_notation(),
+        // cert-manager requires `renewBefore` < `duration`, and defaults to a third of `duration`.
+        renew_before: (tls.renew_before.parse() < tls.duration.parse())
+            .then(|| tls.renew_before.go_notation()),
+        private_key: PrivateKey {
+            algorithm: "ECDSA",
+            size: 256,
+            rotation_policy: "Always",
+        },
+        usages: CLIENT_USAGES,
+        issuer_ref,
+        dns_names: Vec::new(),
+        ip_addresses: Vec::new(),
+    }
+}
+
+/// Builds the cert-manager Certificate of a user, whose Secret has the name and labels of
+/// `metadata`. Without cert-manager as the issuer, it has no spec, and serves to delete it.
+///
+/// cert-manager does not reissue a certificate when its issuer's CA changes, but it does when the
+/// subject changes. So the subject includes `ca_hash`, a hash of the CA that the cluster uses.
+pub fn user_certificate(
+    cluster: &Cluster<'_>,
+    metadata: &ObjectMeta,
+    user: &str,
+    ca_hash: &str,
+) -> Value {
+    let secret = metadata.name.as_deref().unwrap_or_default();
+    let issuer = cluster.spec.tls.issuer.as_ref();
+    let issuer = issuer.and_then(|issuer| issuer.cert_manager.as_ref());
+    let spec = issuer.map(|issuer| CertificateSpec {
+        common_name: Some(user),
+        subject: Some(Subject {
+            organizational_units: [format!("ca-{ca_hash}")],
+        }),
+        secret_template: metadata
+            .labels
+            .clone()
+            .map(|labels| SecretTemplate { labels }),
+        ..client_certificate(cluster, &issuer.issuer_ref, secret)
+    });
+    object(CERTIFICATE, metadata.clone(), spec)
 }

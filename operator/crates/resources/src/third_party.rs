@@ -5,7 +5,7 @@ use metastore_operator_api::IssuerReference;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::parts::to_json;
+use crate::parts::{StringMap, to_json};
 
 /// API version and kind.
 pub(crate) type Kind = (&'static str, &'static str);
@@ -40,9 +40,13 @@ pub(crate) struct CertificateSpec<'a> {
     pub(crate) secret_name: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) common_name: Option<&'a str>,
-    pub(crate) duration: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) renew_before: Option<&'a str>,
+    pub(crate) subject: Option<Subject>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) secret_template: Option<SecretTemplate>,
+    pub(crate) duration: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) renew_before: Option<String>,
     pub(crate) private_key: PrivateKey,
     pub(crate) usages: &'a [&'a str],
     pub(crate) issuer_ref: &'a IssuerReference,
@@ -50,6 +54,17 @@ pub(crate) struct CertificateSpec<'a> {
     pub(crate) dns_names: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) ip_addresses: Vec<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Subject {
+    pub(crate) organizational_units: [String; 1],
+}
+
+#[derive(Serialize)]
+pub(crate) struct SecretTemplate {
+    pub(crate) labels: StringMap,
 }
 
 #[derive(Serialize)]

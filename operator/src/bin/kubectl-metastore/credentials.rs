@@ -8,7 +8,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Secret;
 use metastore_client::{Credentials, DialOptions};
 use metastore_network::tls::{ClientTls, TlsSettings};
-use metastore_operator_api::{MetaStoreUser, names};
+use metastore_operator_api::{Authentication, MetaStoreUser, names};
 use tempfile::TempDir;
 
 use crate::plugin::{Plugin, secret_value};
@@ -62,7 +62,7 @@ impl ClientSecrets {
     }
 }
 
-/// Reads the cluster's client certificate, and the password of `user` or root.
+/// Reads the certificate of `user`, or else the shared one and the password of `user` or root.
 pub(crate) async fn client_secrets(
     plugin: &Plugin,
     name: &str,
@@ -74,8 +74,20 @@ pub(crate) async fn client_secrets(
         login: None,
     };
 
+    let object = match user {
+        Some(user) => Some(plugin.get::<MetaStoreUser>(user).await?),
+        None => None,
+    };
+    let has_certificate = object
+        .as_ref()
+        .is_some_and(|user| user.spec.authentication == Authentication::Certificate);
+
     if cluster.spec.tls.client.mode.is_encrypted() {
-        let secret: Secret = plugin.get(&cluster.spec.tls_secrets(name).client).await?;
+        let secret = match user {
+            Some(user) if has_certificate => names::user_secret(user),
+            _ => cluster.spec.tls_secrets(name).client,
+        };
+        let secret: Secret = plugin.get(&secret).await?;
         let dir = tempfile::Builder::new()
             .permissions(Permissions::from_mode(0o700))
             .tempdir()?;
@@ -85,7 +97,7 @@ pub(crate) async fn client_secrets(
         secrets.tls_dir = Some(dir);
     }
 
-    if cluster.spec.auth.enabled {
+    if cluster.spec.auth.enabled && !has_certificate {
         let reference = cluster.spec.auth.root_secret_ref.as_ref();
         let secret = match (user, reference) {
             (Some(user), _) => names::user_secret(user),
@@ -93,10 +105,7 @@ pub(crate) async fn client_secrets(
             (None, None) => names::root_secret(name),
         };
         let secret: Secret = plugin.get(&secret).await?;
-        let name = match user {
-            Some(user) => plugin.get::<MetaStoreUser>(user).await?.login_name(),
-            None => "root".to_owned(),
-        };
+        let name = object.map_or_else(|| "root".to_owned(), |user| user.login_name());
         secrets.login = Some((name, String::from_utf8(secret_value(&secret, "password")?)?));
     }
     Ok(secrets)

@@ -1,78 +1,266 @@
 //! Tests MetaStoreUser objects against a real member.
 
-use metastore_operator::testing::{ClusterIdentity, MemberClient, sync_users};
+use k8s_openapi::ByteString;
+use metastore_operator::testing::{
+    CertificateAuthority, LeafCertificate, MemberClient, RotationStep, TlsFiles, UserAdmin, new_ca,
+    secret_object, sign, sync_users,
+};
+use metastore_operator_resources::{Cluster, PlatformSettings};
 use metastore_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
-use metastore_tests::{Binary, Member};
+use metastore_tests::certificates::{CertPair, client_config};
+use metastore_tests::{Binary, Client, Member, MemberBuilder};
 
 use super::*;
 
 const USER: &str = "metastoreusers/orders";
 const SECRET: &str = "secrets/orders-user";
+const SHARED_SECRET: &str = "secrets/secure-client-tls";
+const CERTIFICATE: &str = "certificates/orders-user";
+const READY: &str = "True AsExpected";
+const CONFLICT: &str = "False NameConflict";
 
-/// A real member with authentication enabled, and a fake Kubernetes API server.
+/// A real member with mutual TLS and authentication, and a fake Kubernetes API server.
 struct Fixture {
     member: Member,
     administrator: MemberClient,
     token: String,
     harness: Harness,
+    spec: ClusterSpec,
+    platform: PlatformSettings,
+    ca: CertificateAuthority,
+    /// Has the shared certificate.
+    client: Client,
+    directory: tempfile::TempDir,
+}
+
+fn example(name: &str) -> Value {
+    let path = format!(
+        "{}/../examples/kubernetes/{name}",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    serde_saphyr::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
+}
+
+fn cluster<'a>(spec: &'a ClusterSpec, platform: &'a PlatformSettings) -> Cluster<'a> {
+    Cluster {
+        name: "secure",
+        namespace: "n",
+        uid: "u",
+        spec,
+        smallest_volume_bytes: None,
+        good_template: None,
+        history_store: None,
+        platform,
+    }
+}
+
+fn secret(name: &str, entries: &[(&str, String)]) -> Value {
+    let metadata = ObjectMeta {
+        name: Some(name.to_owned()),
+        ..Default::default()
+    };
+    json!(secret_object(metadata, entries))
+}
+
+/// Returns the keys of a TLS Secret, with a server certificate if there are `dns_names`.
+fn issue(
+    ca: &CertificateAuthority,
+    user: Option<&str>,
+    dns_names: &[&str],
+) -> [(&'static str, String); 3] {
+    let leaf = LeafCertificate {
+        secret: String::new(),
+        dns_names: dns_names.iter().map(ToString::to_string).collect(),
+        is_server: !dns_names.is_empty(),
+        user: user.map(Into::into),
+        ca: None,
+    };
+    let (certificate, key) = sign(&leaf, &ca.issuer().unwrap(), Duration::from_secs(3600)).unwrap();
+    [
+        ("ca.crt", ca.trust_bundle()),
+        ("tls.crt", certificate),
+        ("tls.key", key),
+    ]
 }
 
 impl Fixture {
-    /// Starts with the user from `examples/kubernetes/user.yaml`.
+    /// Starts with the cluster and the user from `examples/kubernetes`.
     async fn new() -> Self {
-        let member = Member::start(Binary::MetaStore).await;
-        let client = MemberClient::new(&member.endpoint(), "localhost", None).unwrap();
+        let spec = serde_json::from_value(example("secure-cluster.yaml")["spec"].take()).unwrap();
+        let platform = PlatformSettings::default();
+        let ca = CertificateAuthority {
+            current: new_ca(&cluster(&spec, &platform)).unwrap(),
+            next: None,
+            previous: None,
+            rotation: 0,
+            last_step_at: None,
+        };
+
+        let directory = tempfile::tempdir().unwrap();
+        let mut builder = MemberBuilder::new(Binary::MetaStore).client_tls();
+        let flags = ["trusted-ca-file", "cert-file", "key-file"];
+        for (flag, (_, text)) in flags.into_iter().zip(issue(&ca, None, &["localhost"])) {
+            let path = directory.path().join(flag);
+            std::fs::write(&path, text).unwrap();
+            builder = builder.flag(format!("--{flag}={}", path.display()));
+        }
+        let mut member = builder
+            .flags(&["--client-cert-auth", "--bcrypt-cost=4"])
+            .spawn();
+        member.wait_for_ready_log().await;
+
+        let shared = issue(&ca, None, &[]);
+        let [bundle, certificate, key] = shared.clone().map(|(_, text)| text.into_bytes());
+        let files = TlsFiles {
+            ca: bundle,
+            certificate,
+            key,
+        };
+        let client = MemberClient::new(&member.endpoint(), "localhost", Some(&files)).unwrap();
         client.enable_auth("a", "b").await.unwrap();
         let token = client.log_in("root", "a").await.unwrap();
-        let harness = Harness::new(Server::default()).await;
-        let file = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../examples/kubernetes/user.yaml"
-        );
-        let example = std::fs::read_to_string(file).unwrap();
-        let mut user: Value = serde_saphyr::from_str(&example).unwrap();
-        user["metadata"]["namespace"] = json!("n");
-        user["metadata"]["uid"] = json!("1");
-        harness.insert(USER, user);
-        Self {
+
+        let mut fixture = Self {
             administrator: client.with_token(token.clone()),
             token: token.unwrap(),
+            client: member.client(),
             member,
-            harness,
-        }
+            harness: Harness::new(Server::default()).await,
+            spec,
+            platform,
+            ca,
+            directory,
+        };
+        fixture.store_ca();
+        fixture.client = fixture.connect(SHARED_SECRET);
+        fixture.add_user("orders", json!({}));
+        fixture
+    }
+
+    /// Like [`new`](Self::new), but the user has a certificate.
+    async fn with_certificate() -> Self {
+        let fixture = Self::new().await;
+        fixture.add_user("orders", json!({"authentication": "Certificate"}));
+        fixture
+    }
+
+    /// Writes the Secrets of the CA and of the shared certificate, as the operator does.
+    fn store_ca(&self) {
+        let mut ca = secret("secure-ca", &[]);
+        merge(&mut ca, self.ca.patch(None, Timestamp::now()));
+        self.harness.insert("secrets/secure-ca", ca);
+        self.store_shared_certificate(None);
+    }
+
+    fn store_shared_certificate(&self, user: Option<&str>) {
+        let shared = secret("secure-client-tls", &issue(&self.ca, user, &[]));
+        self.harness.insert(SHARED_SECRET, shared);
+    }
+
+    /// Creates or replaces a MetaStoreUser: the example with changes to its spec.
+    fn add_user(&self, name: &str, changes: Value) {
+        let mut user = example("user.yaml");
+        let uid = format!("{name}-{}", self.harness.server.changes.lock().len());
+        user["metadata"] = json!({"name": name, "namespace": "n", "uid": uid});
+        merge(&mut user["spec"], changes);
+        self.harness.insert(&format!("metastoreusers/{name}"), user);
+    }
+
+    fn set_issuer(&mut self, issuer: Value) {
+        self.spec.tls.issuer = serde_json::from_value(issuer).unwrap();
     }
 
     /// Syncs users, as the operator does after each reconcile pass.
     async fn sync(&self) {
-        let now = Timestamp::now();
-        let cluster = ClusterIdentity {
-            namespace: "n",
-            name: "secure",
-            id: "7",
+        let admin = UserAdmin {
+            client: &self.administrator,
+            cluster_id: "7",
         };
-        sync_users(&self.harness.context, cluster, &self.administrator, now)
-            .await
-            .unwrap();
+        self.sync_at(Some(admin), Timestamp::now()).await;
+    }
+
+    async fn sync_at(&self, admin: Option<UserAdmin<'_>>, now: Timestamp) {
+        let cluster = cluster(&self.spec, &self.platform);
+        let result = sync_users(&self.harness.context, &cluster, admin, now);
+        Box::pin(result).await.unwrap();
+    }
+
+    /// Asserts that another sync writes nothing, to Kubernetes or to the member.
+    async fn assert_is_idle(&self) {
+        let server = &self.harness.server;
+        let writes = || server.changes.lock().len() + server.noop_calls.lock().len();
+        let before = (writes(), self.auth_revision().await);
+        self.sync().await;
+        assert_eq!((writes(), self.auth_revision().await), before);
+    }
+
+    fn text(&self, secret: &str, key: &str) -> String {
+        let value = self.harness.get(secret)["data"][key].clone();
+        String::from_utf8(serde_json::from_value::<ByteString>(value).unwrap().0).unwrap()
+    }
+
+    /// The keys of the user's Secret.
+    fn keys(&self) -> String {
+        let secret = self.harness.get(SECRET);
+        let mut keys: Vec<_> = secret["data"]
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect();
+        keys.sort();
+        keys.join(" ")
+    }
+
+    /// Connects with nothing but the files of a Secret.
+    fn connect(&self, secret: &str) -> Client {
+        let [cert, key] = ["tls.crt", "tls.key"].map(|name| {
+            let path = self.directory.path().join(name);
+            std::fs::write(&path, self.text(secret, name)).unwrap();
+            path
+        });
+        let config = client_config(
+            &[&self.text(secret, "ca.crt")],
+            Some(&CertPair { cert, key }),
+        );
+        Client::tls(&self.member.address(), config)
     }
 
     fn edit_object(&self, path: &str, edit: impl FnOnce(&mut Value)) {
         edit(self.harness.world().object_mut(path));
     }
 
-    fn ready_condition(&self) -> (Value, Value) {
-        let condition = &self.harness.get(USER)["status"]["conditions"][0];
-        (condition["status"].clone(), condition["reason"].clone())
+    fn ready_condition(&self) -> String {
+        condition(&self.harness.get(USER), "Ready")
+    }
+
+    #[track_caller]
+    fn assert_message_contains(&self, text: &str) {
+        let status = self.harness.get(USER)["status"].to_string();
+        assert!(status.contains(text), "{status}");
     }
 
     fn password(&self) -> String {
-        let password = self.harness.get(SECRET)["data"]["password"].clone();
-        let password: k8s_openapi::ByteString = serde_json::from_value(password).unwrap();
-        String::from_utf8(password.0).unwrap()
+        self.text(SECRET, "password")
     }
 
     async fn log_in(&self, password: &str) -> Option<String> {
-        let client = MemberClient::new(&self.member.endpoint(), "localhost", None).unwrap();
+        let client = self.administrator.with_token(None);
         client.log_in("orders", password).await.ok().flatten()
+    }
+
+    /// Creates a user without the operator.
+    async fn add_unmanaged_user(&self) {
+        let mut client = AuthClient::new(self.client.channel.clone());
+        let user = pb::AuthUserAddRequest {
+            name: "orders".into(),
+            password: "own".into(),
+            ..pb::AuthUserAddRequest::default()
+        };
+        client
+            .user_add(authenticated(&self.token, user))
+            .await
+            .unwrap();
     }
 
     async fn may_put(&self, token: &str, key: &'static str) -> bool {
@@ -80,7 +268,7 @@ impl Fixture {
             key: key.into(),
             ..pb::PutRequest::default()
         };
-        let put = self.member.client().kv.put(authenticated(token, put)).await;
+        let put = self.client.kv.clone().put(authenticated(token, put)).await;
         put.is_ok()
     }
 
@@ -90,9 +278,9 @@ impl Fixture {
             ..pb::RangeRequest::default()
         };
         let range = self
-            .member
-            .client()
+            .client
             .kv
+            .clone()
             .range(authenticated(token, range))
             .await;
         range.is_ok()
@@ -100,7 +288,7 @@ impl Fixture {
 
     /// Returns the auth revision, which grows with every change to a user or role.
     async fn auth_revision(&self) -> u64 {
-        let mut client = AuthClient::new(self.member.client().channel);
+        let mut client = AuthClient::new(self.client.channel.clone());
         let request = authenticated(&self.token, pb::AuthStatusRequest {});
         let result = client.auth_status(request).await.unwrap();
         result.into_inner().auth_revision
@@ -118,10 +306,7 @@ fn authenticated<T>(token: &str, message: T) -> tonic::Request<T> {
 async fn user_is_created_updated_and_deleted() {
     let fixture = Fixture::new().await;
     fixture.sync().await;
-    assert_eq!(
-        fixture.ready_condition(),
-        (json!("True"), json!("AsExpected"))
-    );
+    assert_eq!(fixture.ready_condition(), READY);
     let status = fixture.harness.get(USER)["status"].to_string();
     assert!(!status.contains(&fixture.password()), "{status}");
     let token = fixture.log_in(&fixture.password()).await.unwrap();
@@ -151,7 +336,7 @@ async fn user_is_created_updated_and_deleted() {
 
     // The user changes the password in the Secret.
     fixture.edit_object(SECRET, |secret| {
-        secret["data"]["password"] = json!(k8s_openapi::ByteString(b"another".to_vec()));
+        secret["data"]["password"] = json!(ByteString(b"another".to_vec()));
         secret["metadata"]["resourceVersion"] = json!("2");
     });
     fixture.sync().await;
@@ -172,21 +357,9 @@ async fn user_is_created_updated_and_deleted() {
 #[tokio::test]
 async fn manually_created_user_is_left_alone() {
     let fixture = Fixture::new().await;
-    let mut client = AuthClient::new(fixture.member.client().channel);
-    let user = pb::AuthUserAddRequest {
-        name: "orders".into(),
-        password: "own".into(),
-        ..pb::AuthUserAddRequest::default()
-    };
-    client
-        .user_add(authenticated(&fixture.token, user))
-        .await
-        .unwrap();
+    fixture.add_unmanaged_user().await;
     fixture.sync().await;
-    assert_eq!(
-        fixture.ready_condition(),
-        (json!("False"), json!("NameConflict"))
-    );
+    assert_eq!(fixture.ready_condition(), CONFLICT);
     fixture.harness.world().objects.remove(USER);
     fixture.sync().await;
     assert!(fixture.log_in("own").await.is_some());
@@ -199,4 +372,255 @@ async fn user_is_kept_while_its_object_cannot_be_decoded() {
     fixture.edit_object(USER, |user| user["spec"]["permissions"] = json!("all"));
     fixture.sync().await;
     assert!(fixture.log_in(&fixture.password()).await.is_some());
+}
+
+#[tokio::test]
+async fn secret_of_a_password_user_has_a_certificate_that_names_nobody() {
+    let mut fixture = Fixture::new().await;
+    fixture.sync().await;
+    assert_eq!(
+        fixture.keys(),
+        "ca.crt endpoint host password port tls.crt tls.key username"
+    );
+    assert_eq!(
+        fixture.text(SECRET, "endpoint"),
+        "https://secure.n.svc:2379"
+    );
+    let denied = fixture.connect(SECRET).get("orders/1").await.unwrap_err();
+    assert_eq!(denied.code(), tonic::Code::PermissionDenied);
+    fixture.assert_is_idle().await;
+
+    // A renewal changes the Secret, but must not log the application out.
+    let token = fixture.log_in(&fixture.password()).await.unwrap();
+    fixture.store_shared_certificate(None);
+    fixture.edit_object(SECRET, |secret| {
+        secret["metadata"]["resourceVersion"] = json!("2")
+    });
+    fixture.sync().await;
+    assert_eq!(
+        fixture.text(SECRET, "tls.crt"),
+        fixture.text(SHARED_SECRET, "tls.crt")
+    );
+    assert!(fixture.may_put(&token, "orders/1").await);
+
+    fixture.store_shared_certificate(Some("root"));
+    fixture.sync().await;
+    assert_eq!(
+        fixture.keys(),
+        "ca.crt endpoint host password port username"
+    );
+    fixture.assert_message_contains("names the user root");
+
+    fixture.spec.tls = Default::default();
+    fixture.sync().await;
+    assert_eq!(fixture.keys(), "endpoint host password port username");
+    assert_eq!(fixture.text(SECRET, "endpoint"), "http://secure.n.svc:2379");
+}
+
+#[tokio::test]
+async fn certificate_gives_the_permissions_of_its_user_until_that_is_deleted() {
+    let fixture = Fixture::with_certificate().await;
+    fixture.sync().await;
+    assert_eq!(fixture.ready_condition(), READY);
+    assert_eq!(
+        fixture.keys(),
+        "ca.crt endpoint host port tls.crt tls.key username"
+    );
+    let client = fixture.connect(SECRET);
+    client.put("orders/1", "new").await.unwrap();
+    let denied = client.get("other").await.unwrap_err();
+    assert_eq!(denied.code(), tonic::Code::PermissionDenied);
+    fixture.assert_is_idle().await;
+
+    fixture.harness.world().objects.remove(USER);
+    fixture.sync().await;
+    let denied = client.get("orders/1").await.unwrap_err();
+    assert_eq!(denied.code(), tonic::Code::PermissionDenied);
+}
+
+/// These syncs cannot use the member, as while the cluster is paused or has no quorum.
+#[tokio::test]
+async fn certificate_is_renewed_and_follows_a_ca_rotation() {
+    let mut fixture = Fixture::with_certificate().await;
+    fixture.add_user("other", json!({}));
+    fixture.sync().await;
+    let first = fixture.text(SECRET, "tls.crt");
+    for (days, is_renewed) in [(59, false), (61, true)] {
+        let later = Timestamp::now() + SignedDuration::from_hours(24 * days);
+        fixture.sync_at(None, later).await;
+        assert_eq!(fixture.text(SECRET, "tls.crt") != first, is_renewed);
+    }
+    fixture.connect(SECRET).put("orders/1", "").await.unwrap();
+
+    for step in [
+        RotationStep::TrustNew,
+        RotationStep::SignWithNew,
+        RotationStep::DistrustOld,
+    ] {
+        let cluster = cluster(&fixture.spec, &fixture.platform);
+        fixture.ca = fixture.ca.after_step(step, &cluster).unwrap();
+        fixture.store_ca();
+        fixture.sync_at(None, Timestamp::now()).await;
+        for path in [SECRET, "secrets/other-user"] {
+            let secret = serde_json::from_value(fixture.harness.get(path)).unwrap();
+            assert!(fixture.ca.is_leaf_current(&secret), "{path}, {step:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_certificate_is_issued_for_a_reserved_or_taken_name() {
+    let fixture = Fixture::with_certificate().await;
+    fixture.add_unmanaged_user().await;
+    fixture.add_user("z-first", json!({"name": "taken"}));
+    fixture.sync().await;
+
+    let long = "a".repeat(65);
+    for (name, expected) in [
+        ("root", CONFLICT),
+        ("Root", CONFLICT),
+        ("metastore", CONFLICT),
+        ("metastore-operator", CONFLICT),
+        ("secure-server-tls", CONFLICT),
+        ("secure-client-tls", CONFLICT),
+        ("orders", CONFLICT),
+        ("taken", CONFLICT),
+        ("root ", "False InvalidSpec"),
+        ("root\0", "False InvalidSpec"),
+        (&long, "False InvalidSpec"),
+    ] {
+        fixture.add_user(
+            "orders",
+            json!({"name": name, "authentication": "Certificate"}),
+        );
+        fixture.sync_at(None, Timestamp::now()).await;
+        fixture.sync().await;
+        assert_eq!(fixture.ready_condition(), expected, "{name}");
+        assert_eq!(fixture.harness.get(SECRET), Value::Null, "{name}");
+    }
+
+    // With a password too, since the members' certificate would become this user.
+    fixture.add_user("orders", json!({"name": "metastore", "roles": ["root"]}));
+    fixture.sync().await;
+    assert_eq!(fixture.ready_condition(), CONFLICT);
+    let member = secret("server", &issue(&fixture.ca, None, &["localhost"]));
+    fixture.harness.insert("secrets/server", member);
+    let denied = fixture
+        .connect("secrets/server")
+        .get("a")
+        .await
+        .unwrap_err();
+    assert_eq!(denied.code(), tonic::Code::PermissionDenied);
+}
+
+#[tokio::test]
+async fn secret_of_someone_else_is_not_overwritten() {
+    let fixture = Fixture::new().await;
+    let password = ("password", "chosen".to_owned());
+    let only_password = secret("orders-user", std::slice::from_ref(&password));
+    let with = |key, text: &str| secret("orders-user", &[password.clone(), (key, text.into())]);
+    let mut owned = only_password.clone();
+    owned["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "ExternalSecret", "name": "a", "uid": "a"}]);
+
+    for foreign in [
+        with("tls.key", "theirs"),
+        with("username", "postgres"),
+        owned,
+    ] {
+        fixture.harness.insert(SECRET, foreign.clone());
+        for (authentication, expected) in [("Certificate", CONFLICT), ("Password", READY)] {
+            fixture.add_user("orders", json!({"authentication": authentication}));
+            fixture.sync().await;
+            assert_eq!(fixture.ready_condition(), expected);
+            assert_eq!(fixture.harness.get(SECRET), foreign);
+            fixture.assert_is_idle().await;
+        }
+        fixture.assert_message_contains("only reads the password");
+        assert!(fixture.log_in("chosen").await.is_some());
+    }
+
+    // This is how to choose a password.
+    fixture.harness.insert(SECRET, only_password);
+    for _ in 0..2 {
+        fixture.store_shared_certificate(None);
+        fixture.sync().await;
+        assert_eq!(
+            fixture.text(SECRET, "tls.crt"),
+            fixture.text(SHARED_SECRET, "tls.crt")
+        );
+    }
+    assert_eq!(fixture.password(), "chosen");
+    assert!(fixture.harness.get(SECRET)["metadata"]["ownerReferences"].is_null());
+}
+
+#[tokio::test]
+async fn recreated_user_inherits_neither_secret_nor_password() {
+    let fixture = Fixture::new().await;
+    fixture.sync().await;
+    let password = fixture.password();
+
+    fixture.add_user("orders", json!({"authentication": "Certificate"}));
+    fixture.sync().await;
+    fixture.assert_message_contains("an earlier user's Secret");
+    assert_eq!(fixture.log_in(&password).await, None);
+
+    fixture.harness.world().objects.remove(SECRET);
+    fixture.sync().await;
+    assert_eq!(fixture.ready_condition(), READY);
+}
+
+#[tokio::test]
+async fn status_says_why_no_certificate_can_be_issued() {
+    let mut fixture = Fixture::with_certificate().await;
+    fixture.set_issuer(json!({"secrets": {"server": "s", "peer": "p", "client": "c"}}));
+    for (client_auth, field) in [(true, "tls.issuer.secrets"), (false, "clientAuth")] {
+        fixture.spec.tls.client.client_auth = client_auth;
+        fixture.sync().await;
+        assert_eq!(fixture.ready_condition(), "False CertificateUnavailable");
+        fixture.assert_message_contains(field);
+        assert_eq!(fixture.harness.get(SECRET), Value::Null);
+        fixture.assert_is_idle().await;
+    }
+}
+
+/// The e2e part `cert-manager` has the real one.
+#[tokio::test]
+async fn cert_manager_issues_the_certificate_while_it_is_the_issuer() {
+    let mut fixture = Fixture::with_certificate().await;
+    fixture.set_issuer(json!({"certManager": {"issuerRef": {"name": "ca"}}}));
+    fixture.sync().await;
+    assert_eq!(fixture.ready_condition(), "False Issuing");
+    let spec = fixture.harness.get(CERTIFICATE)["spec"].clone();
+    assert_eq!(spec["commonName"], "orders");
+    assert_eq!(spec["secretName"], "orders-user");
+
+    for (name, expected) in [("other", "False Issuing"), ("orders", READY)] {
+        let mut issued = secret("orders-user", &issue(&fixture.ca, Some(name), &[]));
+        merge(&mut issued["metadata"], spec["secretTemplate"].clone());
+        issued["metadata"]["annotations"] = json!({"cert-manager.io/certificate-name": "a"});
+        fixture.harness.insert(SECRET, issued);
+        fixture.sync().await;
+        assert_eq!(fixture.ready_condition(), expected);
+    }
+    assert_eq!(
+        fixture.keys(),
+        "ca.crt endpoint host port tls.crt tls.key username"
+    );
+    let owner = &fixture.harness.get(SECRET)["metadata"]["ownerReferences"][0];
+    assert_eq!(owner["kind"], "MetaStoreUser");
+    fixture.assert_is_idle().await;
+
+    // Only a changed spec makes cert-manager reissue the certificate.
+    fixture.ca.current = new_ca(&cluster(&fixture.spec, &fixture.platform)).unwrap();
+    fixture.store_ca();
+    fixture.sync().await;
+    assert_ne!(fixture.harness.get(CERTIFICATE)["spec"], spec);
+
+    fixture.set_issuer(json!({"operatorCA": {}}));
+    fixture.sync().await;
+    assert_eq!(fixture.harness.get(CERTIFICATE), Value::Null);
+    let secret = serde_json::from_value(fixture.harness.get(SECRET)).unwrap();
+    assert!(fixture.ca.is_leaf_current(&secret));
+    fixture.assert_is_idle().await;
 }

@@ -1,0 +1,330 @@
+//! The Secret of a `MetaStoreUser`: the endpoint, the CA, and a password or a certificate.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{Api, ObjectMeta, PostParams};
+use kube::{Resource, ResourceExt};
+use metastore_operator_api::conditions::reasons;
+use metastore_operator_api::{MetaStoreUser, names};
+use metastore_operator_resources::{Cluster, annotate, string_map, user_certificate};
+use tokio::sync::OnceCell;
+
+use super::rejection;
+use crate::apply::PASSWORD_LENGTH;
+use crate::certificates::{
+    CERT_MANAGER_ANNOTATION, CertificateAuthority, IssuedCertificate, issue_for_user, secret_object,
+};
+use crate::context::Context;
+use crate::kubernetes::{
+    ObjectState, apply, delete, is_managed, merge, object_state, patch_with_deletions,
+    secret_string, short_hash, uid_of, with_applied_hash,
+};
+use crate::random::random_string;
+
+const TLS_KEYS: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
+
+type Entries = Vec<(&'static str, String)>;
+
+/// Writes the Secrets of one cluster's users during one sync. It reads each of the cluster's own
+/// Secrets at most once, and only if a user needs it.
+pub(super) struct UserSecrets<'a> {
+    context: &'a Context,
+    cluster: &'a Cluster<'a>,
+    api: Api<Secret>,
+    now: Timestamp,
+    shared: OnceCell<Option<Secret>>,
+    ca: OnceCell<Option<Secret>>,
+}
+
+impl<'a> UserSecrets<'a> {
+    pub(super) fn new(context: &'a Context, cluster: &'a Cluster<'a>, now: Timestamp) -> Self {
+        Self {
+            context,
+            cluster,
+            api: context.api(cluster.namespace),
+            now,
+            shared: OnceCell::new(),
+            ca: OnceCell::new(),
+        }
+    }
+
+    /// Reads a user's Secret. Fails if it is that of a deleted user, whose credentials must not be
+    /// passed on.
+    pub(super) async fn read(&self, user: &MetaStoreUser) -> anyhow::Result<Option<Secret>> {
+        let name = names::user_secret(&user.name_any());
+        let secret = self.api.get_opt(&name).await?;
+
+        let mut owners = secret.iter().flat_map(ResourceExt::owner_references);
+        if owners.any(|owner| owner.kind == MetaStoreUser::kind(&()) && owner.uid != uid_of(user)) {
+            let message = format!("waiting for the deletion of an earlier user's Secret {name}");
+            return Err(rejection(reasons::UNKNOWN, message));
+        }
+        Ok(secret)
+    }
+
+    /// Updates the Secret of a user with a password, or creates it with a random one. Returns the
+    /// Secret, which has a password, and a remark if it lacks anything else.
+    pub(super) async fn sync_password(
+        &self,
+        user: &MetaStoreUser,
+        existing: Option<Secret>,
+    ) -> anyhow::Result<(Secret, Option<String>)> {
+        let name = names::user_secret(&user.name_any());
+        let mut entries = self.connection_entries(user);
+        match &existing {
+            None => entries.push(("password", random_string(PASSWORD_LENGTH))),
+            Some(secret) if secret_string(secret, "password").is_none() => {
+                let message = format!("the Secret {name} has no `password` key");
+                return Err(rejection(reasons::SECRET_NOT_FOUND, message));
+            }
+            Some(secret) if !self.may_add_keys(secret, user) => {
+                let remark = format!(
+                    "the operator only reads the password from the Secret {name}, because it has \
+                     an owner or other keys, or is immutable"
+                );
+                return Ok((secret.clone(), Some(remark)));
+            }
+            Some(_) => {}
+        }
+
+        let tls = &self.cluster.spec.tls.client;
+        let mut remark = None;
+        if tls.mode.is_encrypted() {
+            let (shared, certificate) = self.shared_certificate().await?;
+            // A certificate that names a user would give this user that one's permissions.
+            let keys: &[&str] = match certificate.common_name {
+                None => &TLS_KEYS,
+                Some(other) => {
+                    remark = tls.client_auth.then(|| {
+                        format!(
+                            "the Secret {name} has no certificate, because the one in {} names \
+                             the user {other}: replace that with one without a common name",
+                            shared.name_any()
+                        )
+                    });
+                    &["ca.crt"]
+                }
+            };
+            let entry = |key: &&'static str| Some((*key, secret_string(shared, key)?));
+            entries.extend(keys.iter().filter_map(entry));
+        }
+
+        let secret = self.write(user, existing, &entries, &TLS_KEYS).await?;
+        Ok((secret, remark))
+    }
+
+    /// Whether the operator may write to a Secret, which someone may have created to choose the
+    /// password. It overwrites nothing of theirs, and does not compete with another controller.
+    fn may_add_keys(&self, secret: &Secret, user: &MetaStoreUser) -> bool {
+        let is_ours = is_managed(secret, self.cluster.name)
+            || secret.annotations().get(names::USER_ANNOTATION) == Some(&user.name_any());
+        let has_only_login = secret.data.iter().flatten().all(|(key, value)| {
+            key == "password" || (key == "username" && value.0 == user.login_name().as_bytes())
+        });
+        let is_free = has_only_login && secret.owner_references().is_empty();
+        secret.immutable != Some(true) && (is_ours || is_free)
+    }
+
+    /// Issues or renews the certificate that names a user. The caller must know that the name is
+    /// this user's.
+    pub(super) async fn sync_certificate(
+        &self,
+        user: &MetaStoreUser,
+        existing: Option<Secret>,
+    ) -> anyhow::Result<()> {
+        let (cluster, tls) = (self.cluster.name, &self.cluster.spec.tls);
+        let Some(issuer) = tls.issuer.as_ref().filter(|_| tls.client.client_auth) else {
+            let message = format!(
+                "the MetaStoreCluster {cluster} ignores certificates: set its \
+                 tls.client.clientAuth, or create a user with a password"
+            );
+            return Err(rejection(reasons::CERTIFICATE_UNAVAILABLE, message));
+        };
+        if issuer.secrets.is_some() {
+            let message = format!(
+                "the operator cannot issue certificates, because the MetaStoreCluster {cluster} \
+                 sets tls.issuer.secrets: use operatorCA or certManager, or create a user with a \
+                 password"
+            );
+            return Err(rejection(reasons::CERTIFICATE_UNAVAILABLE, message));
+        }
+        if let Some(secret) = existing.as_ref().filter(|it| !is_managed(*it, cluster)) {
+            return Err(not_ours("Secret", &secret.name_any()));
+        }
+
+        if issuer.cert_manager.is_some() {
+            self.request_certificate(user, existing).await
+        } else {
+            self.sign_certificate(user, existing).await
+        }
+    }
+
+    async fn sign_certificate(
+        &self,
+        user: &MetaStoreUser,
+        existing: Option<Secret>,
+    ) -> anyhow::Result<()> {
+        let (name, client) = (user.login_name(), &self.context.client);
+        // After a change of the issuer, cert-manager must stop writing to the Secret.
+        let mut annotations = existing.iter().map(ResourceExt::annotations);
+        if annotations.any(|annotations| annotations.contains_key(CERT_MANAGER_ANNOTATION)) {
+            let certificate = user_certificate(self.cluster, &self.metadata(user), &name, "");
+            if object_state(client, &certificate).await? != ObjectState::Foreign {
+                delete(client, &certificate).await?;
+            }
+        }
+
+        let ca_name = names::ca_secret(self.cluster.name);
+        let ca = self.ca.get_or_try_init(|| self.api.get_opt(&ca_name));
+        let ca = ca.await?.as_ref().map(CertificateAuthority::read);
+        let (ca, secret) = (ca.transpose()?, existing.as_ref());
+        let issued = issue_for_user(
+            &self.api,
+            self.cluster,
+            ca.as_ref(),
+            &name,
+            secret,
+            self.now,
+        );
+
+        let mut entries = self.connection_entries(user);
+        entries.extend(issued.await?.into_iter().flatten());
+        self.write(user, existing, &entries, &["password"]).await?;
+        Ok(())
+    }
+
+    /// Has cert-manager create the Secret, so that no Pod starts with one that lacks a certificate,
+    /// and then adds the other keys.
+    async fn request_certificate(
+        &self,
+        user: &MetaStoreUser,
+        existing: Option<Secret>,
+    ) -> anyhow::Result<()> {
+        let (name, client) = (user.login_name(), &self.context.client);
+        let secret_name = names::user_secret(&user.name_any());
+        let (shared, _) = self.shared_certificate().await?;
+        let ca_hash = short_hash(&secret_string(shared, "ca.crt").into());
+        let desired = user_certificate(self.cluster, &self.metadata(user), &name, &ca_hash);
+        let desired = with_applied_hash(desired);
+        match object_state(client, &desired).await? {
+            ObjectState::Foreign => return Err(not_ours("Certificate", &secret_name)),
+            ObjectState::Missing | ObjectState::Drifted => drop(apply(client, &desired).await?),
+            ObjectState::UpToDate | ObjectState::Terminating => {}
+        }
+
+        let issued = existing.as_ref().and_then(IssuedCertificate::read);
+        if existing.is_some() {
+            let entries = self.connection_entries(user);
+            self.write(user, existing, &entries, &["password"]).await?;
+        }
+
+        if issued.is_some_and(|it| it.common_name == Some(name) && it.not_after > self.now) {
+            return Ok(());
+        }
+        let message = format!(
+            "cert-manager has not issued a valid certificate: see `kubectl describe certificate \
+             {secret_name}`"
+        );
+        Err(rejection(reasons::ISSUING, message))
+    }
+
+    /// The cluster's shared client certificate, and its Secret.
+    async fn shared_certificate(&self) -> anyhow::Result<(&Secret, IssuedCertificate)> {
+        let name = self.cluster.tls_secrets().client;
+        let secret = self.shared.get_or_try_init(|| self.api.get_opt(&name));
+        let secret = secret.await?.as_ref();
+
+        let found = secret.zip(secret.and_then(IssuedCertificate::read));
+        let message = format!("waiting for the certificate in the Secret {name}");
+        found.ok_or_else(|| rejection(reasons::ISSUING, message))
+    }
+
+    fn connection_entries(&self, user: &MetaStoreUser) -> Entries {
+        let (cluster, port) = (self.cluster, names::CLIENT_PORT);
+        let host = names::service_host(
+            cluster.name,
+            cluster.namespace,
+            &cluster.spec.cluster_domain,
+        );
+        vec![
+            (
+                "endpoint",
+                format!("{}://{host}:{port}", cluster.client_scheme()),
+            ),
+            ("host", host),
+            ("port", port.to_string()),
+            ("username", user.login_name()),
+        ]
+    }
+
+    /// The metadata of a user's Secret and Certificate.
+    fn metadata(&self, user: &MetaStoreUser) -> ObjectMeta {
+        ObjectMeta {
+            name: Some(names::user_secret(&user.name_any())),
+            namespace: Some(self.cluster.namespace.to_owned()),
+            labels: Some(string_map([
+                (names::MANAGED_BY_LABEL, names::MANAGED_BY),
+                (names::CLUSTER_LABEL, self.cluster.name),
+            ])),
+            owner_references: Some(user.owner_ref(&()).into_iter().collect()),
+            ..Default::default()
+        }
+    }
+
+    /// Sets `entries` in a user's Secret, and removes the `obsolete` keys that are not among them.
+    /// Fails if the Secret has changed since `existing` was read.
+    async fn write(
+        &self,
+        user: &MetaStoreUser,
+        existing: Option<Secret>,
+        entries: &[(&str, String)],
+        obsolete: &[&str],
+    ) -> kube::Result<Secret> {
+        let desired = secret_object(self.metadata(user), entries);
+        let Some(mut existing) = existing else {
+            return self.api.create(&PostParams::default(), &desired).await;
+        };
+        existing.metadata.managed_fields = None;
+
+        let mut updated = existing.clone();
+        let data = updated.data.get_or_insert_default();
+        data.retain(|key, _| !obsolete.contains(&key.as_str()));
+        data.extend(desired.data.into_iter().flatten());
+
+        let is_owned = existing
+            .owner_references()
+            .iter()
+            .any(|it| it.uid == uid_of(user));
+        if !is_managed(&existing, self.cluster.name) {
+            annotate(
+                &mut updated.metadata,
+                names::USER_ANNOTATION,
+                &user.name_any(),
+            );
+        } else if !is_owned {
+            // cert-manager has created the Secret, or it was restored from a backup.
+            updated.owner_references_mut().extend(user.owner_ref(&()));
+        }
+
+        let issuer = self.cluster.spec.tls.issuer.as_ref();
+        if issuer.is_some_and(|issuer| issuer.operator_ca.is_some())
+            && let Some(annotations) = &mut updated.metadata.annotations
+        {
+            annotations.remove(CERT_MANAGER_ANNOTATION);
+        }
+
+        if updated == existing {
+            return Ok(existing);
+        }
+        let patch = patch_with_deletions(&updated, &existing);
+        merge(&self.api, &existing.name_any(), &patch).await
+    }
+}
+
+fn not_ours(kind: &str, name: &str) -> anyhow::Error {
+    let message = format!(
+        "the {kind} {name} was not created by the operator. Delete it, or give this object \
+         another name"
+    );
+    rejection(reasons::NAME_CONFLICT, message)
+}
