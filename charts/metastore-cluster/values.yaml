@@ -16,6 +16,10 @@ backupStore: {}
 # Backup schedules by name: {nightly: {schedule: "0 3 * * *"}}. Each value is the spec of a
 # MetaStoreBackupSchedule without clusterRef. Its storeRef defaults to `backupStore`.
 backups: {}
+# Users, which need `spec.auth.enabled`: [{name: shop, permissions: [{access: ReadWrite, prefix:
+# shop/}]}]. Each is the spec of a MetaStoreUser without clusterRef. The user NAME of the cluster
+# CLUSTER gets the Secret `CLUSTER-NAME-user`.
+users: []
 test:
   # Image with metastorectl for `helm test`, which reads through the Service. Defaults to the server
   # image.

@@ -121,6 +121,10 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
                     "backups.nightly",
                     json(r#"{"schedule": "0 3 * * *", "storeRef": {"name": "own"}}"#),
                 ),
+                (
+                    "users",
+                    json(r#"[{"name": "shop"}],spec.auth.enabled=true"#),
+                ),
                 ("test.image", quoted("registry.example.com/metastore:1.2.3")),
             ],
         ),
@@ -505,6 +509,35 @@ fn a_schedule_uses_the_charts_backup_store_by_default() {
 
     let error = helm.render("metastore-cluster", Some(&format!("backups={schedules}")));
     assert!(error.unwrap_err().contains("backups.nightly has no store"));
+}
+
+#[test]
+#[ignore = "needs external tools"]
+fn the_cluster_chart_creates_users() {
+    let Some(helm) = Helm::find() else {
+        return;
+    };
+    let users = json!([{"name": "shop", "authentication": "Certificate"}, {"name": "admin"}]);
+    let values =
+        json!({"fullnameOverride": "a", "spec": {"auth": {"enabled": true}}, "users": users});
+    let objects = helm.objects("try", "metastore-cluster", &values);
+    assert_eq!(names_of("MetaStoreUser", &objects), ["a-admin", "a-shop"]);
+    let shop = objects
+        .iter()
+        .find(|object| object["metadata"]["name"] == "a-shop");
+    assert_eq!(
+        shop.unwrap()["spec"],
+        json!({"clusterRef": {"name": "a"}, "name": "shop", "authentication": "Certificate"})
+    );
+
+    for (users, expected) in [
+        (users, "set spec.auth.enabled"),
+        (json!([{"roles": ["root"]}]), "name"),
+        (json!([{"name": "a", "permisions": []}]), "permisions"),
+    ] {
+        let error = helm.render("metastore-cluster", Some(&format!("users={users}")));
+        assert!(error.unwrap_err().contains(expected), "{users}");
+    }
 }
 
 #[test]

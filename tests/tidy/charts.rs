@@ -66,13 +66,19 @@ etcd:
     s3: {bucket: backups, credentialsSecretRef: {name: s3}}
   backups:
     nightly: {schedule: \"0 3 * * *\"}
+  spec:
+    auth: {enabled: true}
+  users:
+    - {name: orders, permissions: [{access: ReadWrite, prefix: orders/}]}
 ```
 
 The release `shop` gets the cluster and the backup store `shop-etcd`, and the schedule
-`shop-etcd-nightly`. Create the Secret yourself. The application's templates find the cluster at:
+`shop-etcd-nightly`. Create the Secret `s3` yourself. The operator writes the user's
+[endpoint and credentials](../../docs/guides/applications.md) into the Secret
+`shop-etcd-orders-user`. The application's templates find it with:
 
 ```
-{{ if .Values.etcd.enabled }}{{ include \"metastore-cluster.fullname\" .Subcharts.etcd }}:2379{{ end }}
+{{ if .Values.etcd.enabled }}{{ include \"metastore-cluster.fullname\" .Subcharts.etcd }}-orders-user{{ end }}
 ```
 
 The operator's chart can be a dependency too, but not of the same release: Helm cannot create a

@@ -43,3 +43,19 @@ spec:
   {{- end }}
   {{- toYaml $spec | nindent 2 }}
 {{- end }}
+{{- range .Values.users }}
+{{- if not ($.Values.spec.auth | default dict).enabled }}
+{{- fail "users need authentication: set spec.auth.enabled" }}
+{{- end }}
+---
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreUser
+metadata:
+  name: {{ $name }}-{{ .name }}
+  namespace: {{ $.Release.Namespace }}
+  labels: {{- include "metastore-cluster.labels" $ | nindent 4 }}
+spec:
+  clusterRef:
+    name: {{ $name }}
+  {{- toYaml . | nindent 2 }}
+{{- end }}
