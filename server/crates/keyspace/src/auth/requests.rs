@@ -121,10 +121,15 @@ impl Keyspace {
         credentials: &Credentials,
         index: LogIndex,
     ) -> Result<Option<Identity>, EtcdError> {
-        // A forged token may refer to an entry that never arrives.
-        let wait_result = self.replication.wait_applied(index).await;
+        // A token that is forged, or from the source of a live migration, may refer to an entry
+        // that never arrives. One of ours was committed before its client got it.
+        let has_caught_up = tokio::select! {
+            biased;
+            result = self.replication.wait_applied(index) => result.is_ok(),
+            Ok(_) = self.replication.linearize() => true,
+        };
         match self.auth().resolve(credentials) {
-            Identification::Known(identity) if wait_result.is_ok() => Ok(Some(identity)),
+            Identification::Known(identity) if has_caught_up => Ok(Some(identity)),
             _ => Err(invalid_token(credentials)),
         }
     }
