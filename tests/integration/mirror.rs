@@ -572,6 +572,24 @@ async fn users_and_permissions_are_mirrored() {
         assert!(denied.1.contains("permission denied"), "{denied:?}");
         let anonymous = on_mirror(&["put", "fruit/plum", "1"]);
         assert!(anonymous.1.contains("user name is empty"), "{anonymous:?}");
+
+        // A client brings its token from the source, whose log is longer. It must be told to log in
+        // again before it gives up, which Patroni does after 3 s.
+        let mut range = tonic::Request::new(pb::RangeRequest {
+            key: "fruit/plum".into(),
+            ..Default::default()
+        });
+        let token = "abcdefghijklmnop.1000000".parse().unwrap();
+        range.metadata_mut().insert("token", token);
+        range.set_timeout(Duration::from_secs(5));
+        let rejected = cluster.members[0]
+            .client()
+            .kv
+            .range(range)
+            .await
+            .unwrap_err();
+        assert_eq!(rejected.code(), tonic::Code::Unauthenticated, "{rejected}");
+
         // Change users through the mirror, and directly on the source.
         assert_eq!(
             on_mirror(&[root, "user", "add", "bob:bean"]),
@@ -975,6 +993,19 @@ async fn all_responses_carry_the_term_of_the_source() {
         let term = put.header.unwrap().raft_term;
         assert!(term >= 5, "{term}");
         assert_eq!(create_response.header.unwrap().raft_term, term);
+
+        // An election without a write.
+        source.terminate().await;
+        source.restart().await;
+        eventually("the term has grown", MIRROR_TIMEOUT, || async {
+            let request = pb::StatusRequest::default();
+            let status = client.maintenance.clone().status(request).await.unwrap();
+            match status.into_inner().header.unwrap().raft_term {
+                new_term if new_term > term => Ok(()),
+                same => Err(format!("it is {same}")),
+            }
+        })
+        .await;
     })
     .await;
 }

@@ -20,7 +20,8 @@ use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
     AlarmType, AuthStatusRequest, AuthStatusResponse, LeaseGrantRequest, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest,
-    MemberListResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchResponse,
+    MemberListResponse, RangeRequest, RangeResponse, ResponseHeader, StatusRequest, StatusResponse,
+    WatchResponse,
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::mirror_state::Stage;
@@ -265,7 +266,18 @@ impl Mirror {
         let mut last_progress = Instant::now();
         loop {
             let responses_received = self.responses_received.load(Ordering::Relaxed);
-            let source_revision = self.check_source().await?;
+            let header = self.check_source().await?;
+            // An election changes no key, so the watch does not report it. Patroni rejects
+            // responses with an older term than it has seen on the source.
+            if header.raft_term > self.keyspace.mirror().record().unwrap_or_default().term {
+                self.propose(MirrorBatch {
+                    term: header.raft_term,
+                    ..MirrorBatch::default()
+                })
+                .await?;
+            }
+
+            let source_revision = header.revision;
             let lost_authority = self.lost_authority().await?;
             METRICS.mirror_source_revision.set(source_revision);
 
@@ -317,9 +329,9 @@ impl Mirror {
         }
     }
 
-    /// Verifies that the source responds, and is not behind this cluster. Returns its latest
-    /// revision.
-    async fn check_source(&self) -> Result<i64, IngestError> {
+    /// Verifies that the source responds, and is not behind this cluster. Returns a fresh
+    /// header.
+    async fn check_source(&self) -> Result<ResponseHeader, IngestError> {
         let local_revision = self.keyspace.reader().revision();
         let header = self.source.header().await?;
         if header.revision < local_revision {
@@ -328,7 +340,7 @@ impl Mirror {
                 header.revision
             )));
         }
-        Ok(header.revision)
+        Ok(header)
     }
 
     /// Why the source no longer has the newest data, although it responds.
