@@ -1,5 +1,5 @@
-# cert-manager issues, renews and rotates a cluster's certificates under client load. cert-manager's
-# controllers run on the host, without its validating webhook.
+# cert-manager issues, renews and rotates the certificates of a cluster and of a user, under client
+# load. Its controllers run on the host, without its validating webhook.
 # shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 cert_manager_directory=$("$root/tests/tools/install-cert-manager.sh" | tail -n 1)
@@ -26,6 +26,7 @@ uses_current_certificates() {
     eventually "three members serve" has_converged issued 3
     eventually "the certificates are ready" output_is True condition issued CertificatesReady
     output_is word value issued secret
+    eventually "the user's certificate works" kubectl metastore shell issued --user shop -- metastorectl put shop/a b
     output_is "$(cat "$work/incarnations")" member_incarnations || { echo "a member has restarted"; return 1; }
 }
 
@@ -39,10 +40,14 @@ issue_certificates() {
 {apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: company-ca}, spec: {ca: {secretName: company-ca}}}
 ---
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: issued},
- spec: {replicas: 3, storage: {size: 1Gi}, pods: {resources: $resources}, deletion: {policy: Delete},
+ spec: {replicas: 3, storage: {size: 1Gi}, pods: {resources: $resources}, deletion: {policy: Delete}, auth: {enabled: true},
         tls: {duration: 1h, client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: company-ca}}}}}}
+---
+{apiVersion: metastore.io/v1alpha1, kind: MetaStoreUser, metadata: {name: shop},
+ spec: {clusterRef: {name: issued}, authentication: Certificate, permissions: [{access: Write, prefix: shop/}]}}
 YAML
     eventually "three members serve" has_converged issued 3
+    kubectl wait --for=condition=Ready msu/shop --timeout="${timeout_seconds}s"
     member_incarnations >"$work/incarnations"
     in_shell issued metastorectl put secret word
     uses_current_certificates
@@ -56,7 +61,7 @@ was_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]
 renew_certificates() {
     local name
     patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"59m30s"}}}'
-    for name in "${issued_secrets[@]}"; do eventually "$name is renewed twice" was_renewed_twice "$name"; done
+    for name in "${issued_secrets[@]}" shop-user; do eventually "$name is renewed twice" was_renewed_twice "$name"; done
     patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"20m"}}}'
     uses_current_certificates
 }
@@ -83,3 +88,10 @@ rotate_ca() {
 step_under_load issued-clients "the CA is rotated" rotate_ca
 step "the clients' history is checked" stop_clients issued-clients
 show_verdict issued-clients
+
+delete_user() {
+    output_is https://issued.default.svc:2379 eval "field secret shop-user '{.data.endpoint}' | base64 -d"
+    kubectl delete msu shop
+    eventually "its objects are gone" output_is "" kubectl get certificate,secret shop-user --ignore-not-found -o name
+}
+step "a user's Certificate and Secret are deleted with it" delete_user

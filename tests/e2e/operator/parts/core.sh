@@ -37,6 +37,23 @@ is_closed_to_strangers() {
 }
 step "the cluster is closed to strangers" is_closed_to_strangers
 
+# The commands are those of docs/guides/applications.md.
+as_shop() { kubectl exec deployment/shop -- metastorectl "$@"; }
+shop_is_denied() { { as_shop get "$1" 2>&1 || true; } | grep "permission denied"; }
+shop_sees_its_write() { as_shop put shop/greeting hello && kubectl logs deployment/shop | grep hello; }
+connect_application() {
+    sed 's/name: secure/name: example/' "$root/examples/kubernetes/application.yaml" | kubectl apply -f -
+    kubectl wait --for=condition=Ready msu/shop --timeout="${timeout_seconds}s"
+    kubectl rollout status deployment/shop --timeout="${timeout_seconds}s"
+    eventually "the application sees its write" shop_sees_its_write
+    shop_is_denied greeting
+
+    kubectl delete msu shop
+    eventually "the certificate gives no access" shop_is_denied shop/greeting
+    kubectl delete deployment shop --wait=false
+}
+step "an application has a certificate of its own" connect_application
+
 # The requests are those of the web UI. tests/integration/ui/proxy.rs tests the proxy in a browser.
 serves_web_ui() {
     local url range='{"key":"Z3JlZXRpbmc="}'
