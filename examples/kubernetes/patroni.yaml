@@ -33,6 +33,7 @@ data:
       listen: 0.0.0.0:8008
     bootstrap:
       dcs: {}
+      initdb: [{encoding: UTF8}]
     postgresql:
       listen: 0.0.0.0:5432
       data_dir: /data/postgresql

@@ -110,7 +110,7 @@ build_containerd() {
     "$module"/cmd/{containerd,containerd-shim-runc-v2,ctr}
 }
 
-# Only the plugins that the cluster uses, which avoids most of CoreDNS's dependencies.
+# Only the plugins that the tests use, which avoids most of CoreDNS's dependencies.
 build_coredns() {
   new_module
   mkdir coredns
@@ -122,11 +122,12 @@ import (
 	"github.com/coredns/coredns/coremain"
 	_ "github.com/coredns/coredns/plugin/bind"
 	_ "github.com/coredns/coredns/plugin/errors"
+	_ "github.com/coredns/coredns/plugin/etcd"
 	_ "github.com/coredns/coredns/plugin/kubernetes"
 )
 
 func main() {
-	dnsserver.Directives = []string{"bind", "errors", "kubernetes"}
+	dnsserver.Directives = []string{"bind", "errors", "kubernetes", "etcd"}
 	coremain.Run()
 }
 GO

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Enforces ingress NetworkPolicies on all nodes. Started by up.sh; runs until stopped.
+# Enforces NetworkPolicies on all nodes. Started by up.sh; runs until stopped.
 #
-# All nodes get the same nftables rules: packets to a Pod that a policy selects are dropped by
-# default. Traffic from a node to its own Pods, such as probes, is allowed. `except` blocks and
-# named ports are unsupported and rejected.
+# All nodes get the same nftables rules: packets to or from a Pod that a policy selects are dropped
+# by default. Traffic between a node and its own Pods, such as probes, is allowed. `except` blocks
+# and named ports are unsupported and rejected.
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 POLL_INTERVAL_SECONDS=1
@@ -21,7 +21,7 @@ render_ruleset() {
     map(.items) as [$all, $policies, $namespaces] |
     [$all[] | select(.status.podIP and .spec.hostNetwork != true and (.status.phase | IN("Pending", "Running")))] as $pods |
     # The addresses that a policy peer resolves to.
-    def sources($namespace): . as $peer |
+    def peers($namespace): . as $peer |
       if .ipBlock then if .ipBlock.except then error("except is not supported") else [.ipBlock.cidr] end else
         [$namespaces[] | select(if $peer.namespaceSelector then matches($peer.namespaceSelector) else .metadata.name == $namespace end)
           | .metadata.name] as $names |
@@ -32,18 +32,19 @@ render_ruleset() {
           " dport \(.port)" + if .endPort then "-\(.endPort)" else "" end end
       else " dport 0-65535" end;
 
-    [$policies[] | select(.spec.policyTypes | index("Ingress")) | .metadata.namespace as $namespace | .spec.podSelector as $selector |
-      .targets = ([$pods[] | select(.metadata.namespace == $namespace and matches($selector))] | addresses) | select(.targets != [])] as $policies |
-    ([$policies[].targets[]] | unique) as $isolated |
+    # The chain for one type of policy. $own and $other name the addresses of the Pod and of its peer.
+    def chain($type; $field; $own; $other):
+      [$policies[] | select(.spec.policyTypes | index($type)) | .metadata.namespace as $namespace | .spec.podSelector as $selector |
+        .targets = ([$pods[] | select(.metadata.namespace == $namespace and matches($selector))] | addresses) | select(.targets != [])] as $policies |
+      "chain \($type) {", "type filter hook forward priority 0;", "ct state established,related accept",
+      ($policies[] | .targets as $targets | .metadata.namespace as $namespace | .spec[$type | ascii_downcase][]? |
+        (if .[$field] then ([.[$field][] | peers($namespace)[]] | unique | if . == [] then empty else " \($ip) \($other) \(set)" end) else "" end) as $peers |
+        (if .ports then .ports[] | " " + port else "" end) as $port | "\($ip) \($own) \($targets | set)\($peers)\($port) accept"),
+      ([$policies[].targets[]] | unique | select(. != []) | "\($ip) \($own) \(set) drop"),
+      "}";
+
     "table inet policies", "delete table inet policies", "table inet policies {",
-    "chain accepted {",
-    ($policies[] | .targets as $targets | .metadata.namespace as $namespace | .spec.ingress[]? |
-      (if .from then ([.from[] | sources($namespace)[]] | unique | if . == [] then empty else " \($ip) saddr \(set)" end) else "" end) as $from |
-      (if .ports then .ports[] | " " + port else "" end) as $port | "\($ip) daddr \($targets | set)\($from)\($port) accept"),
-    "}",
-    "chain forward {", "type filter hook forward priority 0;", "ct state established,related accept",
-    (select($isolated != []) | "\($ip) daddr \($isolated | set) jump accepted", "\($ip) daddr \($isolated | set) drop"),
-    "}", "}"'
+    chain("Ingress"; "from"; "daddr"; "saddr"), chain("Egress"; "to"; "saddr"; "daddr"), "}"'
 }
 
 applied=
