@@ -6,7 +6,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use metastore_operator_api::{MirrorStatus, names};
 use metastore_operator_core::{LoginState, MemberObservation, Probe, StorageState};
-use metastore_operator_resources::{CONFIG_FILE, Cluster};
+use metastore_operator_resources::{CONFIG_FILE, Cluster, serves_client_tls};
 
 use super::secrets::Passwords;
 use crate::context::Context;
@@ -48,10 +48,10 @@ pub(crate) fn member_clients(
         .collect()
 }
 
-/// Whether a member's config enables client TLS. `None` if it has no config.
+/// Whether a member's config enables client TLS. `None` if the config is missing or unreadable.
 pub(crate) fn serves_tls(member: &str, config_maps: &BTreeMap<String, ConfigMap>) -> Option<bool> {
     let file = config_maps.get(member)?.data.as_ref()?.get(CONFIG_FILE)?;
-    Some(file.contains("listen-client-urls: \"https"))
+    serves_client_tls(file)
 }
 
 /// Authenticates the clients, trying each known password. Returns whether the cluster has auth

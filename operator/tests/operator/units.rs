@@ -377,3 +377,16 @@ fn table_columns_are_measured_in_characters() {
     let table = metastore_operator::table::format(["A", "B"], [["5µs", "x"].map(str::to_owned)]);
     assert_eq!(table, "A     B\n5µs   x\n");
 }
+
+#[test]
+fn client_tls_is_read_from_the_setting_itself() {
+    let serves_tls = metastore_operator_resources::serves_client_tls;
+    let file = |urls: &str| {
+        format!("# listen-client-urls: \"https://a\"\nlisten-client-urls: \"{urls}\"\n")
+    };
+
+    assert_eq!(serves_tls(&file("http://a")), Some(false));
+    assert_eq!(serves_tls(&file("https://a")), Some(true));
+    assert_eq!(serves_tls(&file("http://a,https://a")), Some(true));
+    assert_eq!(serves_tls("name: \"a\"\n"), None);
+}

@@ -261,13 +261,22 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
     text
 }
 
+/// Reads a string back from a file that [`config_file`] has rendered.
+fn read_setting(file: &str, key: &str) -> Option<String> {
+    let mut lines = file.lines();
+    let value = lines.find_map(|line| line.strip_prefix(key)?.strip_prefix(": "))?;
+    serde_json::from_str(value).ok()
+}
+
+/// Whether a member with this config file serves clients with TLS. `None` if the file does not say.
+pub fn serves_client_tls(file: &str) -> Option<bool> {
+    let urls = read_setting(file, "listen-client-urls")?;
+    Some(urls.split(',').any(|url| url.starts_with("https://")))
+}
+
 /// Parses the member names and peer URLs from a joining member's config file.
 pub fn initial_cluster_for_new_member(file: &str) -> Vec<(String, String)> {
-    let line = file
-        .lines()
-        .find_map(|line| line.strip_prefix("initial-cluster: "))
-        .and_then(|text| serde_json::from_str::<String>(text).ok())
-        .unwrap_or_default();
+    let line = read_setting(file, "initial-cluster").unwrap_or_default();
     line.split(',')
         .filter_map(|pair| pair.split_once('='))
         .map(|(name, url)| (name.to_owned(), url.to_owned()))

@@ -24,7 +24,7 @@ mod third_party;
 
 pub use config_file::{
     CONFIG_DIR, CONFIG_FILE, DATA_DIR, MemberStart, VOLUME_DIR, config_file,
-    initial_cluster_for_new_member,
+    initial_cluster_for_new_member, serves_client_tls,
 };
 pub use context::{Capabilities, Cluster, PlatformSettings};
 pub use history::{history_objects, history_secrets, history_test_restore};
