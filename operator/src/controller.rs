@@ -1,6 +1,7 @@
 //! What all controllers share: one object, however broken, affects no other, and a failing watch
 //! shows.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -13,18 +14,25 @@ use kube::api::{Api, Patch, PatchParams};
 use kube::core::DeserializeGuard;
 use kube::runtime::Controller;
 use kube::runtime::controller::{Action as Requeue, Error as ControllerError};
+use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
 use metastore_operator_api::conditions::CLUSTER_CONDITIONS;
 use metastore_operator_api::{MetaStoreCluster, Phase};
 use metastore_operator_core::undecodable_conditions;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tracing::Instrument;
 
 use crate::context::Context;
 use crate::kubernetes::ignore_not_found;
+use crate::member_client::CallError;
 
-/// Requeue interval after an error. Most errors are transient.
-const ERROR_INTERVAL: Duration = Duration::from_secs(3);
+/// The delay after an error. It doubles with each further error in a row.
+const MIN_ERROR_DELAY: Duration = Duration::from_secs(1);
+const MAX_ERROR_DELAY: Duration = Duration::from_secs(30);
+/// Requeue interval after a member has failed a request.
+const MEMBER_ERROR_INTERVAL: Duration = Duration::from_secs(3);
 /// Requeue interval while another replica is the leader.
 pub(crate) const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
 /// Requeue interval of an undecodable object, whose deletion only a requeue reveals.
@@ -81,8 +89,20 @@ pub(crate) fn run<K: Kind>(
     };
 
     let reconcile = move |object: Arc<DeserializeGuard<K>>, context: Arc<Context>| async move {
-        Ok::<_, ReconcileError>(reconcile_if_decoded(&object, &context, reconcile).await?)
+        let (namespace, name) = (object.namespace(), object.name_any());
+        let span = tracing::error_span!("reconcile", kind = %K::kind(&()), namespace, name);
+        let outcome = reconcile_if_decoded(&object, &context, reconcile).instrument(span);
+        Ok::<_, ReconcileError>(outcome.await?)
     };
+
+    let streaks = Arc::new(ErrorStreaks::default());
+    let policy_streaks = streaks.clone();
+    let error_policy =
+        move |object: Arc<DeserializeGuard<K>>, error: &ReconcileError, _: Arc<Context>| {
+            let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+            tracing::warn!(kind = %K::kind(&()), namespace, name, %error, "reconciliation failed");
+            Requeue::requeue(policy_streaks.record((namespace, name), &error.0))
+        };
     let results = controller
         .shutdown_on_signal()
         .run(reconcile, error_policy, context.clone());
@@ -90,10 +110,19 @@ pub(crate) fn run<K: Kind>(
     let (context, namespace) = (context.clone(), namespace.map(str::to_owned));
     let handle = move |result| {
         match result {
+            Ok((
+                ObjectRef {
+                    namespace, name, ..
+                },
+                _,
+            )) => {
+                streaks.end(&(namespace.unwrap_or_default(), name));
+            }
             // kube does not reconcile deleted objects. This error, from the next requeue, reveals a
             // deletion.
             Err(ControllerError::ObjectNotFound(object)) => {
                 let name = (object.namespace.unwrap_or_default(), object.name);
+                streaks.end(&name);
                 context
                     .telemetry
                     .record_decoding(&K::kind(&()), &name, true);
@@ -210,8 +239,34 @@ async fn report_undecodable<K: Kind>(
     )
 }
 
-fn error_policy<K: Resource>(object: Arc<K>, error: &ReconcileError, _: Arc<Context>) -> Requeue {
-    let meta = object.meta();
-    tracing::warn!(namespace = meta.namespace, name = meta.name, %error, "reconciliation failed");
-    Requeue::requeue(ERROR_INTERVAL)
+/// How many reconciliations of each object have failed in a row, by namespace and name.
+#[derive(Debug, Default)]
+pub struct ErrorStreaks(Mutex<BTreeMap<(String, String), u32>>);
+
+impl ErrorStreaks {
+    /// Records a failure, and returns when to retry. A change to the object, or to one that belongs
+    /// to it, does not wait for that.
+    pub fn record(&self, object: (String, String), error: &anyhow::Error) -> Duration {
+        // No watch reports when a member will accept the request, and a repair may depend on it.
+        if error.chain().any(|cause| cause.is::<CallError>()) {
+            return MEMBER_ERROR_INTERVAL;
+        }
+
+        let mut streaks = self.0.lock();
+        let failures = streaks.entry(object).or_default();
+        *failures = failures.saturating_add(1);
+        error_delay(*failures)
+    }
+
+    /// Records that the object was reconciled or deleted.
+    pub fn end(&self, object: &(String, String)) {
+        self.0.lock().remove(object);
+    }
+}
+
+/// Exponential backoff. The jitter spreads the retries of all that failed for the same reason.
+pub(crate) fn error_delay(failures: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
+    let delay = MIN_ERROR_DELAY.saturating_mul(factor).min(MAX_ERROR_DELAY);
+    delay.mul_f64(rand::random_range(0.75..=1.0))
 }

@@ -50,12 +50,12 @@ pub mod testing {
         sign,
     };
     pub use crate::context::Context;
-    pub use crate::controller::contain;
+    pub use crate::controller::{ErrorStreaks, contain};
     pub use crate::job_state::job_state;
     pub use crate::kubernetes::{client_with_timeout, is_superset};
     pub use crate::long_calls::LongCalls;
     pub use crate::manager::{capabilities, check_crds, make_context, missing_field};
-    pub use crate::member_client::{MemberClient, mirror_phase};
+    pub use crate::member_client::{CallError, MemberClient, mirror_phase};
     pub use crate::observe::{image_tag, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};
     pub use crate::reconcile::{reconcile_once, should_write_counters};

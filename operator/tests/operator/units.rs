@@ -390,3 +390,27 @@ fn client_tls_is_read_from_the_setting_itself() {
     assert_eq!(serves_tls(&file("http://a,https://a")), Some(true));
     assert_eq!(serves_tls("name: \"a\"\n"), None);
 }
+
+#[test]
+fn errors_back_off_unless_a_member_has_failed_the_request() {
+    use metastore_operator::testing::{CallError, ErrorStreaks};
+
+    let streaks = ErrorStreaks::default();
+    let [failing, other] = ["a", "b"].map(|name| ("n".to_owned(), name.to_owned()));
+    let delay = |object: &(String, String)| {
+        let error = anyhow::anyhow!("too many requests");
+        streaks.record(object.clone(), &error).as_secs_f64()
+    };
+
+    for limit in [1.0, 2.0, 4.0, 8.0, 16.0].into_iter().chain([30.0; 100]) {
+        assert!((0.7 * limit..=limit).contains(&delay(&failing)), "{limit}");
+    }
+    assert!(delay(&other) <= 1.0);
+
+    let no_leader = anyhow::Error::from(CallError::Transient("no leader".into()));
+    let retry = streaks.record(failing.clone(), &no_leader.context("removing a member"));
+    assert_eq!(retry.as_secs(), 3);
+
+    streaks.end(&failing);
+    assert!(delay(&failing) <= 1.0);
+}
