@@ -27,6 +27,7 @@ mod failover;
 mod files;
 mod growth;
 pub(crate) mod grpc_proxy;
+mod idle;
 mod large_deletions;
 mod leader_loss;
 mod leases;

@@ -14,6 +14,7 @@ use metastore_telemetry::log::Level;
 use metastore_telemetry::recent::event;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::identity::SeedMember;
 use crate::metadata_file;
@@ -112,6 +113,7 @@ pub struct Health {
     /// What was last persisted. Locked while the file is being written.
     stored: Mutex<HealthRecord>,
     is_scrub_requested: AtomicBool,
+    changes: watch::Sender<()>,
     /// The kind of the latest repair that this process has finished.
     repaired: Mutex<Option<CorruptionKind>>,
     /// The corruption that an earlier process recorded.
@@ -169,8 +171,14 @@ impl Health {
             record: Mutex::new(record),
             stored: Mutex::new(stored.unwrap_or_default()),
             is_scrub_requested: AtomicBool::new(false),
+            changes: watch::Sender::default(),
             repaired: Mutex::default(),
         })
+    }
+
+    /// Returns a receiver that wakes when the record changes, or a scrub is requested.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     pub(crate) fn record(&self) -> HealthRecord {
@@ -179,7 +187,14 @@ impl Health {
 
     /// Updates the record and persists it. Blocks on disk I/O if the record has changed.
     pub(crate) fn update(&self, change: impl FnOnce(&mut HealthRecord)) -> io::Result<()> {
-        change(&mut self.record.lock());
+        let mut record = self.record.lock();
+        let before = record.clone();
+        change(&mut record);
+        if *record != before {
+            self.changes.send_replace(());
+        }
+        drop(record);
+
         self.persist()
     }
 
@@ -519,6 +534,8 @@ impl StorageHealth for Health {
 
     fn set_recovery(&self, recovery: Option<Recovery>) {
         let record = &mut *self.record.lock();
+        // Receivers cannot read the record before it has the change.
+        self.changes.send_replace(());
         let Some(recovery) = recovery else {
             if let Some(repair) = record.repair.take() {
                 *self.repaired.lock() = Some(repair.kind);
@@ -576,5 +593,6 @@ impl StorageHealth for Health {
 
     fn request_scrub(&self) {
         self.is_scrub_requested.store(true, Ordering::Relaxed);
+        self.changes.send_replace(());
     }
 }

@@ -31,8 +31,10 @@ use crate::reserve::HEADROOM_BYTES;
 use crate::scrub::ScrubRate;
 use crate::{Member, StateMachine, durability};
 
-/// How often the storage health record is polled.
+/// How often the health record of damaged storage is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for intact storage, only to retry a failed write of the record.
+const INTACT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay between verifications and between attempts to start a repair, in election timeouts. It
 /// leaves time for the election that follows a failed leadership transfer.
 const RETRY_ELECTION_TIMEOUTS: u32 = 3;
@@ -61,13 +63,26 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     // Damage that an earlier process confirmed may be gone, for example if a volume has returned.
     let mut is_inherited = member.health.state() == State::Damaged;
     let mut logged = None;
-    while replication.sleep(POLL_INTERVAL).await {
+    let (mut health, mut status) = (member.health.subscribe(), replication.watch_status());
+    let mut is_intact = false;
+    loop {
+        // The status changes with the voters, and when a change to the member list is applied.
+        tokio::select! {
+            biased;
+            () = replication.stopped() => break,
+            () = sleep(if is_intact { INTACT_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
+            Ok(()) = health.changed(), if is_intact => {}
+            Ok(()) = status.changed(), if is_intact => {}
+        }
+
         member.record_peers();
         if std::mem::take(&mut is_inherited) || matches!(member.health.state(), State::Suspect(_)) {
             // The scrub records its result.
             let _ = member.scrub(ScrubRate::Urgent).await;
         }
-        let Some(corruption) = member.health.corruption() else {
+        let corruption = member.health.corruption();
+        is_intact = corruption.is_none();
+        let Some(corruption) = corruption else {
             continue;
         };
 

@@ -5,14 +5,15 @@
 //! See docs/decisions/2026-12-26-disk-reserve.md.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use std::{io, thread};
 
 use futures::future::join_all;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use tokio::sync::watch;
 
 use crate::Member;
 use crate::status::DISK_IS_LOW;
@@ -74,20 +75,35 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
     Ok(free < reserve_bytes / 4 * 3)
 }
 
-/// Maintains the reserve file. Makes this member reject puts while its own disk is nearly full,
-/// unless a quorum of voters still has enough disk space.
-pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
-    let space = member.keyspace.space();
+/// Calls [`replenish`] periodically, and publishes its result for as long as anybody listens. On a
+/// thread of its own, each check takes one wakeup instead of four.
+fn watch_disk(member_directory: &Path, is_low: &watch::Sender<bool>) {
     let mut has_warned = false;
-    loop {
-        let directory = member_directory.clone();
-        let is_low = tokio::task::spawn_blocking(move || replenish(&directory)).await;
-        let is_low = is_low.unwrap_or(Ok(false)).unwrap_or_else(|error| {
+    while !is_low.is_closed() {
+        let now = replenish(member_directory).unwrap_or_else(|error| {
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(%error, "cannot reserve disk space");
             }
             false
         });
+        is_low.send_if_modified(|before| std::mem::replace(before, now) != now);
+        thread::sleep(INTERVAL);
+    }
+}
+
+/// Maintains the reserve file. Makes this member reject puts while its own disk is nearly full,
+/// unless a quorum of voters still has enough disk space.
+pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
+    let (sender, mut disk_is_low) = watch::channel(false);
+    let builder = thread::Builder::new().name("disk-reserve".to_owned());
+    if let Err(error) = builder.spawn(move || watch_disk(&member_directory, &sender)) {
+        tracing::error!(%error, "cannot start the thread that watches the free disk space");
+        return;
+    }
+
+    let space = member.keyspace.space();
+    loop {
+        let is_low = *disk_is_low.borrow_and_update();
         space.disk_is_low.store(is_low, Ordering::Relaxed);
         let quorum_lacks_space = is_low && !quorum_has_space(&member).await;
         if !space
@@ -97,8 +113,12 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
         {
             tracing::warn!("the disk is nearly full: rejecting puts until there is space");
         }
-        if !member.replication.sleep(INTERVAL).await {
-            return;
+
+        // The peers' free space has to be polled.
+        tokio::select! {
+            () = member.replication.stopped() => return,
+            () = tokio::time::sleep(INTERVAL), if is_low => {}
+            Ok(()) = disk_is_low.changed() => {}
         }
     }
 }

@@ -21,8 +21,10 @@ use tokio::sync::oneshot;
 use crate::Member;
 use crate::disk::file_bytes;
 
-/// How often the member checks whether a scrub is due.
+/// How often the member checks whether a scrub is due, while one is about to be.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The same at all other times. The schedule follows the wall clock, which may jump.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum delay before retrying a failed scheduled scrub, unless `--scrub-interval` is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Initial delay before another scrub checks whether the detected corruption is still there.
@@ -251,7 +253,18 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
 pub(crate) async fn run(member: Arc<Member>) {
     let mut last_attempt: Option<tokio::time::Instant> = None;
     let (mut rechecked_at, mut recheck_delay) = (tokio::time::Instant::now(), RECHECK_INTERVAL_MIN);
-    while member.replication.sleep(POLL_INTERVAL).await {
+    let mut changes = member.health.subscribe();
+    // Set while the storage is intact and no scrub is due.
+    let mut idle_time: Option<Duration> = None;
+    loop {
+        let was_idle = idle_time.is_some();
+        tokio::select! {
+            biased;
+            () = member.replication.stopped() => return,
+            () = tokio::time::sleep(idle_time.take().unwrap_or(POLL_INTERVAL)) => {}
+            Ok(()) = changes.changed(), if was_idle => {}
+        }
+
         if member.health.recovery().is_some() {
             continue;
         }
@@ -266,7 +279,8 @@ pub(crate) async fn run(member: Arc<Member>) {
 
         // Even confirmed damage can go away, for example when a volume returns. Recheck it with
         // exponential backoff.
-        if member.health.corruption().is_none() {
+        let is_intact = member.health.corruption().is_none();
+        if is_intact || was_idle {
             (rechecked_at, recheck_delay) = (now, RECHECK_INTERVAL_MIN);
         }
         let is_recheck = now - rechecked_at >= recheck_delay;
@@ -279,6 +293,10 @@ pub(crate) async fn run(member: Arc<Member>) {
             (rechecked_at, recheck_delay) = (now, (2 * recheck_delay).min(RETRY_INTERVAL));
             let member = Arc::clone(&member);
             tokio::spawn(async move { member.scrub(ScrubRate::Limited).await });
+        } else if is_intact {
+            let interval = member.options.scrub_interval.unwrap_or(Duration::MAX);
+            let until_due = interval.saturating_sub(Duration::from_secs(age));
+            idle_time = Some(until_due.clamp(POLL_INTERVAL, IDLE_POLL_INTERVAL));
         }
     }
 }

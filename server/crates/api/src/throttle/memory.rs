@@ -1,8 +1,9 @@
 //! The memory for clients, which all pools of bytes share.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use metastore_telemetry::metrics::process;
+use tokio::sync::Notify;
 
 use super::ThrottleOptions;
 
@@ -12,6 +13,10 @@ pub(crate) struct Memory {
     /// `client_bytes`, or less if the process is measured to be near its limit.
     total: AtomicU64,
     used: AtomicU64,
+    /// Whether `total` must be measured again before it is used.
+    is_stale: AtomicBool,
+    /// Notified when that has happened.
+    pub measured: Notify,
 }
 
 impl Memory {
@@ -20,6 +25,8 @@ impl Memory {
             options: *options,
             total: AtomicU64::new(options.client_bytes),
             used: AtomicU64::new(0),
+            is_stale: AtomicBool::new(false),
+            measured: Notify::new(),
         }
     }
 
@@ -29,7 +36,7 @@ impl Memory {
     /// measurement is wrong.
     pub fn capacity(&self, held: u64, headroom: u64) -> u64 {
         let others = self.used.load(Relaxed).saturating_sub(held);
-        let left = self.total.load(Relaxed).saturating_sub(others + headroom);
+        let left = self.total().saturating_sub(others + headroom);
         let large_requests = self.options.request_bytes_max.saturating_mul(4);
         left.max(self.slack()).max(large_requests.min(1 << 50))
     }
@@ -41,16 +48,29 @@ impl Memory {
 
     /// Whether the reservations exceed the total by more than the slack.
     pub fn is_overdrawn(&self) -> bool {
-        self.used.load(Relaxed) > self.total.load(Relaxed) + self.slack()
+        self.used.load(Relaxed) > self.total() + self.slack()
     }
 
     fn slack(&self) -> u64 {
         self.options.client_bytes / 16
     }
 
+    fn total(&self) -> u64 {
+        if self.is_stale.load(Relaxed) && self.is_stale.swap(false, Relaxed) {
+            self.measure();
+            self.measured.notify_one();
+        }
+        self.total.load(Relaxed)
+    }
+
+    /// Makes the next user of the total measure it first. So an idle member measures nothing.
+    pub fn expire_measurement(&self) {
+        self.is_stale.store(true, Relaxed);
+    }
+
     /// Adapts the total to the memory that no reservation covers, such as leases or the store of
     /// the memory engine.
-    pub fn measure(&self) {
+    fn measure(&self) {
         if let Some(resident) = process::anonymous_bytes() {
             self.observe(resident);
         }
@@ -112,6 +132,25 @@ mod tests {
 
         memory.change(100 * MEBIBYTE, 0);
         assert_eq!(memory.capacity(0, 0), 160 * MEBIBYTE);
+    }
+
+    #[test]
+    fn an_expired_measurement_is_repeated_once_before_it_is_used() {
+        use futures::FutureExt;
+
+        let memory = Memory::new(&ThrottleOptions {
+            limit_bytes: 1 << 50,
+            ..memory().options
+        });
+        let has_measured = || memory.measured.notified().now_or_never().is_some();
+        memory.observe(u64::MAX);
+        memory.expire_measurement();
+        assert!(!has_measured());
+
+        assert_eq!(memory.capacity(0, 0), 160 * MEBIBYTE);
+        assert!(has_measured());
+        memory.capacity(0, 0);
+        assert!(!has_measured());
     }
 
     #[test]

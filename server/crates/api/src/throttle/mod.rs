@@ -53,7 +53,7 @@ pub(crate) const STREAM_BYTES: u64 = 7 << 10;
 /// The memory of a connection besides its calls.
 pub(crate) const CONNECTION_BYTES: usize = 16 << 10;
 
-/// How often the memory of the process is measured.
+/// How long a measurement of the memory of the process is used.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A request without a deadline waits as if it had this one. Otherwise it would hang if its client
@@ -185,8 +185,15 @@ pub(crate) struct Throttle {
     response_bytes_max: u64,
 }
 
+impl Drop for Throttle {
+    fn drop(&mut self) {
+        // Ends `follow_memory`.
+        self.memory.measured.notify_one();
+    }
+}
+
 impl Throttle {
-    /// Creates the pools, and starts a task that measures the memory for as long as they exist.
+    /// Creates the pools, and starts a task that follows the memory for as long as they exist.
     pub fn start(options: &ThrottleOptions) -> Arc<Self> {
         let memory = Arc::new(Memory::new(options));
         let throttle = Arc::new(Self {
@@ -204,11 +211,16 @@ impl Throttle {
 
     async fn follow_memory(throttle: Weak<Self>) {
         while let Some(throttle) = throttle.upgrade() {
-            throttle.memory.measure();
-            throttle.pool(Resource::ResponseMemory).retry_waiters();
-            throttle.pool(Resource::ListMemory).retry_waiters();
-
+            let memory = Arc::clone(&throttle.memory);
+            memory.expire_measurement();
+            let has_waiters = throttle.pool(Resource::ResponseMemory).retry_waiters()
+                | throttle.pool(Resource::ListMemory).retry_waiters();
             drop(throttle);
+
+            // A new waiter uses the measurement, too.
+            if !has_waiters {
+                memory.measured.notified().await;
+            }
             tokio::time::sleep(MEASURE_INTERVAL).await;
         }
     }

@@ -119,9 +119,15 @@ impl Pool {
         self.dispatch(state, None);
     }
 
-    /// Grants what fits now that other pools may have released memory.
-    pub fn retry_waiters(self: &Arc<Self>) {
-        self.dispatch(self.state.lock(), None);
+    /// Grants what fits now that other pools may have released memory. Returns whether anything
+    /// was waiting.
+    pub fn retry_waiters(self: &Arc<Self>) -> bool {
+        let state = self.state.lock();
+        let has_waiters = !state.queues.is_empty();
+        if has_waiters {
+            self.dispatch(state, None);
+        }
+        has_waiters
     }
 
     /// Whether more than a quarter is in use.
