@@ -1,5 +1,6 @@
-//! Polls one member of each idle cluster, so that a full store does not wait for the next
-//! reconciliation. A poll is a single call on an open connection, and does not load the API server.
+//! Polls the voters of each idle cluster in turn, so that a full store or a failed member does not
+//! wait for the next reconciliation. A poll is a single call on an open connection, and does not
+//! load the API server.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,12 +34,11 @@ impl AlarmPolls {
         receiver
     }
 
-    /// Polls a member for `duration`, or until its status differs enough from `before`.
+    /// Polls the voters for `duration`, or until one fails or its status has changed enough.
     pub(crate) fn start(
         &self,
         cluster: &ClusterName,
-        client: &MemberClient,
-        before: &ProbeResponse,
+        voters: Vec<(MemberClient, ProbeResponse)>,
         duration: Duration,
     ) {
         let controllers = self.controllers.lock();
@@ -49,15 +49,20 @@ impl AlarmPolls {
             return;
         };
 
-        let (name, client, before) = (cluster.clone(), client.clone(), before.clone());
+        let name = cluster.clone();
         let poll = async move {
-            for _ in 0..duration.as_secs() / POLL_INTERVAL.as_secs() {
+            let polls = duration.as_secs() / POLL_INTERVAL.as_secs();
+            for turn in (0..voters.len()).cycle().take(polls as usize) {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                // The next reconciliation deals with a member that fails.
-                let Ok((now, _)) = client.status().await else {
-                    return;
+
+                let (client, before) = &voters[turn];
+                let has_changed = match client.status().await {
+                    Ok((now, _)) => {
+                        now.leader_id != before.leader_id || needs_reconcile(before, &now)
+                    }
+                    Err(_) => true,
                 };
-                if needs_reconcile(&before, &now) {
+                if has_changed {
                     // This fails only during a shutdown.
                     let _ = controller.try_send(name);
                     return;

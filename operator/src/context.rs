@@ -1,6 +1,7 @@
 //! State shared by all controllers.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -14,20 +15,43 @@ use metastore_operator_resources::{Capabilities, PlatformSettings};
 use parking_lot::Mutex;
 
 use crate::alarm_poll::AlarmPolls;
+use crate::cache::Caches;
+use crate::dry_run::DryRun;
 use crate::lease::Leadership;
 use crate::long_calls::LongCalls;
 use crate::nodes::Nodes;
+use crate::observe::Session;
 use crate::telemetry::Telemetry;
 
-/// State shared by all reconciliations.
+/// What a reconciliation works with. A [dry run](crate::dry_run) has a context of its own.
 pub struct Context {
     pub(crate) client: Client,
+    pub(crate) recorder: Recorder,
+    pub(crate) dry_run: Option<DryRun>,
+    pub(crate) shared: Arc<Shared>,
+}
+
+impl Deref for Context {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+/// State shared by all reconciliations.
+pub struct Shared {
+    /// Reaches the API server even in a dry run. Use [`Context::client`] instead.
+    pub(crate) live_client: Client,
+    /// Caches of the namespaced objects.
+    pub caches: Caches,
+    /// The sessions of the clusters whose last reconciliation had nothing to do.
+    pub(crate) idle_sessions: Mutex<BTreeMap<ClusterName, Session>>,
     pub(crate) platform: PlatformSettings,
     pub(crate) leadership: Leadership,
     /// Identifies this installation of the operator: the namespace of its Lease.
     pub(crate) installation: String,
     pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) recorder: Recorder,
     pub(crate) backoff: Mutex<Backoff>,
     /// The last observed UID of each cluster, to detect that it was recreated under the same name.
     pub(crate) uids: Mutex<BTreeMap<ClusterName, String>>,
@@ -73,12 +97,20 @@ impl Context {
         })
     }
 
-    /// Drops the metrics and backoff state of a deleted cluster, and stops counting it toward
-    /// `--max-concurrent-rollouts`.
+    /// Cancels a dry run, so that the code after this call only sees what was read live.
+    pub(crate) async fn require_live(&self) {
+        if let Some(dry_run) = &self.dry_run {
+            dry_run.canceller.cancel::<()>().await;
+        }
+    }
+
+    /// Drops the metrics, connections and backoff state of a deleted cluster, and stops counting it
+    /// toward `--max-concurrent-rollouts`.
     pub(crate) fn forget(&self, cluster: &ClusterName) {
         self.telemetry.remove_cluster(&cluster.0, &cluster.1);
         self.telemetry.forget_reconciles(cluster);
         self.alarm_polls.stop(cluster);
+        self.idle_sessions.lock().remove(cluster);
         self.rollouts.lock().forget(cluster);
         self.backoff.lock().forget(cluster);
         self.uids.lock().remove(cluster);

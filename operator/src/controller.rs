@@ -66,7 +66,8 @@ impl<K> Kind for K where
 {
 }
 
-type Reconcile<K> = for<'a> fn(&'a K, &'a Context) -> BoxFuture<'a, anyhow::Result<Requeue>>;
+pub(crate) type Reconcile<K> =
+    for<'a> fn(&'a K, &'a Context) -> BoxFuture<'a, anyhow::Result<Requeue>>;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0:#}")]

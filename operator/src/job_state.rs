@@ -54,7 +54,11 @@ pub(crate) async fn read_job_state(
     }
 
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let selector = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={name}"));
+    let selector = ListParams::default().labels(&format!(
+        "{}={},batch.kubernetes.io/job-name={name}",
+        names::MANAGED_BY_LABEL,
+        names::MANAGED_BY
+    ));
     let pods = pods.list(&selector).await?.items;
     let status = job.status.clone().unwrap_or_default();
     let condition = |kind: &str| {

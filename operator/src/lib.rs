@@ -13,9 +13,11 @@ mod apply;
 mod assignment;
 pub mod backup_store;
 mod backups;
+mod cache;
 mod certificates;
 mod context;
 mod controller;
+mod dry_run;
 mod job_state;
 mod kubernetes;
 mod lease;
@@ -45,6 +47,7 @@ pub mod testing {
         wait_until_reachable,
     };
     pub use crate::backups::{reconcile_backup_once, reconcile_task_once};
+    pub use crate::cache::start_caches;
     pub use crate::certificates::{
         CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object,
         sign,
@@ -58,8 +61,8 @@ pub mod testing {
     pub use crate::member_client::{CallError, MemberClient, mirror_phase};
     pub use crate::observe::{image_tag, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};
-    pub use crate::reconcile::{reconcile_once, should_write_counters};
-    pub use crate::schedules::reconcile_schedule_once;
+    pub use crate::reconcile::{reconcile, reconcile_once, should_write_counters};
+    pub use crate::schedules::{reconcile_schedule, reconcile_schedule_once};
     pub use crate::telemetry::Telemetry;
-    pub use crate::users::{ClusterIdentity, sync_users};
+    pub use crate::users::{ClusterIdentity, reconcile_user, sync_users};
 }

@@ -10,25 +10,23 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::core::DeserializeGuard;
 use kube::runtime::events::{Recorder, Reporter};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{Controller, watcher};
-use kube::{Client, Config, ResourceExt};
-use metastore_operator_api::{MetaStoreCluster, MetaStoreTask, MetaStoreUser, names};
+use kube::{Client, Config};
+use metastore_operator_api::{MetaStoreCluster, names};
 use metastore_operator_core::{Action, RolloutLimiter, decide};
 use metastore_operator_resources::{Capabilities, PlatformSettings, StringMap};
 use parking_lot::Mutex;
 
 use crate::alarm_poll::AlarmPolls;
-use crate::context::Context;
-use crate::kubernetes::{child_watch_config, client_with_timeout, error_text, scoped_api};
+use crate::cache::{Caches, start_caches};
+use crate::context::{Context, Shared};
+use crate::kubernetes::{client_with_timeout, error_text, scoped_api};
 use crate::lease::{self, Leadership};
 use crate::long_calls::LongCalls;
 use crate::nodes::Nodes;
@@ -145,7 +143,10 @@ pub async fn make_context(
         instance: Some(replica_name(settings)),
     };
 
-    Ok(Context {
+    let shared = Shared {
+        live_client: client.clone(),
+        caches: Caches::default(),
+        idle_sessions: Mutex::default(),
         platform: PlatformSettings {
             server_repository: settings.server_repository.clone(),
             server_version: settings.server_version.clone(),
@@ -158,7 +159,6 @@ pub async fn make_context(
         leadership,
         installation: settings.lease_namespace.clone(),
         telemetry: Arc::new(Telemetry::new()?),
-        recorder: Recorder::new(client.clone(), reporter),
         backoff: Mutex::default(),
         uids: Mutex::default(),
         nodes: Nodes::default(),
@@ -167,7 +167,12 @@ pub async fn make_context(
         alarm_polls: AlarmPolls::default(),
         capabilities: ArcSwap::from_pointee(capabilities(&client, Capabilities::default()).await),
         client_port,
+    };
+    Ok(Context {
+        recorder: Recorder::new(client.clone(), reporter),
         client,
+        dry_run: None,
+        shared: Arc::new(shared),
     })
 }
 
@@ -348,66 +353,34 @@ fn controllers_for(
     watch_client: &Client,
     namespace: Option<&str>,
 ) -> Vec<BoxFuture<'static, ()>> {
-    vec![
+    let controllers = vec![
         clusters_controller(context, watch_client, namespace),
         backups::backups_controller(context, watch_client, namespace),
         schedules::schedules_controller(context, watch_client, namespace),
         backups::tasks_controller(context, watch_client, namespace),
         users::users_controller(context, watch_client, namespace),
-    ]
+    ];
+    start_caches(context, watch_client, namespace);
+    controllers
 }
 
 type ClusterRef = ObjectRef<DeserializeGuard<MetaStoreCluster>>;
-
-fn owning_cluster<K: kube::Resource>(object: K) -> Option<ClusterRef> {
-    let meta = object.meta();
-    let name = meta.labels.as_ref()?.get(names::CLUSTER_LABEL)?;
-    Some(ObjectRef::new(name).within(meta.namespace.as_deref()?))
-}
 
 fn clusters_controller(
     context: &Arc<Context>,
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let all = watcher::Config::default;
+    let changes = context.caches.subscribe(namespace, |object| {
+        Some(ClusterRef::new(object.cluster.as_ref()?).within(&object.namespace))
+    });
     let alarms = context.alarm_polls.subscribe(namespace);
     let config = kube::runtime::controller::Config::default()
         .debounce(Duration::from_millis(200))
         .concurrency(CONCURRENT_RECONCILES);
 
-    let controller = Controller::new(scoped_api(client, namespace), all())
-        .watches(
-            scoped_api::<StatefulSet>(client, namespace),
-            child_watch_config(),
-            owning_cluster,
-        )
-        .watches(
-            scoped_api::<Pod>(client, namespace),
-            child_watch_config(),
-            owning_cluster,
-        )
-        .watches(
-            scoped_api::<Job>(client, namespace),
-            child_watch_config(),
-            owning_cluster,
-        )
-        .watches(
-            scoped_api::<DeserializeGuard<MetaStoreTask>>(client, namespace),
-            all(),
-            |task| {
-                let task = task.0.ok()?;
-                Some(ClusterRef::new(&task.spec.cluster_ref.name).within(&task.namespace()?))
-            },
-        )
-        .watches(
-            scoped_api::<DeserializeGuard<MetaStoreUser>>(client, namespace),
-            all(),
-            |user| {
-                let user = user.0.ok()?;
-                Some(ClusterRef::new(&user.spec.cluster_ref.name).within(&user.namespace()?))
-            },
-        )
+    let controller = Controller::new(scoped_api(client, namespace), watcher::Config::default())
+        .reconcile_on(changes)
         .reconcile_on(alarms.map(|(namespace, name)| ClusterRef::new(&name).within(&namespace)))
         .with_config(config);
     controller::run(controller, context, namespace, |cluster, context| {

@@ -1,9 +1,11 @@
 //! A client for the members' etcd API. Unary calls have a deadline, and errors say whether a retry
 //! is safe.
 
+mod connection;
 mod users;
 
 use std::fmt;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,9 +28,12 @@ use metastore_proto::v1::{CutoverRequest, MirrorStatusRequest};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Endpoint, Uri};
 use tonic::{Code, Request, Status};
 use tower::ServiceExt;
+
+use self::connection::Connection;
+use crate::dry_run::Canceller;
 
 /// Timeout for probes. It is short because a reconciliation sends several in sequence.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -113,7 +118,7 @@ fn parse_alarm(error: &str) -> Option<Alarm> {
 }
 
 /// TLS credentials for connecting to members.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct TlsFiles {
     /// CA bundle, in PEM format.
     pub(crate) ca: Vec<u8>,
@@ -144,7 +149,9 @@ pub(crate) struct KvHash {
 /// A client for one member.
 #[derive(Clone, Debug)]
 pub struct MemberClient {
-    channel: Channel,
+    channel: Connection,
+    /// The fingerprint of the arguments of [`Self::new`].
+    target: u64,
     token: Option<String>,
 }
 
@@ -184,9 +191,28 @@ impl MemberClient {
         };
 
         Ok(Self {
-            channel,
+            channel: Connection::new(channel),
+            target: fingerprint((address, host, tls)),
             token: None,
         })
+    }
+
+    /// Whether [`Self::new`] has created this client from the same arguments.
+    pub(crate) fn connects_to(&self, address: &str, host: &str, tls: Option<&TlsFiles>) -> bool {
+        self.target == fingerprint((address, host, tls))
+    }
+
+    /// Returns a client without a token that shares this connection, and cannot change anything.
+    pub(crate) fn for_dry_run(&self, canceller: &Canceller) -> Self {
+        Self {
+            channel: self.channel.for_dry_run(canceller),
+            target: self.target,
+            token: None,
+        }
+    }
+
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.token.as_deref()
     }
 
     /// Returns a client that shares this connection and uses the given auth token.
@@ -194,6 +220,7 @@ impl MemberClient {
     pub fn with_token(&self, token: Option<String>) -> Self {
         Self {
             channel: self.channel.clone(),
+            target: self.target,
             token,
         }
     }
@@ -216,11 +243,11 @@ impl MemberClient {
         request
     }
 
-    fn maintenance(&self) -> MaintenanceClient<Channel> {
+    fn maintenance(&self) -> MaintenanceClient<Connection> {
         MaintenanceClient::new(self.channel.clone())
     }
 
-    fn cluster(&self) -> ClusterClient<Channel> {
+    fn cluster(&self) -> ClusterClient<Connection> {
         ClusterClient::new(self.channel.clone())
     }
 
@@ -316,7 +343,7 @@ impl MemberClient {
         Ok(Duration::from_micros(response.pause_microseconds))
     }
 
-    fn mirror(&self) -> MirrorClient<Channel> {
+    fn mirror(&self) -> MirrorClient<Connection> {
         MirrorClient::new(self.channel.clone())
     }
 
@@ -457,7 +484,7 @@ impl MemberClient {
         Ok(client.snapshot(request).await?.into_inner())
     }
 
-    fn auth(&self) -> AuthClient<Channel> {
+    fn auth(&self) -> AuthClient<Connection> {
         AuthClient::new(self.channel.clone())
     }
 
@@ -477,6 +504,13 @@ impl MemberClient {
             Err(error) if error.is(EtcdError::AuthNotEnabled) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether authentication is enabled. The member rejects an invalid token.
+    pub(crate) async fn is_auth_enabled(&self) -> Result<bool, CallError> {
+        let request = self.request(pb::AuthStatusRequest {}, PROBE_TIMEOUT);
+        let response = with_timeout(PROBE_TIMEOUT, self.auth().auth_status(request)).await?;
+        Ok(response.enabled)
     }
 
     /// Changes a user's password, which invalidates the user's tokens.
@@ -553,6 +587,11 @@ impl MemberClient {
         with_timeout(CHANGE_TIMEOUT, self.auth().auth_disable(request)).await?;
         Ok(())
     }
+}
+
+/// Returns a hash that shows whether credentials have changed, so that they need not be kept.
+pub(crate) fn fingerprint(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 /// Treats "already exists" as success. Returns whether the user or role already existed.

@@ -28,6 +28,7 @@ use metastore_operator_resources::{
 };
 
 pub use self::backups::summarize as summarize_backups;
+pub(crate) use self::calls::Session;
 pub(crate) use self::members::DEFRAGMENTED_ANNOTATION;
 pub use self::members::image_tag;
 pub(crate) use self::objects::{desired_objects, obsolete_display_name, obsolete_objects};
@@ -49,6 +50,8 @@ pub(crate) struct ClusterView {
     /// A client for each member that has an IP address, by member name. The clients carry a token
     /// if auth is enabled.
     pub(crate) clients: BTreeMap<String, MemberClient>,
+    /// What the next dry run can reuse.
+    pub(crate) session: Session,
     pub(crate) passwords: Passwords,
     /// StatefulSets without an owner reference, which would not be garbage-collected with the
     /// cluster.
@@ -177,7 +180,8 @@ pub(crate) async fn observe(
     let mut clients =
         calls::member_clients(context, cluster, &members, pods, config_maps, tls.as_ref());
     let passwords = Passwords::read(context, cluster).await?;
-    let (is_auth_enabled, login) = calls::log_in(cluster, &passwords, &mut clients).await;
+    let (is_auth_enabled, login) =
+        calls::resume_or_log_in(context, cluster, &passwords, &mut clients).await;
     calls::probe(&mut members, &clients).await;
     let (list, alarms) = calls::list_members_and_alarms(&members, &clients).await;
     let mirror = calls::mirror_status(cluster, &members, &clients).await;
@@ -243,6 +247,7 @@ pub(crate) async fn observe(
             .map(|(name, _)| name.clone())
             .collect(),
         claim_patches: claim_patches(cluster, claims, &observation.members),
+        session: Session::new(&observation, &clients, &passwords),
         observation,
         passwords,
         clients,

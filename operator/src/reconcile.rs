@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::Api;
@@ -21,7 +22,10 @@ use crate::apply::{Applier, Progress};
 use crate::assignment;
 use crate::context::Context;
 use crate::controller::{Aborted, STANDBY_INTERVAL, contain};
-use crate::kubernetes::{format_error_chain, short_hash, uid_of, write_status};
+use crate::dry_run::reconcile_if_needed;
+use crate::kubernetes::{
+    format_error_chain, short_hash, uid_of, write_status, write_status_if_unchanged,
+};
 use crate::observe::{Children, ClusterView, observe};
 use crate::users;
 
@@ -34,15 +38,27 @@ const ASSIGNMENT_INTERVAL: Duration = Duration::from_secs(60);
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 
 /// The controller's entry point. Reconciles the cluster, and records metrics.
-pub(crate) async fn reconcile(
-    object: &MetaStoreCluster,
-    context: &Context,
-) -> anyhow::Result<Requeue> {
+///
+/// # Errors
+/// Fails like [`reconcile_once`], and if the reconciliation panics or hangs.
+pub async fn reconcile(object: &MetaStoreCluster, context: &Context) -> anyhow::Result<Requeue> {
     let name = (object.namespace().unwrap_or_default(), object.name_any());
     context.telemetry.expect_reconciles(&name);
 
     let started = std::time::Instant::now();
-    let outcome = contain(reconcile_once(object, context)).await;
+    // A cluster that was busy probably still is, and a dry run would only delay its next step.
+    let session = context.idle_sessions.lock().remove(&name);
+    let outcome = match session {
+        Some(session) => contain(reconcile_if_needed(
+            object,
+            context,
+            &name.1,
+            session,
+            |object, context| reconcile_once(object, context).boxed(),
+        )),
+        None => contain(reconcile_once(object, context)),
+    };
+    let outcome = outcome.await;
     context
         .telemetry
         .record_reconcile(&name, started.elapsed(), outcome.is_ok());
@@ -72,7 +88,7 @@ pub async fn reconcile_once(
     let namespace = object.namespace().unwrap_or_default();
     let api: Api<MetaStoreCluster> = context.api(&namespace);
 
-    // The cache may be stale, so read the object from the API server.
+    // The controller's copy may be stale.
     let latest = api.get_opt(&name).await?;
     let key = (namespace.clone(), name.clone());
     let Some(object) = latest else {
@@ -128,6 +144,7 @@ pub async fn reconcile_once(
     );
     let decision = decide(&effective.spec, &observed.observation, now);
     if !matches!(decision.action, Action::Wait(_)) {
+        context.require_live().await;
         tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "applying an action");
     }
 
@@ -225,15 +242,15 @@ async fn act_and_report(
     // Write the status after the action. The status may differ on every reconciliation, so if it
     // were written first, an operator that crashes after each write would never reach the
     // action.
-    let should_write_status = match StatusChange::between(previous, &status) {
+    let change = StatusChange::between(previous, &status);
+    let should_write_status = match change {
         StatusChange::Unchanged => false,
         StatusChange::CountersOnly => should_write_counters(&object.metadata, now),
         StatusChange::Significant => true,
     };
     let is_deleting = object.metadata.deletion_timestamp.is_some();
     if !is_deleting && should_write_status {
-        let api: Api<MetaStoreCluster> = context.api(namespace);
-        write_status(&api, name, &status).await?;
+        write_cluster_status(context, object, &status, change).await?;
         // Publish after the status update, so that a failed write does not duplicate the Events.
         for StorageEvent { reason, note } in storage_events(&observed.observation, &status) {
             let is_repaired = reason == reasons::STORAGE_REPAIRED;
@@ -249,6 +266,11 @@ async fn act_and_report(
     if matches!(decision.action, Action::Wait(_)) {
         users::sync(applier).await;
         poll_for_alarms(context, key, observed, decision.requeue_after);
+
+        if change != StatusChange::Significant {
+            let session = observed.session.clone();
+            context.idle_sessions.lock().insert(key.clone(), session);
+        }
     }
 
     let Err(error) = outcome else {
@@ -269,6 +291,25 @@ async fn act_and_report(
         return Ok(Requeue::requeue(Duration::from_secs(1)));
     }
     Err(error.context(format!("{:?}", decision.action)))
+}
+
+/// Counters are the only thing that a dry run writes. Otherwise every cluster with a client would
+/// be read live once a minute. The write fails if the cached cluster is stale.
+async fn write_cluster_status(
+    context: &Context,
+    object: &MetaStoreCluster,
+    status: &ClusterStatus,
+    change: StatusChange,
+) -> kube::Result<()> {
+    let (client, version) = if context.dry_run.is_some() && change == StatusChange::CountersOnly {
+        (&context.live_client, object.resource_version())
+    } else {
+        (&context.client, None)
+    };
+
+    let namespace = object.namespace().unwrap_or_default();
+    let api: Api<MetaStoreCluster> = Api::namespaced(client.clone(), &namespace);
+    write_status_if_unchanged(&api, &object.name_any(), version, status).await
 }
 
 fn record_backoff(
@@ -295,19 +336,19 @@ fn poll_for_alarms(
     observed: &ClusterView,
     duration: Duration,
 ) {
-    let mut members = observed.observation.members.iter();
-    let voter = members.find_map(|member| {
+    let voters = observed.observation.members.iter().filter_map(|member| {
         let response = member
             .probe
             .response()
             .filter(|response| !response.is_learner)?;
-        Some((observed.clients.get(&member.name)?, response))
+        Some((
+            observed.clients.get(&member.name)?.clone(),
+            response.clone(),
+        ))
     });
-    if let Some((client, response)) = voter {
-        context
-            .alarm_polls
-            .start(cluster, client, response, duration);
-    }
+    context
+        .alarm_polls
+        .start(cluster, voters.collect(), duration);
 }
 
 fn to_cluster<'a>(

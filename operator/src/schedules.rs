@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use jiff::Timestamp;
 use kube::api::{Api, ListParams};
-use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{Controller, watcher};
@@ -24,24 +23,45 @@ use metastore_operator_resources::{annotate, string_map};
 
 use crate::context::Context;
 use crate::controller;
+use crate::dry_run::reconcile_if_needed;
 use crate::kubernetes::{
     apply, ignore_not_found, list_decodable, merge_annotations, scoped_api, uid_of, write_status,
 };
+use crate::observe::Session;
 
 pub(crate) fn schedules_controller(
     context: &Arc<Context>,
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let backups = scoped_api::<DeserializeGuard<MetaStoreBackup>>(client, namespace);
+    let backups = context.caches.subscribe(namespace, |object| {
+        let name = object.labels.get(names::SCHEDULE_LABEL)?;
+        Some(ObjectRef::new(name).within(&object.namespace))
+    });
     let controller = Controller::new(scoped_api(client, namespace), watcher::Config::default())
-        .watches(backups, watcher::Config::default(), |backup| {
-            let name = backup.labels().get(names::SCHEDULE_LABEL)?.clone();
-            Some(ObjectRef::new(&name).within(&backup.namespace()?))
-        });
+        .reconcile_on(backups);
     controller::run(controller, context, namespace, |schedule, context| {
-        controller::contain(reconcile_schedule_once(schedule, context))
+        controller::contain(reconcile_schedule(schedule, context))
     })
+}
+
+/// The controller's entry point.
+///
+/// # Errors
+/// Fails like [`reconcile_schedule_once`].
+pub async fn reconcile_schedule(
+    schedule: &MetaStoreBackupSchedule,
+    context: &Context,
+) -> anyhow::Result<Requeue> {
+    let cluster = &schedule.spec.cluster_ref.name;
+    reconcile_if_needed(
+        schedule,
+        context,
+        cluster,
+        Session::default(),
+        |schedule, context| reconcile_schedule_once(schedule, context).boxed(),
+    )
+    .await
 }
 
 /// The objects in a schedule's namespace that its decisions depend on.

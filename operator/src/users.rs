@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ListParams, ObjectMeta, PostParams};
@@ -26,8 +26,10 @@ use crate::apply::{Applier, PASSWORD_LENGTH};
 use crate::certificates::secret_object;
 use crate::context::Context;
 use crate::controller;
+use crate::dry_run::reconcile_if_needed;
 use crate::kubernetes::{format_error_chain, scoped_api, secret_string, write_status};
 use crate::member_client::{CallError, MemberClient};
+use crate::observe::Session;
 use crate::random::random_string;
 
 /// Requeue interval for users whose cluster is missing or not ready.
@@ -66,9 +68,26 @@ pub(crate) fn users_controller(
     })
 }
 
-async fn reconcile_user(user: &MetaStoreUser, context: &Context) -> anyhow::Result<Requeue> {
-    report_pending(context, user).await?;
-    Ok(Requeue::requeue(WAIT_INTERVAL))
+/// The controller's entry point.
+///
+/// # Errors
+/// Fails if a Kubernetes API request fails. The controller retries.
+pub async fn reconcile_user(user: &MetaStoreUser, context: &Context) -> anyhow::Result<Requeue> {
+    let cluster = &user.spec.cluster_ref.name;
+    reconcile_if_needed(
+        user,
+        context,
+        cluster,
+        Session::default(),
+        |user, context| {
+            async move {
+                report_pending(context, user).await?;
+                Ok(Requeue::requeue(WAIT_INTERVAL))
+            }
+            .boxed()
+        },
+    )
+    .await
 }
 
 async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result<()> {

@@ -18,4 +18,4 @@ done
 ./install-browser.sh || warn_skipped "the web UI is not tested: there is no Chromium"
 ./install-axe.sh
 ./install-shells.sh || warn_skipped "the completion scripts are not tested: zsh or fish is missing"
-./install-kubernetes.sh client || warn_skipped "the charts are not tested: there is no helm"
+./install-kubernetes.sh control-plane || warn_skipped "the charts and the caches are not tested: there is no Kubernetes"

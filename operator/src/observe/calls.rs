@@ -5,12 +5,41 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use metastore_operator_api::{MirrorStatus, names};
-use metastore_operator_core::{LoginState, MemberObservation, Probe, StorageState};
+use metastore_operator_core::{LoginState, MemberObservation, Observation, Probe, StorageState};
 use metastore_operator_resources::{CONFIG_FILE, Cluster, serves_client_tls};
 
 use super::secrets::Passwords;
 use crate::context::Context;
-use crate::member_client::{MemberClient, TlsFiles};
+use crate::member_client::{CallError, MemberClient, TlsFiles, fingerprint};
+
+/// The connections to a cluster's members, and the operator's login. Only dry runs reuse them, so
+/// no action rests on an old connection or on a password that was once right.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Session {
+    /// The clients of the members that responded, by name.
+    clients: BTreeMap<String, MemberClient>,
+    /// The fingerprint of the passwords with which the operator has logged in, and its token.
+    login: Option<(u64, String)>,
+}
+
+impl Session {
+    pub(crate) fn new(
+        observed: &Observation,
+        clients: &BTreeMap<String, MemberClient>,
+        passwords: &Passwords,
+    ) -> Self {
+        let mut clients = clients.clone();
+        clients.retain(|name, _| {
+            let member = observed.member(name);
+            member.is_some_and(|member| member.probe.response().is_some())
+        });
+
+        let token = clients.values().find_map(MemberClient::token);
+        let token = token.filter(|_| observed.login == LoginState::Operator);
+        let login = token.map(|token| (fingerprint(passwords), token.to_owned()));
+        Self { clients, login }
+    }
+}
 
 pub(crate) fn member_clients(
     context: &Context,
@@ -42,7 +71,19 @@ pub(crate) fn member_clients(
             };
 
             let url = format!("{scheme}://{address}:{}", context.client_port);
-            let client = MemberClient::new(&url, &cluster.host(&member.name), tls).ok()?;
+            let host = cluster.host(&member.name);
+            let connect = || MemberClient::new(&url, &host, tls).ok();
+
+            let client = match &context.dry_run {
+                None => connect()?,
+                Some(dry_run) => {
+                    let kept = dry_run.session.clients.get(&member.name);
+                    let kept = kept.filter(|client| client.connects_to(&url, &host, tls));
+                    kept.cloned()
+                        .or_else(connect)?
+                        .for_dry_run(&dry_run.canceller)
+                }
+            };
             Some((member.name.clone(), client))
         })
         .collect()
@@ -54,9 +95,44 @@ pub(crate) fn serves_tls(member: &str, config_maps: &BTreeMap<String, ConfigMap>
     serves_client_tls(file)
 }
 
+/// Like [`log_in`], but a dry run keeps the token of its session for as long as that is valid.
+pub(crate) async fn resume_or_log_in(
+    context: &Context,
+    cluster: &Cluster<'_>,
+    passwords: &Passwords,
+    clients: &mut BTreeMap<String, MemberClient>,
+) -> (Option<bool>, LoginState) {
+    if let Some(dry_run) = &context.dry_run
+        && let Some((known_passwords, token)) = &dry_run.session.login
+        && *known_passwords == fingerprint(passwords)
+        && let Some(client) = dry_run
+            .session
+            .clients
+            .keys()
+            .find_map(|name| clients.get(name))
+    {
+        match client
+            .with_token(Some(token.clone()))
+            .is_auth_enabled()
+            .await
+        {
+            Ok(true) => {
+                for client in clients.values_mut() {
+                    *client = client.with_token(Some(token.clone()));
+                }
+                return (Some(true), LoginState::Operator);
+            }
+            Ok(false) | Err(CallError::Rejected(_)) => {}
+            // A login would take long to time out on a dead connection.
+            Err(_) => context.require_live().await,
+        }
+    }
+    log_in(cluster, passwords, clients).await
+}
+
 /// Authenticates the clients, trying each known password. Returns whether the cluster has auth
 /// enabled (`None` if unknown), and which credentials were accepted.
-pub(crate) async fn log_in(
+async fn log_in(
     cluster: &Cluster<'_>,
     passwords: &Passwords,
     clients: &mut BTreeMap<String, MemberClient>,

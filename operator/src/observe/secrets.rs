@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::kubernetes::secret_string;
 
 /// The passwords stored in a cluster's Secrets.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Passwords {
     /// The password of the operator's user.
     pub(crate) operator: Option<String>,

@@ -1,11 +1,12 @@
-//! Tests the operator without Kubernetes: full reconcile passes against a fake API server, and unit
-//! tests.
+//! Tests the operator without nodes: full reconcile passes, mostly against a fake API server, and
+//! unit tests.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
 mod agent;
 mod certificates;
 mod history;
+mod idle;
 mod probes;
 mod reconcile;
 mod schemas;

@@ -7,7 +7,7 @@
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// A live holder responds within this time, because it reconciles each cluster every 30 s.
+/// A live holder responds within this time, because it reconciles each cluster every minute.
 const RESPONSE_TIMEOUT: SignedDuration = SignedDuration::from_mins(3);
 /// Delay before a rejected candidate tries again, in case the holder has since been uninstalled.
 const REQUEST_INTERVAL: SignedDuration = SignedDuration::from_mins(10);

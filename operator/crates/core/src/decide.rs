@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::ClusterSpec;
 
 use crate::action::Action;
@@ -22,6 +22,11 @@ const REQUEUE_AFTER_ACTION: Duration = Duration::from_millis(300);
 /// Maximum requeue delay during a NOSPACE alarm, so that writes resume soon after a user deletes
 /// keys.
 const FULL_STORE_INTERVAL: Duration = Duration::from_secs(3);
+/// Requeue delay of a cluster with nothing to do. Only changes to Secrets and the passing of time
+/// wait for it. It sets the cost of an idle cluster, whose Secrets are read each time.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// A certificate that expires sooner than this may have to be renewed within a minute.
+const SHORT_VALIDITY: SignedDuration = SignedDuration::from_hours(24);
 
 type Rule = fn(&Context<'_>) -> Option<Step>;
 
@@ -109,6 +114,9 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
     });
 
     let in_backoff = holds.iter().any(Step::in_backoff);
+    let expiry = observed.certificates.next_expiry;
+    let may_rest =
+        holds.is_empty() && expiry.is_none_or(|time| time.duration_since(now) > SHORT_VALIDITY);
     let step = acting_step
         .or_else(|| holds.into_iter().next())
         .unwrap_or_else(|| Step::idle(Scope::Cluster, "nothing to do"));
@@ -118,6 +126,9 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
         Step::Hold {
             why, mut interval, ..
         } => {
+            if may_rest {
+                interval = RESYNC_INTERVAL;
+            }
             if observed.alarm(AlarmKind::Nospace).is_some() {
                 interval = interval.min(FULL_STORE_INTERVAL);
             }

@@ -233,10 +233,20 @@ fn one_hour_window(schedule: &str) -> MaintenanceWindow {
 }
 
 #[test]
+fn short_lived_certificates_are_checked_more_often() {
+    let (spec, mut observed) = healthy_cluster(3);
+    for (hours, seconds) in [(1, 30), (25, 60)] {
+        observed.certificates.next_expiry = Some(now() + Duration::from_secs(hours * 3600));
+        let decision = decide(&spec, &observed, now());
+        assert_eq!(decision.requeue_after, Duration::from_secs(seconds));
+    }
+}
+
+#[test]
 fn healthy_cluster_needs_no_action() {
     let (spec, observed) = healthy_cluster(3);
     let decision = decide(&spec, &observed, now());
-    assert_eq!(decision.action, Action::Wait(Duration::from_secs(30)));
+    assert_eq!(decision.action, Action::Wait(Duration::from_secs(60)));
     assert_eq!(decision.status.phase, Phase::Running);
     assert_eq!(decision.status.ready, "3/3");
     assert_eq!(decision.status.leader.as_deref(), Some("m1"));

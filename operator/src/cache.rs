@@ -1,0 +1,354 @@
+//! Caches of the objects that reconciliations read, kept up to date by watches.
+//!
+//! They wake the controllers, and respond to the reads of a [dry run](crate::dry_run). Secrets are
+//! not cached, because the operator may not list them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::extract::Query;
+use axum::http::{StatusCode, Uri};
+use futures::StreamExt;
+use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::api::{Api, ApiResource, DynamicObject};
+use kube::core::{GroupVersionKind, Status, TypeMeta};
+use kube::runtime::watcher::{self, Event};
+use kube::{Client, Resource, ResourceExt};
+use metastore_operator_api::{
+    MetaStoreBackup, MetaStoreBackupSchedule, MetaStoreBackupStore, MetaStoreCluster,
+    MetaStoreTask, MetaStoreUser, names,
+};
+use metastore_operator_resources::{Capabilities, StringMap, to_json};
+use parking_lot::{Mutex, RwLock};
+
+use crate::context::Context;
+use crate::controller::error_delay;
+use crate::kubernetes::child_watch_config;
+use crate::telemetry::Watch;
+
+/// Objects for each page of a list. A decoded page takes about ten times the memory of its JSON.
+const PAGE_SIZE: u32 = 50;
+/// A watch that fails after this long does not continue a streak of failures.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// How often to check whether an optional API has been discovered.
+const DISCOVERY_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Whether an optional API is installed.
+type IsInstalled = fn(Capabilities) -> bool;
+
+/// The cached kinds.
+fn kinds() -> Vec<(ApiResource, Option<IsInstalled>)> {
+    let required = [
+        ApiResource::erase::<MetaStoreCluster>(&()),
+        ApiResource::erase::<MetaStoreBackup>(&()),
+        ApiResource::erase::<MetaStoreBackupSchedule>(&()),
+        ApiResource::erase::<MetaStoreBackupStore>(&()),
+        ApiResource::erase::<MetaStoreTask>(&()),
+        ApiResource::erase::<MetaStoreUser>(&()),
+        ApiResource::erase::<ConfigMap>(&()),
+        ApiResource::erase::<Deployment>(&()),
+        ApiResource::erase::<Job>(&()),
+        ApiResource::erase::<NetworkPolicy>(&()),
+        ApiResource::erase::<PersistentVolumeClaim>(&()),
+        ApiResource::erase::<Pod>(&()),
+        ApiResource::erase::<PodDisruptionBudget>(&()),
+        ApiResource::erase::<Service>(&()),
+        ApiResource::erase::<ServiceAccount>(&()),
+        ApiResource::erase::<StatefulSet>(&()),
+    ];
+    let optional = |group: &str, kind: &str, is_installed: IsInstalled| {
+        let kind = GroupVersionKind::gvk(group, "v1", kind);
+        (ApiResource::from_gvk(&kind), Some(is_installed))
+    };
+
+    let required = required.into_iter().map(|resource| (resource, None));
+    required
+        .chain([
+            optional("cert-manager.io", "Certificate", |it| it.cert_manager),
+            optional("monitoring.coreos.com", "PodMonitor", |it| it.prometheus),
+        ])
+        .collect()
+}
+
+/// An object in a cache.
+pub(crate) struct Cached {
+    pub(crate) namespace: String,
+    pub(crate) labels: StringMap,
+    /// The cluster that the object is, refers to, or was created for.
+    pub(crate) cluster: Option<String>,
+    /// Takes far less memory than the decoded object.
+    json: String,
+}
+
+/// By namespace and name.
+type Objects = BTreeMap<(String, String), Cached>;
+type Subscriber = Box<dyn Fn(&Cached) + Send>;
+
+/// The caches of all kinds and namespaces.
+#[derive(Default)]
+pub struct Caches {
+    caches: RwLock<Vec<Arc<Cache>>>,
+    subscribers: Mutex<Vec<Subscriber>>,
+}
+
+/// The objects of one kind.
+struct Cache {
+    resource: ApiResource,
+    /// `None` is all namespaces.
+    namespace: Option<String>,
+    /// `None` before the first list, and from a failure of the watch until the next list.
+    objects: RwLock<Option<Objects>>,
+}
+
+/// Starts to fill the caches for one namespace, or for all. `client` must be suitable for watches.
+pub fn start_caches(context: &Arc<Context>, client: &Client, namespace: Option<&str>) {
+    for (resource, is_installed) in kinds() {
+        // The operator also works without the optional APIs.
+        let health = is_installed
+            .is_none()
+            .then(|| context.telemetry.add_watch(&resource.kind));
+        let cache = Arc::new(Cache {
+            resource,
+            namespace: namespace.map(str::to_owned),
+            objects: RwLock::default(),
+        });
+        context.caches.caches.write().push(cache.clone());
+
+        let (context, client) = (context.clone(), client.clone());
+        tokio::spawn(async move {
+            let health = health.as_deref();
+            cache.run(&context, &client, is_installed, health).await;
+        });
+    }
+}
+
+impl Caches {
+    /// Returns a stream of what `select` makes of each object that changes in a namespace, or in
+    /// any. By then, the cache has the change.
+    pub(crate) fn subscribe<T: Send + 'static>(
+        &self,
+        namespace: Option<&str>,
+        select: fn(&Cached) -> Option<T>,
+    ) -> UnboundedReceiver<T> {
+        let (sender, receiver) = unbounded();
+        let namespace = namespace.map(str::to_owned);
+
+        self.subscribers.lock().push(Box::new(move |object| {
+            if namespace.as_ref().is_none_or(|it| *it == object.namespace)
+                && let Some(item) = select(object)
+            {
+                // This fails only during a shutdown.
+                let _ = sender.unbounded_send(item);
+            }
+        }));
+        receiver
+    }
+
+    fn notify(&self, object: &Cached) {
+        for subscriber in self.subscribers.lock().iter() {
+            subscriber(object);
+        }
+    }
+
+    /// Responds to a GET request, as the API server would. Returns `None` if no cache that is in
+    /// sync covers the request.
+    ///
+    /// There are two differences. An object of a foreign kind is not found unless the operator
+    /// manages it. And a list omits the objects of clusters other than `cluster`, which would make
+    /// the cost of a namespace quadratic.
+    pub fn respond(&self, uri: &Uri, cluster: &str) -> Option<(StatusCode, String)> {
+        let (api, path) = uri.path().split_once("/namespaces/")?;
+        let api = api.strip_prefix("/apis/").or(api.strip_prefix("/api/"))?;
+        let (namespace, plural, name) = match path.split('/').collect::<Vec<_>>()[..] {
+            [namespace, plural] => (namespace, plural, None),
+            [namespace, plural, name] => (namespace, plural, Some(name)),
+            _ => return None,
+        };
+        let selector = required_labels(uri)?;
+
+        let caches = self.caches.read();
+        let cache = caches.iter().find(|cache| {
+            (cache.resource.api_version == api && cache.resource.plural == plural)
+                && cache.namespace.as_ref().is_none_or(|it| it == namespace)
+        })?;
+        let objects = cache.objects.read();
+        let objects = objects.as_ref()?;
+
+        if let Some(name) = name {
+            let missing = || Status::failure("not found", "NotFound").with_code(404);
+            let object = objects.get(&(namespace.to_owned(), name.to_owned()));
+            return Some(match object {
+                Some(object) => (StatusCode::OK, object.json.clone()),
+                None => (StatusCode::NOT_FOUND, to_json(missing()).to_string()),
+            });
+        }
+
+        let manager = selector.get(names::MANAGED_BY_LABEL);
+        if !cache.has_all_objects() && manager.is_none_or(|it| it != names::MANAGED_BY) {
+            return None;
+        }
+
+        let has_labels = |object: &Cached| {
+            let mut required = selector.iter();
+            required.all(|(key, value)| object.labels.get(key) == Some(value))
+        };
+        let items: Vec<_> = objects
+            .range((namespace.to_owned(), String::new())..)
+            .map(|(_, object)| object)
+            .take_while(|object| object.namespace == namespace)
+            .filter(|object| object.cluster.as_ref().is_none_or(|it| it == cluster))
+            .filter(|object| has_labels(object))
+            .map(|object| object.json.as_str())
+            .collect();
+        let list = format!(r#"{{"metadata":{{}},"items":[{}]}}"#, items.join(","));
+        Some((StatusCode::OK, list))
+    }
+}
+
+/// Returns the labels that a request selects. `None` if its query is more than `key=value` terms.
+fn required_labels(uri: &Uri) -> Option<StringMap> {
+    let Query(mut query) = Query::<StringMap>::try_from_uri(uri).ok()?;
+    let selector = query.remove("labelSelector").unwrap_or_default();
+    if !query.is_empty() {
+        return None;
+    }
+
+    let is_plain = |text: &str| !text.contains(['!', '=', ' ']);
+    let terms = selector.split_terminator(',');
+    terms
+        .map(|term| {
+            let (key, value) = term.split_once('=')?;
+            (is_plain(key) && is_plain(value)).then(|| (key.to_owned(), value.to_owned()))
+        })
+        .collect()
+}
+
+impl Cache {
+    /// Of foreign kinds, the cache has only the objects that the operator manages.
+    fn has_all_objects(&self) -> bool {
+        self.resource.group == MetaStoreCluster::group(&())
+    }
+
+    /// Keeps the cache up to date. Never returns.
+    async fn run(
+        &self,
+        context: &Context,
+        client: &Client,
+        is_installed: Option<IsInstalled>,
+        health: Option<&Watch>,
+    ) {
+        let mut failures = 0;
+        loop {
+            if is_installed.is_some_and(|is_installed| !is_installed(context.capabilities())) {
+                tokio::time::sleep(DISCOVERY_POLL_INTERVAL).await;
+                continue;
+            }
+
+            let started = Instant::now();
+            let result = self.watch(&context.caches, client, health).await;
+
+            // A watcher would resume by itself, but would not say when it has caught up.
+            let lost = self.objects.write().take();
+            for object in lost.iter().flat_map(Objects::values) {
+                context.caches.notify(object);
+            }
+
+            if let Err(error) = result {
+                let (kind, namespace) = (&self.resource.kind, &self.namespace);
+                tracing::warn!(kind, namespace, %error, "a watch has failed");
+            }
+            if let Some(health) = health {
+                health.record_error();
+            }
+
+            if started.elapsed() >= STABLE_AFTER {
+                failures = 0;
+            }
+            failures += 1;
+            tokio::time::sleep(error_delay(failures)).await;
+        }
+    }
+
+    /// Lists the objects, and then applies their changes until the first error.
+    async fn watch(
+        &self,
+        caches: &Caches,
+        client: &Client,
+        health: Option<&Watch>,
+    ) -> watcher::Result<()> {
+        let api: Api<DynamicObject> = match &self.namespace {
+            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &self.resource),
+            None => Api::all_with(client.clone(), &self.resource),
+        };
+        let config = if self.has_all_objects() {
+            watcher::Config::default()
+        } else {
+            child_watch_config()
+        };
+
+        let mut events = watcher::watcher(api, config.page_size(PAGE_SIZE)).boxed();
+        let mut listed = Objects::new();
+        while let Some(event) = events.next().await.transpose()? {
+            // Subscribers cannot read the cache before it has the change.
+            let mut objects = self.objects.write();
+            match event {
+                Event::Init => *objects = None,
+                Event::InitApply(object) => listed.extend([self.entry(object)]),
+                Event::InitDone => {
+                    listed.values().for_each(|object| caches.notify(object));
+                    *objects = Some(std::mem::take(&mut listed));
+                    if let Some(health) = health {
+                        health.record_sync();
+                    }
+                }
+                Event::Apply(object) => {
+                    let (key, object) = self.entry(object);
+                    caches.notify(&object);
+                    if let Some(objects) = objects.as_mut() {
+                        objects.insert(key, object);
+                    }
+                }
+                Event::Delete(object) => {
+                    let (key, object) = self.entry(object);
+                    caches.notify(&object);
+                    if let Some(objects) = objects.as_mut() {
+                        objects.remove(&key);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&self, mut object: DynamicObject) -> ((String, String), Cached) {
+        // The items of a list have no type.
+        object.types = Some(TypeMeta {
+            api_version: self.resource.api_version.clone(),
+            kind: self.resource.kind.clone(),
+        });
+
+        let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+        let cluster = if self.resource.kind == MetaStoreCluster::kind(&()) {
+            Some(name.as_str())
+        } else if self.has_all_objects() {
+            object.data["spec"]["clusterRef"]["name"].as_str()
+        } else {
+            let label = object.labels().get(names::CLUSTER_LABEL);
+            label.map(String::as_str)
+        };
+
+        let cached = Cached {
+            namespace: namespace.clone(),
+            labels: object.labels().clone(),
+            cluster: cluster.map(str::to_owned),
+            json: to_json(&object).to_string(),
+        };
+        ((namespace, name), cached)
+    }
+}

@@ -1,0 +1,119 @@
+//! Dry runs, which find out from the caches that a reconciliation has nothing to do.
+//!
+//! A dry run is the ordinary reconciliation with other clients. They read from the
+//! [caches](crate::cache), and cannot write: the first attempt cancels the dry run, and the
+//! reconciliation starts again with live reads. So no action rests on a cache, whatever code takes
+//! it. See docs/decisions/2027-01-01-dry-runs-on-caches.md.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::http::{Method, Request, Response, StatusCode};
+use kube::Client;
+use kube::client::Body;
+use kube::runtime::controller::Action as Requeue;
+use kube::runtime::events::Recorder;
+use metastore_operator_api::names;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tracing::Instrument;
+
+use crate::context::{Context, Shared};
+use crate::controller::Reconcile;
+use crate::observe::Session;
+
+/// The state of a dry run.
+#[derive(Debug)]
+pub(crate) struct DryRun {
+    /// The connections and the login of the previous reconciliation.
+    pub(crate) session: Session,
+    pub(crate) canceller: Canceller,
+}
+
+/// Cancels a dry run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Canceller(Arc<Notify>);
+
+impl Canceller {
+    /// Never returns, so that the caller cannot mistake the cancellation for a failure.
+    pub(crate) async fn cancel<T>(&self) -> T {
+        self.0.notify_one();
+        std::future::pending().await
+    }
+}
+
+/// Reconciles an object that belongs to `cluster` in a dry run, and again with live reads if the
+/// dry run fails or finds something to do.
+pub(crate) async fn reconcile_if_needed<K>(
+    object: &K,
+    context: &Context,
+    cluster: &str,
+    session: Session,
+    reconcile: Reconcile<K>,
+) -> anyhow::Result<Requeue> {
+    let canceller = Canceller::default();
+    let reader = Arc::new(Reader {
+        shared: context.shared.clone(),
+        cluster: cluster.to_owned(),
+        canceller: canceller.clone(),
+        responses: Mutex::default(),
+    });
+    let service = tower::service_fn(move |request| reader.clone().handle(request));
+    let client = Client::new(service, context.client.default_namespace());
+    let dry_context = Context {
+        recorder: Recorder::new(client.clone(), names::FIELD_MANAGER.into()),
+        client,
+        dry_run: Some(DryRun {
+            session,
+            canceller: canceller.clone(),
+        }),
+        shared: context.shared.clone(),
+    };
+
+    let dry_run = reconcile(object, &dry_context).instrument(tracing::info_span!("dry_run"));
+    let requeue = tokio::select! {
+        outcome = dry_run => outcome.ok(),
+        () = canceller.0.notified() => None,
+    };
+    match requeue {
+        Some(requeue) => Ok(requeue),
+        None => reconcile(object, context).await,
+    }
+}
+
+/// Handles the Kubernetes API requests of one dry run.
+struct Reader {
+    shared: Arc<Shared>,
+    cluster: String,
+    canceller: Canceller,
+    /// The API server's responses by URI, because several steps read the same Secret.
+    responses: Mutex<BTreeMap<String, (StatusCode, Vec<u8>)>>,
+}
+
+impl Reader {
+    async fn handle(self: Arc<Self>, request: Request<Body>) -> kube::Result<Response<Body>> {
+        if request.method() != Method::GET {
+            return self.canceller.cancel().await;
+        }
+
+        let (status, body) = match self.shared.caches.respond(request.uri(), &self.cluster) {
+            Some((status, body)) => (status, body.into_bytes()),
+            None => self.read_live(request).await?,
+        };
+        let response = Response::builder().status(status).body(Body::from(body));
+        response.map_err(kube::Error::HttpError)
+    }
+
+    async fn read_live(&self, request: Request<Body>) -> kube::Result<(StatusCode, Vec<u8>)> {
+        let uri = request.uri().to_string();
+        let known = self.responses.lock().get(&uri).cloned();
+        if let Some(response) = known {
+            return Ok(response);
+        }
+
+        let (head, body) = self.shared.live_client.send(request).await?.into_parts();
+        let response = (head.status, body.collect_bytes().await?.to_vec());
+        self.responses.lock().insert(uri, response.clone());
+        Ok(response)
+    }
+}
