@@ -13,9 +13,11 @@ mod apply;
 mod assignment;
 pub mod backup_store;
 mod backups;
+mod cache;
 mod certificates;
 mod context;
 mod controller;
+mod dry_run;
 mod job_state;
 mod kubernetes;
 mod lease;
@@ -45,21 +47,22 @@ pub mod testing {
         wait_until_reachable,
     };
     pub use crate::backups::{reconcile_backup_once, reconcile_task_once};
+    pub use crate::cache::start_caches;
     pub use crate::certificates::{
         CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object,
         sign,
     };
     pub use crate::context::Context;
-    pub use crate::controller::contain;
+    pub use crate::controller::{ErrorStreaks, contain};
     pub use crate::job_state::job_state;
     pub use crate::kubernetes::{client_with_timeout, is_superset};
     pub use crate::long_calls::LongCalls;
     pub use crate::manager::{capabilities, check_crds, make_context, missing_field};
-    pub use crate::member_client::{MemberClient, TlsFiles, mirror_phase};
+    pub use crate::member_client::{CallError, MemberClient, TlsFiles, mirror_phase};
     pub use crate::observe::{image_tag, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};
-    pub use crate::reconcile::{reconcile_once, should_write_counters};
-    pub use crate::schedules::reconcile_schedule_once;
+    pub use crate::reconcile::{reconcile, reconcile_once, should_write_counters};
+    pub use crate::schedules::{reconcile_schedule, reconcile_schedule_once};
     pub use crate::telemetry::Telemetry;
-    pub use crate::users::{UserAdmin, sync_users};
+    pub use crate::users::{UserAdmin, reconcile_user, sync_users};
 }

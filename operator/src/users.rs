@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use jiff::Timestamp;
 use kube::api::{Api, ListParams};
 use kube::core::DeserializeGuard;
@@ -27,8 +27,10 @@ use metastore_revision_model::prefix_end;
 use crate::apply::{Applier, PASSWORD_LENGTH};
 use crate::context::Context;
 use crate::controller;
+use crate::dry_run::reconcile_if_needed;
 use crate::kubernetes::{format_error_chain, scoped_api, secret_string, write_status};
 use crate::member_client::{CallError, MemberClient};
+use crate::observe::Session;
 use crate::random::random_string;
 use secrets::UserSecrets;
 
@@ -70,9 +72,26 @@ pub(crate) fn users_controller(
     })
 }
 
-async fn reconcile_user(user: &MetaStoreUser, context: &Context) -> anyhow::Result<Requeue> {
-    report_pending(context, user).await?;
-    Ok(Requeue::requeue(WAIT_INTERVAL))
+/// The controller's entry point.
+///
+/// # Errors
+/// Fails if a Kubernetes API request fails. The controller retries.
+pub async fn reconcile_user(user: &MetaStoreUser, context: &Context) -> anyhow::Result<Requeue> {
+    let cluster = &user.spec.cluster_ref.name;
+    reconcile_if_needed(
+        user,
+        context,
+        cluster,
+        Session::default(),
+        |user, context| {
+            async move {
+                report_pending(context, user).await?;
+                Ok(Requeue::requeue(WAIT_INTERVAL))
+            }
+            .boxed()
+        },
+    )
+    .await
 }
 
 async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result<()> {
