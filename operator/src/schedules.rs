@@ -203,7 +203,7 @@ fn observe(schedule: &MetaStoreBackupSchedule, related: &Related) -> ScheduleObs
     ScheduleObservation {
         in_use: backups
             .clone()
-            .filter(|it| related.is_restoring(it))
+            .filter(|it| related.is_restoring(it) || may_come_back(it, Timestamp::now()))
             .map(ResourceExt::name_any)
             .collect(),
         generation: schedule.metadata.generation.unwrap_or(0),
@@ -270,6 +270,18 @@ fn new_backup(
     object
 }
 
+/// Whether a check has missed the backup's artifact only recently. The store may have been
+/// misconfigured, and this may be the last good backup, so it must not expire yet.
+fn may_come_back(backup: &MetaStoreBackup, now: Timestamp) -> bool {
+    const GRACE_PERIOD: jiff::SignedDuration = jiff::SignedDuration::from_hours(7 * 24);
+    let mut conditions = backup.status.iter().flat_map(|status| &status.conditions);
+    conditions.any(|condition| {
+        condition.type_ == conditions::VERIFIED
+            && condition.reason == conditions::reasons::ARTIFACT_UNAVAILABLE
+            && now.duration_since(condition.last_transition_time.0) < GRACE_PERIOD
+    })
+}
+
 fn scheduled_backup(backup: &MetaStoreBackup, is_own: bool) -> ScheduledBackup {
     let status = backup.status.clone().unwrap_or_default();
     let is_stored = status.has_condition(conditions::COMPLETE, "True");
@@ -290,5 +302,32 @@ fn scheduled_backup(backup: &MetaStoreBackup, is_own: bool) -> ScheduledBackup {
         is_own,
         phase: status.phase,
         run_now: backup.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_artifact_may_come_back_for_a_week() {
+        let check = |reason: &str, now: &str| {
+            let backup = serde_json::json!({
+                "metadata": {},
+                "spec": {"clusterRef": {"name": "a"}, "storeRef": {"name": "b"}},
+                "status": {"conditions": [{
+                    "type": "Verified", "status": "False", "reason": reason, "message": "",
+                    "lastTransitionTime": "2027-01-01T00:00:00Z",
+                }]},
+            });
+            may_come_back(
+                &serde_json::from_value(backup).unwrap(),
+                now.parse().unwrap(),
+            )
+        };
+
+        assert!(check("ArtifactUnavailable", "2027-01-07T00:00:00Z"));
+        assert!(!check("ArtifactUnavailable", "2027-01-09T00:00:00Z"));
+        assert!(!check("Other", "2027-01-02T00:00:00Z"));
     }
 }
