@@ -326,10 +326,14 @@ fn build_job(
         (cluster, origin)
     });
 
-    let pods = match &cluster {
+    let mut pods = match &cluster {
         Some((cluster, _)) => cluster.job_pod_settings(),
         None => observed.status.pods.clone().unwrap_or_default(),
     };
+    // A check reads no data, and needs no volume of that size.
+    if purpose == JobPurpose::Check {
+        pods.scratch = None;
+    }
     let owner = JobOwner {
         kind: "MetaStoreBackup",
         name,

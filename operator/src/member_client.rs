@@ -152,6 +152,7 @@ pub struct MemberClient {
     channel: Connection,
     /// The fingerprint of the arguments of [`Self::new`].
     target: u64,
+    created_at: std::time::Instant,
     token: Option<String>,
 }
 
@@ -193,13 +194,16 @@ impl MemberClient {
         Ok(Self {
             channel: Connection::new(channel),
             target: fingerprint((address, host, tls)),
+            created_at: std::time::Instant::now(),
             token: None,
         })
     }
 
-    /// Whether [`Self::new`] has created this client from the same arguments.
+    /// Whether [`Self::new`] has created this client recently, and from the same arguments. An old
+    /// connection would hide that new clients fail their handshakes.
     pub(crate) fn connects_to(&self, address: &str, host: &str, tls: Option<&TlsFiles>) -> bool {
-        self.target == fingerprint((address, host, tls))
+        const AGE_MAX: Duration = Duration::from_secs(10 * 60);
+        self.target == fingerprint((address, host, tls)) && self.created_at.elapsed() < AGE_MAX
     }
 
     /// Returns a client without a token that shares this connection, and cannot change anything.
@@ -207,6 +211,7 @@ impl MemberClient {
         Self {
             channel: self.channel.for_dry_run(canceller),
             target: self.target,
+            created_at: self.created_at,
             token: None,
         }
     }
@@ -221,6 +226,7 @@ impl MemberClient {
         Self {
             channel: self.channel.clone(),
             target: self.target,
+            created_at: self.created_at,
             token,
         }
     }

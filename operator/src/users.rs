@@ -170,12 +170,8 @@ pub async fn sync_users(
     for user in &users {
         let claim = claim_name(user, &mut managed_names);
         let Some(admin) = admin else {
-            if claim.is_ok()
-                && let Err(error) = renew(&secrets, user).await
-                && !error.is::<Rejection>()
-            {
-                let (user, error) = (user.name_any(), format_error_chain(&error));
-                tracing::warn!(namespace, user, error, "failed to update a user's Secret");
+            if claim.is_ok() {
+                renew_or_warn(&secrets, user).await;
             }
             continue;
         };
@@ -185,6 +181,13 @@ pub async fn sync_users(
             Ok(()) => sync_user(&secrets, user, admin, &mut password).await,
             Err(error) => Err(error),
         };
+        // A role that cannot be granted must not let the certificate expire.
+        if outcome
+            .as_ref()
+            .is_err_and(|error| !error.is::<Rejection>())
+        {
+            renew_or_warn(&secrets, user).await;
+        }
         update_status(context, user, password, &outcome, now).await?;
         // The member is unavailable, so the remaining users would fail too.
         if let Err(error) = outcome
@@ -231,6 +234,16 @@ fn claim_name(user: &MetaStoreUser, taken: &mut BTreeSet<String>) -> anyhow::Res
 
 fn applied_password(user: &MetaStoreUser) -> Option<&AppliedPassword> {
     user.status.as_ref()?.password.as_ref()
+}
+
+async fn renew_or_warn(secrets: &UserSecrets<'_>, user: &MetaStoreUser) {
+    if let Err(error) = renew(secrets, user).await
+        && !error.is::<Rejection>()
+    {
+        let (namespace, error) = (user.namespace(), format_error_chain(&error));
+        let user = user.name_any();
+        tracing::warn!(namespace, user, error, "failed to update a user's Secret");
+    }
 }
 
 /// Updates a user's existing Secret without asking the cluster. So it issues a certificate only for

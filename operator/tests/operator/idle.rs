@@ -330,12 +330,14 @@ async fn user_that_the_cache_lacks_is_not_removed(fixture: &Fixture) {
 }
 
 async fn new_credentials_are_noticed(fixture: &Fixture) {
-    // Any other certificate from the same CA will do.
+    // Other bytes will do. The user's Secret has a copy, whose repair would also connect again.
     let secrets = fixture.api::<Secret>();
-    let other = secrets.get(&names::server_secret(CLUSTER)).await.unwrap();
-    let (name, patch) = (names::client_secret(CLUSTER), json!({"data": other.data}));
     let connections = fixture.connections.lock().len();
-    fixture.patch::<Secret>(&name, patch).await;
+    for name in [names::client_secret(CLUSTER), "orders-user".to_owned()] {
+        let mut data = secrets.get(&name).await.unwrap().data.unwrap();
+        data.get_mut("tls.key").unwrap().0.push(b'\n');
+        fixture.patch::<Secret>(&name, json!({"data": data})).await;
+    }
     fixture.pass().await.unwrap();
     assert!(fixture.connections.lock().len() > connections);
     fixture.settle().await;
