@@ -50,6 +50,8 @@ jobs:
             command: make e2e SUITE=operator PROFILE=release
           - name: operator-chaos
             command: make e2e SUITE=operator PROFILE=release PARTS=chaos
+          - name: operator-fleet
+            command: make e2e SUITE=operator PROFILE=release PARTS=fleet
           - name: operator-ipv6
             command: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6
           - name: operator-quiet

@@ -1,12 +1,13 @@
 //! Caches of the objects that reconciliations read, kept up to date by watches.
 //!
-//! They wake the controllers, and respond to the reads of a [dry run](crate::dry_run). Secrets are
+//! They wake the controllers, and respond to the reads of a dry run. Secrets are
 //! not cached, because the operator may not list them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use axum::extract::Query;
 use axum::http::{StatusCode, Uri};
 use futures::StreamExt;
@@ -27,10 +28,8 @@ use metastore_operator_api::{
 use metastore_operator_resources::{Capabilities, StringMap, to_json};
 use parking_lot::{Mutex, RwLock};
 
-use crate::context::Context;
-use crate::controller::error_delay;
-use crate::kubernetes::child_watch_config;
-use crate::telemetry::Watch;
+use crate::kubernetes::{child_watch_config, error_delay};
+use crate::telemetry::{Telemetry, Watch};
 
 /// Objects for each page of a list. A decoded page takes about ten times the memory of its JSON.
 const PAGE_SIZE: u32 = 50;
@@ -106,29 +105,38 @@ struct Cache {
     objects: RwLock<Option<Objects>>,
 }
 
-/// Starts to fill the caches for one namespace, or for all. `client` must be suitable for watches.
-pub fn start_caches(context: &Arc<Context>, client: &Client, namespace: Option<&str>) {
-    for (resource, is_installed) in kinds() {
-        // The operator also works without the optional APIs.
-        let health = is_installed
-            .is_none()
-            .then(|| context.telemetry.add_watch(&resource.kind));
-        let cache = Arc::new(Cache {
-            resource,
-            namespace: namespace.map(str::to_owned),
-            objects: RwLock::default(),
-        });
-        context.caches.caches.write().push(cache.clone());
-
-        let (context, client) = (context.clone(), client.clone());
-        tokio::spawn(async move {
-            let health = health.as_deref();
-            cache.run(&context, &client, is_installed, health).await;
-        });
-    }
-}
-
 impl Caches {
+    /// Starts to fill the caches for one namespace, or for all.
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        client: &Client,
+        namespace: Option<&str>,
+        telemetry: &Telemetry,
+        capabilities: &Arc<ArcSwap<Capabilities>>,
+    ) {
+        for (resource, is_installed) in kinds() {
+            // The operator also works without the optional APIs.
+            let health = is_installed
+                .is_none()
+                .then(|| telemetry.add_watch(&resource.kind));
+            let cache = Arc::new(Cache {
+                resource,
+                namespace: namespace.map(str::to_owned),
+                objects: RwLock::default(),
+            });
+            self.caches.write().push(cache.clone());
+
+            let (caches, client, capabilities) =
+                (self.clone(), client.clone(), capabilities.clone());
+            let is_served = move || is_installed.is_none_or(|check| check(**capabilities.load()));
+            tokio::spawn(async move {
+                cache
+                    .run(&caches, &client, is_served, health.as_deref())
+                    .await;
+            });
+        }
+    }
+
     /// Returns a stream of what `select` makes of each object that changes in a namespace, or in
     /// any. By then, the cache has the change.
     pub(crate) fn subscribe<T: Send + 'static>(
@@ -238,25 +246,25 @@ impl Cache {
     /// Keeps the cache up to date. Never returns.
     async fn run(
         &self,
-        context: &Context,
+        caches: &Caches,
         client: &Client,
-        is_installed: Option<IsInstalled>,
+        is_served: impl Fn() -> bool,
         health: Option<&Watch>,
     ) {
         let mut failures = 0;
         loop {
-            if is_installed.is_some_and(|is_installed| !is_installed(context.capabilities())) {
+            if !is_served() {
                 tokio::time::sleep(DISCOVERY_POLL_INTERVAL).await;
                 continue;
             }
 
             let started = Instant::now();
-            let result = self.watch(&context.caches, client, health).await;
+            let result = self.watch(caches, client, health).await;
 
             // A watcher would resume by itself, but would not say when it has caught up.
             let lost = self.objects.write().take();
             for object in lost.iter().flat_map(Objects::values) {
-                context.caches.notify(object);
+                caches.notify(object);
             }
 
             if let Err(error) = result {

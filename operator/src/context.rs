@@ -16,19 +16,27 @@ use parking_lot::Mutex;
 
 use crate::alarm_poll::AlarmPolls;
 use crate::cache::Caches;
-use crate::dry_run::DryRun;
+use crate::canceller::Canceller;
 use crate::lease::Leadership;
 use crate::long_calls::LongCalls;
 use crate::nodes::Nodes;
-use crate::observe::Session;
+use crate::session::Session;
 use crate::telemetry::Telemetry;
 
-/// What a reconciliation works with. A [dry run](crate::dry_run) has a context of its own.
+/// What a reconciliation works with. A dry run has a context of its own.
 pub struct Context {
     pub(crate) client: Client,
     pub(crate) recorder: Recorder,
     pub(crate) dry_run: Option<DryRun>,
     pub(crate) shared: Arc<Shared>,
+}
+
+/// The state of a dry run.
+#[derive(Debug)]
+pub(crate) struct DryRun {
+    /// The connections and the login of the previous reconciliation.
+    pub(crate) session: Session,
+    pub(crate) canceller: Canceller,
 }
 
 impl Deref for Context {
@@ -44,7 +52,7 @@ pub struct Shared {
     /// Reaches the API server even in a dry run. Use [`Context::client`] instead.
     pub(crate) live_client: Client,
     /// Caches of the namespaced objects.
-    pub caches: Caches,
+    pub caches: Arc<Caches>,
     /// The sessions of the clusters whose last reconciliation had nothing to do.
     pub(crate) idle_sessions: Mutex<BTreeMap<ClusterName, Session>>,
     pub(crate) platform: PlatformSettings,
@@ -60,7 +68,7 @@ pub struct Shared {
     pub(crate) rollouts: Mutex<RolloutLimiter>,
     pub(crate) long_calls: LongCalls,
     pub(crate) alarm_polls: AlarmPolls,
-    pub(crate) capabilities: ArcSwap<Capabilities>,
+    pub(crate) capabilities: Arc<ArcSwap<Capabilities>>,
     /// The members' client port. Always [`metastore_operator_api::names::CLIENT_PORT`], except in
     /// tests.
     pub(crate) client_port: u16,

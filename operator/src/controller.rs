@@ -25,12 +25,9 @@ use serde_json::json;
 use tracing::Instrument;
 
 use crate::context::Context;
-use crate::kubernetes::ignore_not_found;
+use crate::kubernetes::{error_delay, ignore_not_found};
 use crate::member_client::CallError;
 
-/// The delay after an error. It doubles with each further error in a row.
-const MIN_ERROR_DELAY: Duration = Duration::from_secs(1);
-const MAX_ERROR_DELAY: Duration = Duration::from_secs(30);
 /// Requeue interval after a member has failed a request.
 const MEMBER_ERROR_INTERVAL: Duration = Duration::from_secs(3);
 /// Requeue interval while another replica is the leader.
@@ -263,11 +260,4 @@ impl ErrorStreaks {
     pub fn end(&self, object: &(String, String)) {
         self.0.lock().remove(object);
     }
-}
-
-/// Exponential backoff. The jitter spreads the retries of all that failed for the same reason.
-pub(crate) fn error_delay(failures: u32) -> Duration {
-    let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
-    let delay = MIN_ERROR_DELAY.saturating_mul(factor).min(MAX_ERROR_DELAY);
-    delay.mul_f64(rand::random_range(0.75..=1.0))
 }

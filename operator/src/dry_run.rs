@@ -15,32 +15,12 @@ use kube::runtime::controller::Action as Requeue;
 use kube::runtime::events::Recorder;
 use metastore_operator_api::names;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tracing::Instrument;
 
-use crate::context::{Context, Shared};
+use crate::canceller::Canceller;
+use crate::context::{Context, DryRun, Shared};
 use crate::controller::Reconcile;
-use crate::observe::Session;
-
-/// The state of a dry run.
-#[derive(Debug)]
-pub(crate) struct DryRun {
-    /// The connections and the login of the previous reconciliation.
-    pub(crate) session: Session,
-    pub(crate) canceller: Canceller,
-}
-
-/// Cancels a dry run.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Canceller(Arc<Notify>);
-
-impl Canceller {
-    /// Never returns, so that the caller cannot mistake the cancellation for a failure.
-    pub(crate) async fn cancel<T>(&self) -> T {
-        self.0.notify_one();
-        std::future::pending().await
-    }
-}
+use crate::session::Session;
 
 /// Reconciles an object that belongs to `cluster` in a dry run, and again with live reads if the
 /// dry run fails or finds something to do.
@@ -73,7 +53,7 @@ pub(crate) async fn reconcile_if_needed<K>(
     let dry_run = reconcile(object, &dry_context).instrument(tracing::info_span!("dry_run"));
     let requeue = tokio::select! {
         outcome = dry_run => outcome.ok(),
-        () = canceller.0.notified() => None,
+        () = canceller.cancelled() => None,
     };
     match requeue {
         Some(requeue) => Ok(requeue),

@@ -16,6 +16,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
+/// The delay after an error. It doubles with each further error in a row.
+const MIN_ERROR_DELAY: Duration = Duration::from_secs(1);
+const MAX_ERROR_DELAY: Duration = Duration::from_secs(30);
+
 /// Annotation with the hash of the object as last applied.
 const APPLIED_HASH_ANNOTATION: &str = "metastore.io/applied-hash";
 
@@ -287,6 +291,13 @@ where
         api.patch_status(name, &parameters, &Patch::Apply(&body))
             .await,
     )
+}
+
+/// Exponential backoff. The jitter spreads the retries of all that failed for the same reason.
+pub(crate) fn error_delay(failures: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
+    let delay = MIN_ERROR_DELAY.saturating_mul(factor).min(MAX_ERROR_DELAY);
+    delay.mul_f64(rand::random_range(0.75..=1.0))
 }
 
 /// Treats 404 Not Found as success.

@@ -14,6 +14,7 @@ mod assignment;
 pub mod backup_store;
 mod backups;
 mod cache;
+mod canceller;
 mod certificates;
 mod context;
 mod controller;
@@ -31,6 +32,7 @@ mod random;
 mod reconcile;
 mod redirect;
 mod schedules;
+mod session;
 pub mod settings;
 pub mod table;
 mod telemetry;
@@ -47,7 +49,6 @@ pub mod testing {
         wait_until_reachable,
     };
     pub use crate::backups::{reconcile_backup_once, reconcile_task_once};
-    pub use crate::cache::start_caches;
     pub use crate::certificates::{
         CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object,
         sign,
@@ -57,7 +58,7 @@ pub mod testing {
     pub use crate::job_state::job_state;
     pub use crate::kubernetes::{client_with_timeout, is_superset};
     pub use crate::long_calls::LongCalls;
-    pub use crate::manager::{capabilities, check_crds, make_context, missing_field};
+    pub use crate::manager::{capabilities, check_crds, make_context, missing_field, start_caches};
     pub use crate::member_client::{CallError, MemberClient, TlsFiles, mirror_phase};
     pub use crate::observe::{image_tag, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};

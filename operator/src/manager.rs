@@ -24,7 +24,6 @@ use metastore_operator_resources::{Capabilities, PlatformSettings, StringMap};
 use parking_lot::Mutex;
 
 use crate::alarm_poll::AlarmPolls;
-use crate::cache::{Caches, start_caches};
 use crate::context::{Context, Shared};
 use crate::kubernetes::{client_with_timeout, error_text, scoped_api};
 use crate::lease::{self, Leadership};
@@ -145,7 +144,7 @@ pub async fn make_context(
 
     let shared = Shared {
         live_client: client.clone(),
-        caches: Caches::default(),
+        caches: Arc::default(),
         idle_sessions: Mutex::default(),
         platform: PlatformSettings {
             server_repository: settings.server_repository.clone(),
@@ -165,7 +164,9 @@ pub async fn make_context(
         rollouts: Mutex::new(RolloutLimiter::new(settings.max_concurrent_rollouts)),
         long_calls: LongCalls::default(),
         alarm_polls: AlarmPolls::default(),
-        capabilities: ArcSwap::from_pointee(capabilities(&client, Capabilities::default()).await),
+        capabilities: Arc::new(ArcSwap::from_pointee(
+            capabilities(&client, Capabilities::default()).await,
+        )),
         client_port,
     };
     Ok(Context {
@@ -362,6 +363,13 @@ fn controllers_for(
     ];
     start_caches(context, watch_client, namespace);
     controllers
+}
+
+/// Starts to fill the caches for one namespace, or for all. `client` must be suitable for watches.
+pub fn start_caches(context: &Context, client: &Client, namespace: Option<&str>) {
+    context
+        .caches
+        .start(client, namespace, &context.telemetry, &context.capabilities);
 }
 
 type ClusterRef = ObjectRef<DeserializeGuard<MetaStoreCluster>>;

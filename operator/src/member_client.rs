@@ -33,7 +33,7 @@ use tonic::{Code, Request, Status};
 use tower::ServiceExt;
 
 use self::connection::Connection;
-use crate::dry_run::Canceller;
+use crate::canceller::Canceller;
 
 /// Timeout for probes. It is short because a reconciliation sends several in sequence.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

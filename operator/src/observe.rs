@@ -29,7 +29,6 @@ use metastore_operator_resources::{
 };
 
 pub use self::backups::summarize as summarize_backups;
-pub(crate) use self::calls::Session;
 pub(crate) use self::members::DEFRAGMENTED_ANNOTATION;
 pub use self::members::image_tag;
 pub(crate) use self::objects::{desired_objects, obsolete_display_name, obsolete_objects};
@@ -40,6 +39,7 @@ use crate::context::Context;
 use crate::kubernetes::child_selector;
 use crate::member_client::MemberClient;
 use crate::random::{NAME_SUFFIX_LENGTH, random_string};
+use crate::session::Session;
 use crate::{certificates, persisted_state};
 
 /// Finalizer that lets the operator delete a cluster's data when the cluster is deleted.

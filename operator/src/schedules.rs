@@ -27,7 +27,7 @@ use crate::dry_run::reconcile_if_needed;
 use crate::kubernetes::{
     apply, ignore_not_found, list_decodable, merge_annotations, scoped_api, uid_of, write_status,
 };
-use crate::observe::Session;
+use crate::session::Session;
 
 pub(crate) fn schedules_controller(
     context: &Arc<Context>,

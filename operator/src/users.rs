@@ -30,8 +30,8 @@ use crate::controller;
 use crate::dry_run::reconcile_if_needed;
 use crate::kubernetes::{format_error_chain, scoped_api, secret_string, write_status};
 use crate::member_client::{CallError, MemberClient};
-use crate::observe::Session;
 use crate::random::random_string;
+use crate::session::Session;
 use secrets::UserSecrets;
 
 /// Requeue interval for users whose cluster is missing or not ready.

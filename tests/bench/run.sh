@@ -7,6 +7,7 @@
 #   tests/bench/run.sh capacity [OPTION…]   the largest steady loads that each server holds
 #   tests/bench/run.sh degraded [OPTION…]   what clients see while one machine is sick
 #   tests/bench/run.sh archiver [PART]      the cost of the history archiver
+#   tests/bench/run.sh fleet [CLUSTERS]     the cost of a hundred clusters under one operator
 #
 #   METASTORE_BENCH_DATA    directory for the servers' data, on the disk to be measured
 #                           (default: in the cache directory)
@@ -15,7 +16,7 @@
 set -euo pipefail
 
 case ${1:-} in
-    clientv3 | cacher | overload | capacity | degraded | archiver) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;
+    clientv3 | cacher | overload | capacity | degraded | archiver | fleet) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;
 esac
-echo "bench: there is no suite '${1:-}'; choose clientv3, cacher, overload, capacity, degraded or archiver" >&2
+echo "bench: there is no suite '${1:-}'; choose clientv3, cacher, overload, capacity, degraded, archiver or fleet" >&2
 exit 2

@@ -8,7 +8,7 @@ use tonic::body::Body;
 use tonic::transport::{Channel, Error};
 use tower::Service;
 
-use crate::dry_run::Canceller;
+use crate::canceller::Canceller;
 
 /// The methods that a dry run may call. `Alarm` can also disarm, but only an action does that.
 const READS: [&str; 9] = [

@@ -5,41 +5,12 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use metastore_operator_api::{MirrorStatus, names};
-use metastore_operator_core::{LoginState, MemberObservation, Observation, Probe, StorageState};
+use metastore_operator_core::{LoginState, MemberObservation, Probe, StorageState};
 use metastore_operator_resources::{CONFIG_FILE, Cluster, serves_client_tls};
 
 use super::secrets::Passwords;
 use crate::context::Context;
 use crate::member_client::{CallError, MemberClient, TlsFiles, fingerprint};
-
-/// The connections to a cluster's members, and the operator's login. Only dry runs reuse them, so
-/// no action rests on an old connection or on a password that was once right.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Session {
-    /// The clients of the members that responded, by name.
-    clients: BTreeMap<String, MemberClient>,
-    /// The fingerprint of the passwords with which the operator has logged in, and its token.
-    login: Option<(u64, String)>,
-}
-
-impl Session {
-    pub(crate) fn new(
-        observed: &Observation,
-        clients: &BTreeMap<String, MemberClient>,
-        passwords: &Passwords,
-    ) -> Self {
-        let mut clients = clients.clone();
-        clients.retain(|name, _| {
-            let member = observed.member(name);
-            member.is_some_and(|member| member.probe.response().is_some())
-        });
-
-        let token = clients.values().find_map(MemberClient::token);
-        let token = token.filter(|_| observed.login == LoginState::Operator);
-        let login = token.map(|token| (fingerprint(passwords), token.to_owned()));
-        Self { clients, login }
-    }
-}
 
 pub(crate) fn member_clients(
     context: &Context,
