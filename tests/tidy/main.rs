@@ -361,6 +361,8 @@ fn keyspace_has_no_socket_file_or_process() {
 #[test]
 fn only_allowlisted_files_call_is_mirroring() {
     const FILES: &[&str] = &[
+        // Tells the audit log that the keys of a revoked lease are unknown.
+        "server/crates/api/src/lease.rs",
         // Reports the live migration state.
         "server/crates/api/src/mirror.rs",
         // Sets the root password at startup.

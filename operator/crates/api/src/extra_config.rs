@@ -135,6 +135,7 @@ pub const BOOLEANS: TypedKeys = TypedKeys {
         "enable-http-cert-auth",
         "enable-log-rotation",
         "enable-pprof",
+        "enable-slow-leader-transfer",
         "enable-ui",
         "memory-mlock",
         "pre-vote",
