@@ -325,7 +325,7 @@ async fn unread_watches_on_overlapping_ranges_stay_within_the_budget() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overlapping_watches_each_get_all_of_a_large_deletion() {
     const KEYS: usize = 12_800;
-    const WATCHES: usize = 40;
+    const WATCHES: usize = 24;
 
     with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;

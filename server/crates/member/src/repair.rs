@@ -67,12 +67,17 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     let mut is_intact = false;
     loop {
         // The status changes with the voters, and when a change to the member list is applied.
-        tokio::select! {
-            biased;
-            () = replication.stopped() => break,
-            () = sleep(if is_intact { INTACT_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
-            Ok(()) = health.changed(), if is_intact => {}
-            Ok(()) = status.changed(), if is_intact => {}
+        if is_intact {
+            tokio::select! {
+                biased;
+                () = sleep(INTACT_POLL_INTERVAL) => {}
+                Ok(()) = health.changed() => {}
+                Ok(()) = status.changed() => {}
+            }
+        }
+        // A failed read may be about to stop this member. A clean scrub would cancel its restart.
+        if !replication.sleep(POLL_INTERVAL).await {
+            break;
         }
 
         member.record_peers();
