@@ -33,7 +33,7 @@ func runWorkers(c *check, work func(number int, session *concurrency.Session)) {
 
 func readWriteMutex(c *check) {
 	const rounds = 8
-	var readers, writers, overlappingReads atomic.Int32
+	var readers, writers atomic.Int32
 	runWorkers(c, func(number int, session *concurrency.Session) {
 		for round := range rounds {
 			mutex := recipe.NewRWMutex(session, c.prefix+"rwmutex")
@@ -47,9 +47,7 @@ func readWriteMutex(c *check) {
 				continue
 			}
 			must("lock for reading", mutex.RLock())
-			if readers.Add(1) > 1 {
-				overlappingReads.Add(1)
-			}
+			readers.Add(1)
 			if writers.Load() != 0 {
 				fail("a reader and a writer hold the lock")
 			}
@@ -58,7 +56,17 @@ func readWriteMutex(c *check) {
 			must("unlock after reading", mutex.RUnlock())
 		}
 	})
-	c.equal("some readers read at the same time", overlappingReads.Load() > 0, true)
+
+	// All readers hold the lock together. Otherwise this waits until the command times out.
+	var holding sync.WaitGroup
+	holding.Add(workers)
+	runWorkers(c, func(_ int, session *concurrency.Session) {
+		mutex := recipe.NewRWMutex(session, c.prefix+"rwmutex")
+		must("lock for reading", mutex.RLock())
+		holding.Done()
+		holding.Wait()
+		must("unlock after reading", mutex.RUnlock())
+	})
 }
 
 func queues(c *check) {
