@@ -54,8 +54,6 @@ jobs:
             command: make e2e SUITE=operator PROFILE=release PARTS=fleet
           - name: operator-ipv6
             command: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6
-          - name: operator-quiet
-            command: make e2e SUITE=operator PROFILE=release PARTS=quiet
           - name: packages
             command: make e2e SUITE=packages
           - name: quick-start

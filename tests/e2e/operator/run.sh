@@ -9,7 +9,7 @@
 # target/e2e-operator.
 #
 #   PARTS="core history"     the parts to run, in this order. CI runs `core`. The default is all of
-#                            them except `chaos` and `quiet`
+#                            them except `chaos`
 #   PARTS=chaos MINUTES=60   random user errors and infrastructure faults. SEED=N replays them
 #   REST_MINUTES=18          how long `quiet` leaves its clusters alone: 5 or more
 #   JOBS=2                   how many parts run side by side (default: one for every two cores)
@@ -23,7 +23,7 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../suite.sh"
 # The long parts come first, so that parts that run side by side end at about the same time.
-: "${PARTS:=core lifecycle applications misconfiguration history monitoring recovery node-pool gitops charts cert-manager live-migration isolation}"
+: "${PARTS:=quiet applications core lifecycle misconfiguration history monitoring recovery node-pool gitops charts cert-manager live-migration isolation}"
 : "${JOBS:=$((($(nproc) + 1) / 2))}"
 cluster_scripts=$root/tests/e2e/cluster
 logs=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/e2e-operator/${IP_FAMILY:-ipv4}")
