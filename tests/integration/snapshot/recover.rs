@@ -689,7 +689,10 @@ async fn a_gap_does_not_bring_back_the_writes_of_a_deposed_leader() {
         cluster.members[others[0]].respawn();
         cluster.members[others[1]].restart().await;
         let client = cluster.members[others[1]].client();
-        client.put("a", large(1)).await.unwrap();
+        // With several writes, no record of a commit points to the term's first entry.
+        for (seed, key) in (1..).zip(["a", "b", "c"]) {
+            client.put(key, large(seed)).await.unwrap();
+        }
         cluster.members.iter_mut().for_each(Member::kill);
 
         // The new term's first entry is lost, and only that.

@@ -13,6 +13,7 @@ use metastore_raft_log::salvage::SalvagedEntry;
 use metastore_raft_log::{LogIndex, LogPosition};
 
 use super::examine::{Directory, describe, entry_count};
+use super::replay::read_payload;
 use crate::Failure;
 
 pub(super) struct History<'a> {
@@ -99,16 +100,18 @@ impl<'a> History<'a> {
     fn remove_discarded(&mut self, surviving: impl Iterator<Item = LogPosition>) {
         let mut first_indexes = BTreeMap::new();
         for position in surviving {
-            let logged = self
-                .entries
-                .range(
-                    LogPosition {
-                        index: LogIndex(0),
-                        ..position
-                    }..position,
-                )
-                .next();
-            let index = logged.map_or(position.index, |(logged, _)| logged.index);
+            let term_start = LogPosition {
+                index: LogIndex(0),
+                ..position
+            };
+            let index = match self.entries.range(term_start..=position).next() {
+                // A leader's first entry is blank, so a command has a predecessor in its term.
+                Some((logged, entry)) if is_command(entry) => {
+                    LogIndex(logged.index.0.saturating_sub(1))
+                }
+                Some((logged, _)) => logged.index,
+                None => position.index,
+            };
             let first = first_indexes.entry(position.term).or_insert(index);
             *first = index.min(*first);
         }
@@ -164,6 +167,10 @@ impl<'a> History<'a> {
             .collect::<BTreeSet<_>>()
             .len()
     }
+}
+
+fn is_command(entry: &SalvagedEntry) -> bool {
+    read_payload(entry).is_ok_and(|it| it.command.is_some() && it.membership.is_none())
 }
 
 pub(super) fn diverged(first: &Path, second: &Path, position: LogPosition) -> Failure {
