@@ -9,11 +9,12 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::path::Path;
 
 use metastore_data_directory::term_history::TermHistory;
+use metastore_proto::peer;
 use metastore_raft_log::salvage::SalvagedEntry;
 use metastore_raft_log::{LogIndex, LogPosition};
+use prost::Message;
 
 use super::examine::{Directory, describe, entry_count};
-use super::replay::read_payload;
 use crate::Failure;
 
 pub(super) struct History<'a> {
@@ -167,6 +168,13 @@ impl<'a> History<'a> {
             .collect::<BTreeSet<_>>()
             .len()
     }
+}
+
+pub(super) fn read_payload(entry: &SalvagedEntry) -> Result<peer::EntryPayload, Failure> {
+    let encoded = entry
+        .read()
+        .map_err(|error| Failure::error(error.full_message()))?;
+    Ok(peer::EntryPayload::decode(encoded)?)
 }
 
 fn is_command(entry: &SalvagedEntry) -> bool {

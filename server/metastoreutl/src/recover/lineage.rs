@@ -12,8 +12,8 @@ use metastore_raft_log::{LogIndex, LogPosition};
 use prost::Message;
 
 use super::examine::Directory;
+use super::history::read_payload;
 use super::history::{History, diverged};
-use super::replay::read_payload;
 use crate::Failure;
 
 pub(super) struct Lineage<'a> {

@@ -21,7 +21,7 @@ use prost::Message;
 use tempfile::TempDir;
 
 use super::examine::{StoreCopy, TemporaryStore};
-use super::history::History;
+use super::history::{History, read_payload};
 use super::rebuild::{self, Donor, Losses};
 use crate::Failure;
 
@@ -190,13 +190,6 @@ fn apply(
         memberships,
     )?;
     Ok(membership)
-}
-
-pub(super) fn read_payload(entry: &SalvagedEntry) -> Result<peer::EntryPayload, Failure> {
-    let encoded = entry
-        .read()
-        .map_err(|error| Failure::error(error.full_message()))?;
-    Ok(peer::EntryPayload::decode(encoded)?)
 }
 
 fn voters(membership: Option<peer::Membership>) -> Vec<BTreeSet<u64>> {
