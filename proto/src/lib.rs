@@ -61,6 +61,19 @@ pub mod authpb {
 pub mod etcdserverpb {
     include!("generated/etcdserverpb.rs");
 
+    impl TxnRequest {
+        /// Whether any branch, at any depth, has a put with `ignore_value`.
+        #[must_use]
+        pub fn has_ignore_value(&self) -> bool {
+            let mut operations = self.success.iter().chain(&self.failure);
+            operations.any(|operation| match &operation.request {
+                Some(request_op::Request::RequestPut(put)) => put.ignore_value,
+                Some(request_op::Request::RequestTxn(nested)) => nested.has_ignore_value(),
+                _ => false,
+            })
+        }
+    }
+
     impl WatchRequest {
         /// Builds a request that creates a watch.
         #[must_use]

@@ -14,6 +14,10 @@ pub struct Command {
     pub username: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub auth_revision: u64,
+    /// A transaction is rejected if `ignore_value` would copy more than this many bytes, or never if
+    /// this is 0. The origin sets it, because every member must come to the same result.
+    #[prost(uint64, tag = "5")]
+    pub copied_bytes_max: u64,
     #[prost(
         oneof = "command::Request",
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 20, 21, 22, 23, 24, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 60, 61"

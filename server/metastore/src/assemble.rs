@@ -253,6 +253,8 @@ pub fn member(
         ReplicationOptions {
             election_timeout: config.election_timeout,
             request_bytes_max: config.max_request_bytes,
+            // A member holds each value four times while it writes it again.
+            copied_bytes_max: MemoryBudget::from_option(config.memory_budget_bytes).limit / 6,
         },
         stopping,
     );

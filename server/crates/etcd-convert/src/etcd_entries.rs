@@ -185,6 +185,7 @@ fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Comm
         request_id: 0,
         username: header.username,
         auth_revision: header.auth_revision,
+        copied_bytes_max: 0,
         request: translated,
     })
 }

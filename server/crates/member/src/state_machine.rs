@@ -22,7 +22,6 @@ use metastore_data_directory::term_history::{TERM_HISTORY_KEY, TermHistory};
 use metastore_keyspace::State;
 use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::etcdserverpb::{TxnRequest, request_op};
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, cutover_step};
 use metastore_raft_client::PendingRequests;
@@ -137,19 +136,10 @@ impl Entry {
     fn copies_values(&self) -> bool {
         match self.command().and_then(|command| command.request.as_ref()) {
             Some(Request::Put(put)) => put.ignore_value,
-            Some(Request::Txn(txn)) => has_ignore_value(txn),
+            Some(Request::Txn(txn)) => txn.has_ignore_value(),
             _ => false,
         }
     }
-}
-
-fn has_ignore_value(txn: &TxnRequest) -> bool {
-    let mut operations = txn.success.iter().chain(&txn.failure);
-    operations.any(|operation| match &operation.request {
-        Some(request_op::Request::RequestPut(put)) => put.ignore_value,
-        Some(request_op::Request::RequestTxn(nested)) => has_ignore_value(nested),
-        _ => false,
-    })
 }
 
 /// How many of the entries can be applied, and made visible to readers, as one batch.

@@ -59,6 +59,8 @@ pub struct ReplicationOptions {
     pub election_timeout: Duration,
     /// `--max-request-bytes`: the maximum command size.
     pub request_bytes_max: usize,
+    /// The bytes of stored values that one transaction may copy with `ignore_value`.
+    pub copied_bytes_max: u64,
 }
 
 /// The interface to the cluster for all layers above consensus.

@@ -79,6 +79,10 @@ impl Replication {
             auth_revision,
             ..Command::default()
         };
+        if matches!(&request, Request::Txn(txn) if txn.has_ignore_value()) {
+            command.copied_bytes_max = self.options.copied_bytes_max;
+        }
+
         let header_bytes = command.encoded_len();
         let etcd_header_bytes = command_size::etcd_header_bytes(&command);
         // Mirrored changes are exempt: the source cluster has already accepted them.

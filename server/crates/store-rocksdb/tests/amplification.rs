@@ -11,13 +11,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use metastore_proto::LeaseId;
+use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, request_op,
 };
+use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
+use metastore_proto::{LeaseId, Term};
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 use metastore_store::ReadBudget;
 use metastore_store::engine::{
@@ -839,4 +841,78 @@ fn defragmentation_skips_clean_tables_and_the_size_covers_all_files() {
         after.physical_bytes * 10 < size.physical_bytes * 11,
         "{size:?} {after:?}"
     );
+}
+
+#[test]
+fn deletions_of_ranges_with_one_long_key_each_are_spilled() {
+    const KEYS: usize = 64;
+    let directory = tempfile::tempdir().unwrap();
+    let mut store = Store::open(rocksdb(directory.path()));
+    let prefix = |number| format!("{number:03}/");
+    for number in 0..KEYS {
+        store.put_all(&(prefix(number) + &"k".repeat(128 << 10)), 0..1, b"");
+    }
+
+    let committed = store.apply((0..KEYS).map(|number| {
+        let RangeRequest { key, range_end, .. } = list(&prefix(number));
+        Request::DeleteRange(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        })
+    }));
+
+    let spilled = committed.events.iter().filter(|it| it.omitted.is_some());
+    assert!(spilled.count() > KEYS / 2);
+    assert_eq!(store.reader.range(&list("0")).unwrap().count, 0);
+}
+
+#[test]
+fn a_step_of_a_compaction_holds_few_long_keys() {
+    on_both_engines(|engine, mut store| {
+        for _ in 0..32 {
+            store.put_all(&"k".repeat(256 << 10), 0..1, b"");
+        }
+        let revision = store.reader.revision();
+        store.apply([Request::Compaction(CompactionRequest {
+            revision,
+            physical: false,
+        })]);
+
+        let step = || store.reader.collect_garbage_step(1000).unwrap();
+        let (has_more, cost) = engine.measure(step);
+        assert!(has_more && cost.record_bytes < 4 << 20, "{cost:?}");
+
+        while step() {}
+        let versions = store.reader.scan_rows(Table::Versions, b"").unwrap();
+        assert_eq!(versions.len(), 0);
+    });
+}
+
+#[test]
+fn a_transaction_that_copies_more_than_its_limit_has_no_effect() {
+    on_both_engines(|_, mut store| {
+        store.put_all("key", 0..4, &[7; 1000]);
+        let mut copy = |keys: usize| {
+            let puts = (0..keys).map(|number| RequestOp {
+                request: Some(request_op::Request::RequestPut(PutRequest {
+                    ignore_value: true,
+                    ..put("key", number, b"")
+                })),
+            });
+            let command = Command {
+                copied_bytes_max: 3500,
+                request: Some(Request::Txn(TxnRequest {
+                    success: puts.collect(),
+                    ..TxnRequest::default()
+                })),
+                ..Command::default()
+            };
+            let result = store.applier.execute(&command, Term(1)).unwrap();
+            (result.err(), store.applier.revision())
+        };
+
+        assert_eq!(copy(4), (Some(EtcdError::RequestTooLarge), 5));
+        assert_eq!(copy(3), (None, 6));
+    });
 }

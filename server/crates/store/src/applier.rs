@@ -112,6 +112,8 @@ impl WriteTxn {
 struct DeletionChunk {
     keys: Vec<(Bytes, Metadata)>,
     bytes: usize,
+    /// The request contains the only key, so its deletion needs no more memory than a put.
+    is_named: bool,
 }
 
 impl DeletionChunk {
@@ -257,7 +259,7 @@ impl Applier {
         let result = match &command.request {
             Some(Request::Put(put)) => self.execute_put(put),
             Some(Request::DeleteRange(delete)) => self.execute_delete_range(delete),
-            Some(Request::Txn(txn)) => self.execute_txn(txn),
+            Some(Request::Txn(txn)) => self.execute_txn(txn, command.copied_bytes_max),
             Some(Request::Compaction(compaction)) => Ok(self.execute_compaction(compaction)),
             Some(Request::LeaseGrant(grant)) => Ok(self.execute_lease_grant(grant)),
             Some(Request::LeaseRevoke(revoke)) => self.execute_lease_revoke(revoke, term),
@@ -750,9 +752,7 @@ impl Applier {
         chunk: DeletionChunk,
         mut previous_pairs: Option<&mut Vec<EncodedKeyValue>>,
     ) -> Result<(), EngineError> {
-        // The deletion of a single key is never spilled, because it needs no more memory than a
-        // put.
-        let may_spill = chunk.keys.len() > 1 && self.shared.engine.is_persistent();
+        let may_spill = !chunk.is_named && self.shared.engine.is_persistent();
         let mut spilled = WriteBatch::default();
 
         for (key, live) in chunk.keys {
@@ -975,6 +975,7 @@ impl Applier {
     ) -> Result<(DeletionChunk, Option<KeyRange>), EngineError> {
         let mut chunk = DeletionChunk::default();
         if range.is_single() {
+            chunk.is_named = true;
             if let Some(live) = self.live_metadata(&range.start)? {
                 chunk.push(range.start.clone(), live);
             }

@@ -21,6 +21,8 @@ use crate::shared::{GC_PROGRESS_ROW, GcProgress, Shared};
 /// How many records one [`collect_step`] may read for each record that it may delete. A read costs
 /// about a tenth of a delete, and after a bulk load most records supersede nothing.
 const READS_PER_DELETE: usize = 10;
+/// The most key bytes in one step. A key can be as large as a request.
+const KEY_BYTES_MAX: usize = 1 << 20;
 /// How many dead records are loaded at once. Each can be as large as a request.
 const LOADED_RECORDS_MAX: usize = 16;
 
@@ -113,7 +115,7 @@ fn scan_window(
 ) -> Result<GarbageBatch, EngineError> {
     let mut batch = GarbageBatch::default();
     let mut superseded = Vec::new();
-    let mut record_count = 0;
+    let (mut record_count, mut key_bytes) = (0, 0);
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
 
@@ -121,7 +123,9 @@ fn scan_window(
         .engine
         .scan_revisions(window.next, to, &mut |revision, tombstone, record| {
             let dead_records = batch.dead_records.len() + superseded.len();
-            if dead_records >= dead_max || record_count == dead_max.saturating_mul(READS_PER_DELETE)
+            if dead_records >= dead_max
+                || record_count == dead_max.saturating_mul(READS_PER_DELETE)
+                || key_bytes >= KEY_BYTES_MAX
             {
                 batch.next = Some(revision);
                 return ControlFlow::Break(());
@@ -142,6 +146,7 @@ fn scan_window(
                 match encoding::fields(&record.key_value) {
                     Ok(fields) => {
                         let row = history_index::row_key(fields.key, revision);
+                        key_bytes += row.len();
                         batch
                             .index_rows
                             .push((history_index::table(tombstone), row, None));

@@ -79,10 +79,16 @@ pub(crate) fn check_range(
 }
 
 impl Applier {
-    pub(crate) fn execute_txn(&mut self, txn: &TxnRequest) -> Result<CommandResult, EngineError> {
+    /// `copied_bytes_max` limits the values that `ignore_value` copies, unless it is 0.
+    pub(crate) fn execute_txn(
+        &mut self,
+        txn: &TxnRequest,
+        copied_bytes_max: u64,
+    ) -> Result<CommandResult, EngineError> {
         let mut path = TxnPath::new();
         choose_path(self, txn, &mut path).map_err(ScanError::into_engine_error)?;
-        let check_result = self.check_txn(txn, &mut path.iter())?;
+        let mut copied_bytes_left = (copied_bytes_max > 0).then_some(copied_bytes_max);
+        let check_result = self.check_txn(txn, &mut path.iter(), &mut copied_bytes_left)?;
         // As in etcd's `txn.Txn`, the compares and checks count as a separate read transaction.
         self.op_counts.finish_command();
         if let Err(error) = check_result {
@@ -98,14 +104,24 @@ impl Applier {
         &mut self,
         txn: &TxnRequest,
         path: &mut std::slice::Iter<'_, bool>,
+        copied_bytes_left: &mut Option<u64>,
     ) -> Result<Result<(), EtcdError>, EngineError> {
         for op in branch(txn, next_branch(path)) {
             let check_result = match &op.request {
                 Some(Request::RequestRange(range)) => {
                     check_range(range, self.revision(), self.compact_revision())
                 }
-                Some(Request::RequestPut(put)) => self.check_put(put)?,
-                Some(Request::RequestTxn(nested)) => self.check_txn(nested, path)?,
+                Some(Request::RequestPut(put)) => {
+                    match (self.check_put(put)?, &mut *copied_bytes_left) {
+                        (Ok(()), Some(left)) if put.ignore_value => {
+                            self.check_copy(&put.key, left)?
+                        }
+                        (result, _) => result,
+                    }
+                }
+                Some(Request::RequestTxn(nested)) => {
+                    self.check_txn(nested, path, copied_bytes_left)?
+                }
                 Some(Request::RequestDeleteRange(_)) | None => Ok(()),
             };
             if check_result.is_err() {
@@ -113,6 +129,22 @@ impl Applier {
             }
         }
         Ok(Ok(()))
+    }
+
+    /// Subtracts the size of a key's stored pair from `bytes_left`.
+    fn check_copy(
+        &mut self,
+        key: &[u8],
+        bytes_left: &mut u64,
+    ) -> Result<Result<(), EtcdError>, EngineError> {
+        let Some(live) = self.live_metadata(key)? else {
+            return Ok(Ok(()));
+        };
+        let bytes = self.pair_at(live.revision)?.0.len() as u64;
+        let rest = bytes_left.checked_sub(bytes);
+        Ok(rest
+            .map(|rest| *bytes_left = rest)
+            .ok_or(EtcdError::RequestTooLarge))
     }
 
     fn run_txn(

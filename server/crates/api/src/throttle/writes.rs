@@ -32,8 +32,6 @@ const KEYS_PER_COST: u64 = 4;
 /// Every write of kube-apiserver has a get for conflicts. It is looked up in advance only if its
 /// connection holds more request memory than this, so that the usual write costs no more.
 const BUSY_CONNECTION_BYTES: u64 = 64 * CALL_BYTES;
-/// How many times each member holds a value while it writes it again.
-const COPIES_PER_VALUE: usize = 4;
 /// The lowest limit: about 10 ms of work.
 pub(super) const LIMIT_MIN: u64 = 1024;
 /// The queueing delay at which the limit stops growing.
@@ -47,8 +45,6 @@ pub(crate) struct WriteCost {
     operations: u64,
     /// What applying it will read. The cost of that depends on the stored data.
     reads: Vec<RangeRequest>,
-    /// The values that a transaction writes again because of `ignore_value`.
-    copies: Vec<RangeRequest>,
     /// The get with which a compare-and-swap reports a conflict.
     get_on_conflict: Option<RangeRequest>,
 }
@@ -93,14 +89,6 @@ impl WriteCost {
         }
     }
 
-    fn add_copy(&mut self, put: &PutRequest) {
-        self.operations += 1;
-        self.copies.push(RangeRequest {
-            key: put.key.clone(),
-            ..RangeRequest::default()
-        });
-    }
-
     fn add_delete(&mut self, delete: &DeleteRangeRequest) {
         self.operations += 1;
         if delete.prev_kv || !delete.range_end.is_empty() {
@@ -136,7 +124,6 @@ impl WriteCost {
 
         for operation in txn.success.iter().chain(&txn.failure) {
             match &operation.request {
-                Some(Request::RequestPut(put)) if put.ignore_value => self.add_copy(put),
                 Some(Request::RequestPut(put)) => self.add_put(put),
                 Some(Request::RequestDeleteRange(delete)) => self.add_delete(delete),
                 Some(Request::RequestTxn(nested)) => self.add_txn(nested),
@@ -149,20 +136,7 @@ impl WriteCost {
 
     fn add_range(&mut self, range: &RangeRequest) {
         self.operations += 1;
-        // A lock's owner is found by sorting. That scans all keys, and returns one.
-        let is_scan = range.limit == 1 && range.sort_order != 0;
-        if is_scan && !range.count_only {
-            // The first key stands in for the one that is returned.
-            self.reads.push(RangeRequest {
-                sort_order: 0,
-                sort_target: 0,
-                ..range.clone()
-            });
-        }
-        self.reads.push(RangeRequest {
-            count_only: range.count_only || is_scan,
-            ..range.clone()
-        });
+        self.reads.push(range.clone());
     }
 }
 
@@ -189,8 +163,8 @@ impl Client<'_> {
 
         let mut total = PROPOSAL_COST + cost.operations + request_bytes / BYTES_PER_COST;
         let mut memory = None;
-        if !cost.reads.is_empty() || !cost.copies.is_empty() {
-            let (read_cost, permit) = Box::pin(self.measure(cost.reads, cost.copies)).await?;
+        if !cost.reads.is_empty() {
+            let (read_cost, permit) = Box::pin(self.measure(cost.reads)).await?;
             (total, memory) = (total + read_cost, permit);
         }
 
@@ -235,7 +209,6 @@ impl Client<'_> {
     async fn measure(
         &self,
         mut reads: Vec<RangeRequest>,
-        mut copies: Vec<RangeRequest>,
     ) -> Result<(u64, Option<Permit>), RequestError> {
         // A client must not learn the size of what it may not read.
         let keyspace = &self.member.keyspace;
@@ -248,7 +221,6 @@ impl Client<'_> {
                         .check_range(identity, &read.key, &read.range_end)
                         .is_ok()
             });
-            copies.retain(|copy| state.check_write(identity, &copy.key).is_ok());
             Ok(())
         };
         if keyspace
@@ -260,9 +232,6 @@ impl Client<'_> {
             return Ok((0, None));
         }
 
-        for _ in 0..COPIES_PER_VALUE {
-            reads.extend_from_slice(&copies);
-        }
         let is_point = matches!(&reads[..], [read] if read.range_end.is_empty());
         let kind = if is_point {
             ReadKind::Point
