@@ -139,6 +139,17 @@ impl Member {
         u64::from_le_bytes(end[8..16].try_into().unwrap())
     }
 
+    /// Whether the last segment is recycled, and still has `text` behind the end of the log.
+    fn has_behind_log_end(&self, text: &[u8]) -> bool {
+        let mut files = self.log_files();
+        files.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
+        let content = self.disk.content(files.iter().max().unwrap()).unwrap();
+        let rest = content
+            .get(self.synced_log_bytes() as usize..)
+            .unwrap_or_default();
+        rest.windows(text.len()).any(|found| found == text)
+    }
+
     fn remove_log_files(&self, files: &[PathBuf]) {
         files
             .iter()
@@ -618,9 +629,13 @@ pub(crate) fn hostile_values(seed: u64) -> Result<String, String> {
     for _ in 0..3 {
         let leader = simulation.wait_for_leader()?;
         simulation.shared.pause.store(true, Ordering::Relaxed);
-        // Enough to purge segments full of these values, and to start writing to one again.
-        for _ in 0..crate::member::ENTRIES_UNTIL_PURGED + 20 {
+        // Until a segment full of these values is purged, and written to again.
+        for _ in 0..3 * crate::member::ENTRIES_UNTIL_PURGED {
             simulation.step_for(1)?;
+            if simulation.members[&leader].has_behind_log_end(b"hostile") {
+                break;
+            }
+
             let end = simulation.members[&leader].synced_log_bytes();
             // The lease does not exist, so the put only reaches the logs.
             let put = PutRequest {

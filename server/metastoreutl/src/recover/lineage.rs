@@ -12,8 +12,7 @@ use metastore_raft_log::{LogIndex, LogPosition};
 use prost::Message;
 
 use super::examine::Directory;
-use super::history::read_payload;
-use super::history::{History, diverged};
+use super::history::{History, diverged, read_payload};
 use crate::Failure;
 
 pub(super) struct Lineage<'a> {
