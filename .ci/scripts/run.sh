@@ -5,9 +5,9 @@
 #
 #   .ci/scripts/run.sh [members] [flags for every member…]
 #
-# A single member runs with the default addresses: clients on port 2379, data in ./default.metastore.
-# In a cluster, client ports are 2379, 2389, …, peer ports 2380, 2390, …, and data is in target/run.
-# Logs always go to target/run.
+# A single member runs with the default addresses: clients on port 2379, data in
+# ./default.metastore. In a cluster, client ports are 2379, 2389, …, peer ports 2380, 2390, …, and
+# data is in target/run. Logs always go to target/run.
 set -euo pipefail
 
 readonly start_timeout_seconds=60

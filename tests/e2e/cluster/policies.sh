@@ -32,7 +32,8 @@ render_ruleset() {
           " dport \(.port)" + if .endPort then "-\(.endPort)" else "" end end
       else " dport 0-65535" end;
 
-    # The chain for one type of policy. $own and $other name the addresses of the Pod and of its peer.
+    # The chain for one type of policy. $own and $other name the addresses of the Pod and of its
+    # peer.
     def chain($type; $field; $own; $other):
       [$policies[] | select(.spec.policyTypes | index($type)) | .metadata.namespace as $namespace | .spec.podSelector as $selector |
         .targets = ([$pods[] | select(.metadata.namespace == $namespace and matches($selector))] | addresses) | select(.targets != [])] as $policies |

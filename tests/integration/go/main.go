@@ -4,8 +4,8 @@
 //	               [-duration 10s] [-output FILE] COMMAND
 //
 // Each command uses its own keys under "check/COMMAND/". It prints one line of JSON and exits 0, or
-// prints the failure and exits 1. The commands `watch`, `keepalive`, `relogin`, `leave` and `history`
-// print READY first and then run for -duration, while the caller restarts members.
+// prints the failure and exits 1. The commands `watch`, `keepalive`, `relogin`, `leave` and
+// `history` print READY first and then run for -duration, while the caller restarts members.
 package main
 
 import (
