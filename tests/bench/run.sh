@@ -6,6 +6,7 @@
 #   tests/bench/run.sh overload [OPTION…]   the same while one client floods a member
 #   tests/bench/run.sh capacity [OPTION…]   the largest steady loads that each server holds
 #   tests/bench/run.sh degraded [OPTION…]   what clients see while one machine is sick
+#   tests/bench/run.sh degraded-control-plane   what kube-apiserver sees while disks are slow
 #   tests/bench/run.sh archiver [PART]      the cost of the history archiver
 #   tests/bench/run.sh fleet [CLUSTERS]     the cost of a hundred clusters under one operator
 #
@@ -16,7 +17,7 @@
 set -euo pipefail
 
 case ${1:-} in
-    clientv3 | cacher | overload | capacity | degraded | archiver | fleet) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;
+    clientv3 | cacher | overload | capacity | degraded | degraded-control-plane | archiver | fleet) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;
 esac
-echo "bench: there is no suite '${1:-}'; choose clientv3, cacher, overload, capacity, degraded, archiver or fleet" >&2
+echo "bench: there is no suite '${1:-}'; choose clientv3, cacher, overload, capacity, degraded, degraded-control-plane, archiver or fleet" >&2
 exit 2
