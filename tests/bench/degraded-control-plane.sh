@@ -74,7 +74,10 @@ send() {
 # latency FILE…: the median and the 99th percentile in milliseconds.
 latency() {
     sort --general-numeric-sort --key 2 "$@" | awk '{ ms[NR] = $2 * 1000 }
-        END { printf "%.0f / %.0f", ms[int((NR + 1) / 2)], ms[int((NR * 99 + 99) / 100)] }'
+        END {
+            if (NR) printf "%.0f / %.0f", ms[int((NR + 1) / 2)], ms[int((NR * 99 + 99) / 100)]
+            else printf "no response"
+        }'
 }
 lost_leases() { cat "$LOGS"/kube-*-loop.log | grep --count 'leaderelection lost' || true; }
 
