@@ -157,6 +157,8 @@ impl Fixtures {
             &format!("lease revoke {lease_to_revoke}"),
             &format!("put key#/large {}", "0123456789".repeat(500)),
             "put key#/large small",
+            &format!("put key#/{} first", "long".repeat(100)),
+            &format!("put key#/{} second", "long".repeat(100)),
             "put key#/kept third",
             "put key#/gone again",
             "put key#/range/a 1",

@@ -17,7 +17,7 @@ use crate::options::{DEFAULT, RocksDbSettings, family_names, write_options};
 
 /// The format version that this binary writes. Increment it when the column families or row formats
 /// change.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 /// Key of the row that stores the format version, in the default column family.
 const FORMAT_KEY: &[u8] = b"metastore-rocksdb-format";
 /// Name prefixes of the files that RocksDB creates before `CURRENT`.

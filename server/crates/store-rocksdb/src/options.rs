@@ -177,8 +177,8 @@ impl RocksDbSettings {
         ];
         families.extend(Table::ALL.map(|table| {
             let options = match table {
-                Table::Versions => self.history_index(),
-                Table::DeletedKeys => compact_tombstones_early(self.history_index()),
+                Table::Versions => self.history_index(self.block_options()),
+                Table::DeletedKeys => compact_tombstones_early(self.deleted_keys()),
                 _ => compact_tombstones_early(self.auxiliary_table()),
             };
             ColumnFamilyDescriptor::new(table.name(), options)
@@ -225,10 +225,19 @@ impl RocksDbSettings {
         Ok(options)
     }
 
-    fn history_index(&self) -> Options {
+    fn deleted_keys(&self) -> Options {
+        // A long key that is deleted again and again fills a block each time, and is each block's
+        // index entry. A single index stores it once for many entries. A partitioned one is built
+        // from several copies of each entry.
+        let mut blocks = self.block_options();
+        blocks.set_index_type(BlockBasedIndexType::BinarySearch);
+        blocks.set_index_block_restart_interval(64);
+        self.history_index(blocks)
+    }
+
+    fn history_index(&self, mut blocks: BlockBasedOptions) -> Options {
         // The history index needs no Bloom filter, because it is read with seeks rather than point
         // lookups.
-        let mut blocks = self.block_options();
         // A seek decodes the rows after a restart point one by one, in each file.
         blocks.set_block_restart_interval(4);
         let mut options = self.cf_options(&blocks);

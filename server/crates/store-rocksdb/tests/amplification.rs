@@ -30,6 +30,7 @@ use metastore_store::export::scan_history;
 use metastore_store::{MemoryEngine, SharedEngine};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use rocksdb::perf::{PerfContext, PerfMetric};
+use rocksdb::properties::ESTIMATE_TABLE_READERS_MEM;
 use store::{Store, list, put};
 
 type Result<T> = std::result::Result<T, EngineError>;
@@ -867,11 +868,39 @@ fn deletions_of_ranges_with_one_long_key_each_are_spilled() {
     assert_eq!(store.reader.range(&list("0")).unwrap().count, 0);
 }
 
+/// RocksDB holds the indexes of its files in memory.
+#[test]
+fn the_history_of_a_long_key_has_a_small_index() {
+    const KEY_BYTES: usize = 64 << 10;
+    let directory = tempfile::tempdir().unwrap();
+    let engine = rocksdb(directory.path());
+    let mut store = Store::open(engine.clone());
+    let key = "k".repeat(KEY_BYTES);
+    for _ in 0..50 {
+        store.put_all(&key, 0..1, b"");
+        store.put_all(&key, 0..1, b"");
+        store.delete_prefix("k");
+    }
+    engine.flush().unwrap();
+
+    let tables = [Table::Versions, Table::DeletedKeys].map(Table::name);
+    let options = rocksdb::Options::default();
+    let database = rocksdb::DB::open_cf_for_read_only(&options, directory.path(), tables, false);
+    let database = database.unwrap();
+    for table in tables {
+        let family = database.cf_handle(table).unwrap();
+        let bytes = database.property_int_value_cf(&family, ESTIMATE_TABLE_READERS_MEM);
+        let bytes = bytes.unwrap().unwrap() as usize;
+        assert!((1..5 * KEY_BYTES).contains(&bytes), "{table}: {bytes}");
+    }
+}
+
 #[test]
 fn a_step_of_a_compaction_holds_few_long_keys() {
     on_both_engines(|engine, mut store| {
         for _ in 0..32 {
             store.put_all(&"k".repeat(256 << 10), 0..1, b"");
+            store.delete_prefix("k");
         }
         let revision = store.reader.revision();
         store.apply([Request::Compaction(CompactionRequest {
@@ -884,8 +913,8 @@ fn a_step_of_a_compaction_holds_few_long_keys() {
         assert!(has_more && cost.record_bytes < 4 << 20, "{cost:?}");
 
         while step() {}
-        let versions = store.reader.scan_rows(Table::Versions, b"").unwrap();
-        assert_eq!(versions.len(), 0);
+        let deletions = store.reader.scan_rows(Table::DeletedKeys, b"").unwrap();
+        assert_eq!(deletions.len(), 0);
     });
 }
 

@@ -188,10 +188,10 @@ fn write_format(db: &DB, format: u32) {
 #[test]
 fn a_newer_format_is_rejected() {
     let (_parent, directory) = populated_database();
-    edit_raw_database(&directory, |db| write_format(db, 4));
+    edit_raw_database(&directory, |db| write_format(db, 5));
     assert_contains(
         &open_error(&directory),
-        &["format 4", "reads format 3", "newer version"],
+        &["format 5", "reads format 4", "newer version"],
     );
 }
 
@@ -199,11 +199,11 @@ fn a_newer_format_is_rejected() {
 fn a_newer_format_with_more_tables_is_rejected() {
     let (_parent, directory) = populated_database();
     edit_raw_database(&directory, |db| {
-        write_format(db, 4);
+        write_format(db, 5);
         db.create_cf("version_index", &Options::default())
             .expect("create the column family");
     });
-    assert_contains(&open_error(&directory), &["format 4", "newer version"]);
+    assert_contains(&open_error(&directory), &["format 5", "newer version"]);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn an_earlier_format_is_rejected_and_left_untouched() {
     let before = contents();
     assert_contains(
         &open_error(&directory),
-        &["format 2", "reads format 3", "save a snapshot"],
+        &["format 2", "reads format 4", "save a snapshot"],
     );
     assert!(contents() == before);
 }

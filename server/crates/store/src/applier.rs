@@ -865,9 +865,10 @@ impl Applier {
             key_value: pair,
         };
         if let Some(replaced) = live {
+            let table = history_index::table(tombstone);
             self.overlay.set_row(
-                history_index::table(tombstone),
-                history_index::row_key(&key, revision),
+                table,
+                history_index::row_key(table, &key, revision),
                 Some(history_index::row_value(replaced)),
             );
         }

@@ -145,11 +145,10 @@ fn scan_window(
                 }
                 match encoding::fields(&record.key_value) {
                     Ok(fields) => {
-                        let row = history_index::row_key(fields.key, revision);
+                        let table = history_index::table(tombstone);
+                        let row = history_index::row_key(table, fields.key, revision);
                         key_bytes += row.len();
-                        batch
-                            .index_rows
-                            .push((history_index::table(tombstone), row, None));
+                        batch.index_rows.push((table, row, None));
                     }
                     Err(error) => {
                         failure = Some(error);

@@ -8,8 +8,11 @@
 //! A row is needed only for reads from before its change, so it is deleted once that change's
 //! revision is compacted.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use metastore_revision_model::{KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision};
+use sha2::{Digest, Sha256};
 
 use crate::engine::Table;
 use crate::metadata_cache::Metadata;
@@ -17,6 +20,8 @@ use crate::metadata_cache::Metadata;
 /// Encodes a zero byte in a key. It sorts after [`KEY_END`], so rows sort by key, then by revision.
 const ESCAPED_ZERO: [u8; 2] = [0, 0xff];
 const KEY_END: [u8; 2] = [0, 0];
+/// Longer keys are [shortened](version_key). Few keys of Kubernetes are that long.
+const VERSION_KEY_BYTES: usize = 256;
 
 pub(crate) fn table(tombstone: bool) -> Table {
     if tombstone {
@@ -26,8 +31,24 @@ pub(crate) fn table(tombstone: bool) -> Table {
     }
 }
 
-pub(crate) fn row_key(key: &[u8], change: Revision) -> Bytes {
-    let mut row = escape(key);
+/// What stands for `key` in [`Table::Versions`]: the end of a long key is replaced by its hash.
+///
+/// RocksDB keeps an index of its row keys in memory, so each version would cost the key's length.
+/// The table is only searched for one key at a time, so the order of long keys does not matter.
+/// The result is longer than any key that stays as it is, so a client cannot make them collide.
+pub(crate) fn version_key(key: &[u8]) -> Cow<'_, [u8]> {
+    if key.len() <= VERSION_KEY_BYTES {
+        return key.into();
+    }
+    let (start, end) = key.split_at(VERSION_KEY_BYTES);
+    [start, &Sha256::digest(end)].concat().into()
+}
+
+pub(crate) fn row_key(table: Table, key: &[u8], change: Revision) -> Bytes {
+    let mut row = match table {
+        Table::Versions => escape(&version_key(key)),
+        _ => escape(key),
+    };
     row.extend_from_slice(&KEY_END);
     row.extend_from_slice(change.to_key(false).as_bytes());
     row.into()
@@ -57,8 +78,8 @@ pub(crate) fn row_value(replaced: Metadata) -> Bytes {
 }
 
 /// The seek position for the first change to `key` after the revision `main`.
-pub(crate) fn first_after(key: &[u8], main: i64) -> Bytes {
-    row_key(key, Revision::new(main.saturating_add(1), 0))
+pub(crate) fn first_after(table: Table, key: &[u8], main: i64) -> Bytes {
+    row_key(table, key, Revision::new(main.saturating_add(1), 0))
 }
 
 /// Whether two row keys belong to the same user key.
@@ -67,7 +88,7 @@ pub(crate) fn is_same_key(left: &[u8], right: &[u8]) -> bool {
     left.len() == right.len() && left[..key_bytes] == right[..key_bytes]
 }
 
-/// The row key bounds for a key range: inclusive lower, exclusive upper.
+/// The row key bounds for a key range in [`Table::DeletedKeys`]: inclusive lower, exclusive upper.
 pub(crate) fn bounds(range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
     (
         escape(&range.start),
@@ -85,7 +106,7 @@ pub(crate) fn revision_of(row_key: &[u8]) -> Result<Revision, RecordError> {
         .ok_or_else(|| malformed_key(row_key))
 }
 
-/// The user key that a row belongs to.
+/// The user key that a row belongs to, or in [`Table::Versions`] its [`version_key`].
 pub(crate) fn key_of(row_key: &[u8]) -> Result<Bytes, RecordError> {
     let length = row_key.len().checked_sub(KEY_END.len() + REVISION_KEY_LEN);
     let mut escaped = row_key[..length.ok_or_else(|| malformed_key(row_key))?].iter();
@@ -135,7 +156,7 @@ mod tests {
         let mut rows = Vec::new();
         for key in keys {
             for revision in revisions {
-                let row = row_key(key, revision);
+                let row = row_key(Table::DeletedKeys, key, revision);
                 assert_eq!(key_of(&row).unwrap(), key);
                 assert_eq!(revision_of(&row).unwrap(), revision);
                 rows.push((row, key));

@@ -126,9 +126,10 @@ impl Importer {
                 if let Some(replaced) = replaced
                     && revision.main > self.compact_revision
                 {
+                    let table = history_index::table(tombstone);
                     batch.rows.push((
-                        history_index::table(tombstone),
-                        history_index::row_key(&key, revision),
+                        table,
+                        history_index::row_key(table, &key, revision),
                         Some(history_index::row_value(replaced)),
                     ));
                 }

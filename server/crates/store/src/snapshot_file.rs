@@ -194,8 +194,9 @@ fn read_entries(mut payload: Bytes, rows: &mut Rows) -> Option<u64> {
             rows.latest.insert(Bytes::copy_from_slice(fields.key), row)
         };
         if let Some(replaced) = replaced {
-            rows.tables[history_index::table(tombstone) as usize].insert(
-                history_index::row_key(fields.key, revision),
+            let table = history_index::table(tombstone);
+            rows.tables[table as usize].insert(
+                history_index::row_key(table, fields.key, revision),
                 history_index::row_value(Metadata::from(&replaced)),
             );
         }

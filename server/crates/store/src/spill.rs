@@ -51,7 +51,7 @@ pub(crate) fn add(batch: &mut WriteBatch, key: Bytes, live: Metadata, revision: 
         key_value,
     };
     let bytes = record_bytes(&record);
-    let row = history_index::row_key(&key, revision);
+    let row = history_index::row_key(Table::DeletedKeys, &key, revision);
     batch.rows.push((
         Table::DeletedKeys,
         row,
@@ -68,8 +68,8 @@ pub(crate) fn find(
     committed_revision: i64,
     key: &[u8],
 ) -> Result<Option<Revision>, EngineError> {
-    let lower = history_index::first_after(key, committed_revision);
-    let upper = history_index::first_after(key, i64::MAX);
+    let lower = history_index::first_after(Table::DeletedKeys, key, committed_revision);
+    let upper = history_index::first_after(Table::DeletedKeys, key, i64::MAX);
     let mut found = None;
     engine.scan_range(
         Table::DeletedKeys,
@@ -149,7 +149,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed_revision: i64) -> Result<
 
             batch.rows.push((
                 Table::DeletedKeys,
-                history_index::row_key(&key, deletion),
+                history_index::row_key(Table::DeletedKeys, &key, deletion),
                 None,
             ));
             batch.delete_revisions.push(deletion);

@@ -130,6 +130,11 @@ impl Balance {
 }
 
 fn version_checksum(key: &[u8], version: Metadata) -> u64 {
+    indexed_version_checksum(&history_index::version_key(key), version)
+}
+
+/// Like [`version_checksum`], for a key that is already a [`history_index::version_key`].
+fn indexed_version_checksum(key: &[u8], version: Metadata) -> u64 {
     let Metadata {
         revision,
         create_revision,
@@ -278,7 +283,8 @@ impl Verifier<'_> {
             } else if previous.main != revision.main || self.get_put(previous)?.is_some() {
                 // Only within a transaction can a record link to a tombstone, which has no index
                 // row.
-                let row_key = history_index::row_key(fields.key, revision);
+                let table = history_index::table(tombstone);
+                let row_key = history_index::row_key(table, fields.key, revision);
                 self.links
                     .expect(checksum((tombstone, &row_key[..], previous)));
             }
@@ -356,8 +362,11 @@ impl Verifier<'_> {
                 let replaced = LatestRow::decode_metadata(value)?;
                 this.links
                     .found(checksum((tombstone, row_key, replaced.revision)));
-                this.versions
-                    .found(version_checksum(&key, Metadata::from(&replaced)));
+                this.versions.found(if tombstone {
+                    version_checksum(&key, Metadata::from(&replaced))
+                } else {
+                    indexed_version_checksum(&key, Metadata::from(&replaced))
+                });
 
                 // A spilled deletion is not committed, so the counts and leases still include its
                 // key.

@@ -253,8 +253,8 @@ pub(crate) fn get_live(
     if row.is_none() && view.last_deletion() > revision {
         // Only the first deletion after `revision` can have removed the key that existed then.
         view.charge(ROWS_PER_LOOKUP)?;
-        let lower = history_index::first_after(key, revision);
-        let upper = history_index::first_after(key, i64::MAX);
+        let lower = history_index::first_after(Table::DeletedKeys, key, revision);
+        let upper = history_index::first_after(Table::DeletedKeys, key, i64::MAX);
         let mut first = None;
         view.scan_deleted(&lower, Some(&upper), Direction::Forward, &mut |_, value| {
             first = Some(LatestRow::decode_metadata(value));
@@ -522,7 +522,7 @@ fn undo_overwrites(
     let is_newer = |row: &LatestRow| row.revision.main > revision;
     let newer = rows.iter().filter(|(_, row)| is_newer(row));
     let seek_keys: Vec<_> = newer
-        .map(|(key, _)| history_index::first_after(key, revision))
+        .map(|(key, _)| history_index::first_after(Table::Versions, key, revision))
         .collect();
     if seek_keys.is_empty() {
         return Ok(());

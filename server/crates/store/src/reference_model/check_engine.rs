@@ -269,8 +269,9 @@ fn check_history_index(reader: &Reader) {
         .scan_revisions(from, to, &mut |revision, tombstone, record| {
             let fields = encoding::fields(&record.key_value).expect("a stored pair");
             if fields.version != 1 {
-                let row = history_index::row_key(fields.key, revision);
-                expected.push((history_index::table(tombstone), row));
+                let table = history_index::table(tombstone);
+                let row = history_index::row_key(table, fields.key, revision);
+                expected.push((table, row));
             }
             ControlFlow::Continue(())
         })

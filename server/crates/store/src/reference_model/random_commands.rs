@@ -298,9 +298,15 @@ impl RandomCommands {
             }
             KeyDistribution::Narrow => {
                 let length = 1 + self.below(3);
-                (0..length)
+                let mut key: Vec<_> = (0..length)
                     .map(|_| self.choose(&[0u8, b'a', b'b', b'c', 0xff]))
-                    .collect()
+                    .collect();
+
+                // Some keys have about the length at which the history index shortens them.
+                if key[0] == b'c' {
+                    key.splice(..0, [b'c'; 255]);
+                }
+                key.into()
             }
         }
     }
