@@ -164,7 +164,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} is much slower than its peers: {{ $labels.reason }}.'
-          description: 'The other members work around it. Its log has the evidence.'
+          description: 'Its log has the evidence, and says what the member does about it.'
           runbook: docs/operations/runbooks.md#slow-member
       - alert: MetaStoreApplyBacklog
         expr: 'metastore_apply_backlog_entries{job=~".*(etcd|metastore).*"} > 2500'

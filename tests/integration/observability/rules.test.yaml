@@ -180,7 +180,7 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: a, reason: storage}
             exp_annotations:
               summary: 'a is much slower than its peers: storage.'
-              description: The other members work around it. Its log has the evidence.
+              description: Its log has the evidence, and says what the member does about it.
               runbook: docs/operations/runbooks.md#slow-member
   - name: member a repairs itself, b stays corrupt, and the repair of c does not finish
     interval: 1m

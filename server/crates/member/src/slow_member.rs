@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metastore_consensus::CounterValues;
+use metastore_consensus::{CounterValues, TransferError};
 use metastore_proto::MemberId;
 use metastore_raft_client::peer_health::{PING_INTERVAL, PeerReport};
 use metastore_telemetry::log::Level;
@@ -204,27 +204,39 @@ fn publish(member: &Member, verdict: &Verdict) {
 /// Transfers the leadership to the first of `successors` whose storage is intact.
 async fn hand_over(member: Arc<Member>, successors: Vec<MemberId>) {
     let replication = &member.replication;
-    let term = replication.term();
+    let (term, timeout) = (replication.term(), replication.request_timeout());
+    let deadline = Instant::now() + timeout;
 
-    for successor in successors {
-        if !member.is_healthy(successor).await || replication.term() != term {
-            continue;
+    for &successor in successors.iter().cycle() {
+        let is_healthy = member.is_healthy(successor).await;
+        if replication.term() != term {
+            return;
         }
 
         let to = format!("{successor:x}");
-        let timeout = replication.request_timeout();
-        match replication
-            .consensus
-            .transfer_leader(successor, timeout)
-            .await
-        {
+        let result = if is_healthy {
+            let consensus = &replication.consensus;
+            consensus.transfer_leader(successor, timeout).await
+        } else {
+            Err(TransferError::Unreachable(successor))
+        };
+        match result {
             Ok(()) => {
                 METRICS.slow_leader_transfers.inc();
                 tracing::warn!(to, "transferred leadership because this member is slow");
+                return;
             }
-            Err(error) => tracing::warn!(to, %error, "leadership transfer failed"),
+            // No transfer has begun. To a starved leader, healthy peers often look unreachable.
+            Err(TransferError::Unreachable(_)) if Instant::now() < deadline => {}
+            Err(error) => {
+                tracing::warn!(to, %error, "leadership transfer failed");
+                return;
+            }
         }
-        return;
+
+        if !replication.sleep(PING_INTERVAL).await {
+            return;
+        }
     }
 }
 

@@ -22,9 +22,17 @@ const STORAGE_SAMPLES: usize = 16;
 /// Storage is frozen, not just slow, if one operation takes this many election timeouts.
 const FROZEN_AFTER: u32 = 5;
 /// For how many election timeouts a member must be unable to serve before it withdraws. It returns
-/// after [`RETURN_FACTOR`] times as long.
+/// after [`RETURN_FACTOR`] times as long without evidence.
 const WITHDRAW_AFTER: u32 = 3;
 const RETURN_FACTOR: u32 = 4;
+/// It may be its clients' only endpoint, so it returns sooner if it has been up to date, and
+/// has not waited for its storage, for this many election timeouts.
+const RECOVERED_AFTER: u32 = 2;
+/// That does not apply if it has had to withdraw again within this many election timeouts.
+const RELAPSE_WITHIN: u32 = 60;
+/// For how many election timeouts after its storage has recovered a member may stay withdrawn to
+/// catch up. If it still lags then, it is merely slow.
+const CATCH_UP_WITHIN: u32 = 60;
 /// A member hands over at most once in this many election timeouts. If its successor becomes slow
 /// within that time, the cause has followed the leadership.
 const HANDOVER_INTERVAL: u32 = 30;
@@ -33,6 +41,8 @@ const INELIGIBLE_FOR: u32 = 600;
 /// The load has risen if a member uses this many cores, and [`LOAD_FACTOR`] times its average.
 const BUSY_CORES: f64 = 0.25;
 const LOAD_FACTOR: f64 = 1.5;
+/// In this many observations, so that one expensive request does not count.
+const LOAD_SAMPLES: u32 = 3;
 /// The weight of one observation in the average load.
 const LOAD_WEIGHT: f64 = 0.05;
 /// The most time that one observation stands for, so that a pause of this process proves nothing.
@@ -106,9 +116,13 @@ impl Condition {
         } else {
             self.score = self.score.saturating_sub(elapsed / self.decay_divisor);
             if self.score.is_zero() {
-                self.raised = None;
+                self.clear();
             }
         }
+    }
+
+    fn clear(&mut self) {
+        (self.score, self.raised) = (Duration::ZERO, None);
     }
 }
 
@@ -116,11 +130,17 @@ pub(super) struct Detector {
     election_timeout: Duration,
     may_hand_over: bool,
     slow: Condition,
-    /// Whether a handover would not help with the present slowness, or is not wanted.
-    is_tolerated: bool,
+    /// Why a handover would not help with the present slowness, or is not wanted.
+    excuse: Option<&'static str>,
     stalled: Condition,
     storage_delays: VecDeque<Duration>,
+    since_slow_storage: Duration,
+    recovered_for: Duration,
+    /// For how long this member has served since it last withdrew.
+    since_return: Option<Duration>,
     average_cores: f64,
+    /// The observations of a higher load since the present slowness began.
+    loaded_samples: u32,
     since_handover: Option<Duration>,
 }
 
@@ -130,10 +150,14 @@ impl Detector {
             election_timeout,
             may_hand_over,
             slow: Condition::new(SLOW_AFTER * election_timeout, 1),
-            is_tolerated: false,
+            excuse: None,
             stalled: Condition::new(WITHDRAW_AFTER * election_timeout, RETURN_FACTOR),
             storage_delays: VecDeque::new(),
+            since_slow_storage: Duration::ZERO,
+            recovered_for: Duration::ZERO,
+            since_return: None,
             average_cores: 0.0,
+            loaded_samples: 0,
             since_handover: None,
         }
     }
@@ -150,16 +174,15 @@ impl Detector {
         let delay = self.delay_evidence(now);
         let is_delayed = delay.is_some();
         self.slow.update(delay, elapsed);
-        self.is_tolerated =
-            !self.slow.score.is_zero() && (self.is_tolerated || is_delayed && self.has_excuse(now));
+        self.update_excuse(now, is_delayed);
         self.average_cores += LOAD_WEIGHT * (now.cores - self.average_cores);
 
         let stall = self.stall_evidence(now);
         // Hand over one observation after the withdrawal, so that requests in flight complete.
         let is_stalled = stall.is_some() && self.stalled.raised.is_some();
-        self.stalled.update(stall, elapsed);
+        self.update_withdrawal(now, stall, elapsed);
 
-        let is_slow = is_delayed && self.slow.raised.is_some() && !self.is_tolerated;
+        let is_slow = is_delayed && self.slow.raised.is_some() && self.excuse.is_none();
         let successors = if is_slow || is_stalled {
             self.successors(now, is_stalled)
         } else {
@@ -169,8 +192,10 @@ impl Detector {
             self.since_handover = Some(Duration::ZERO);
         }
 
+        let excuse = self.excuse.filter(|_| now.leader == Some(now.id));
+        let excuse = excuse.map_or_else(String::new, |it| format!("; it stays the leader, {it}"));
         Verdict {
-            slow: self.slow.raised.clone(),
+            slow: self.slow.raised.clone().map(|evidence| evidence + &excuse),
             stalled: self.stalled.raised.clone(),
             successors,
             report: PeerReport {
@@ -213,20 +238,68 @@ impl Detector {
         })
     }
 
-    /// Whether the leadership should stay here although this member is delayed.
-    fn has_excuse(&self, now: &Observation) -> bool {
-        // Somebody wants this member to lead, slow as it is.
+    /// Looks for a reason to keep the leadership. It holds until the slowness is over.
+    fn update_excuse(&mut self, now: &Observation, is_delayed: bool) {
+        if self.slow.score.is_zero() {
+            (self.excuse, self.loaded_samples) = (None, 0);
+            return;
+        }
         if now.was_made_leader {
-            return true;
+            self.excuse = Some("as the leadership was moved to it while it was slow");
+        }
+
+        let is_beginning = self.slow.score <= self.slow.limit / 3;
+        if !(is_delayed && is_beginning) {
+            return;
         }
 
         // Load would follow the leadership to the next member. Starvation and slow links never
         // raise the CPU usage.
-        let is_beginning = self.slow.score <= self.slow.limit / 3;
         let has_more_load = now.cores >= BUSY_CORES.max(LOAD_FACTOR * self.average_cores);
+        self.loaded_samples += u32::from(has_more_load);
+        if self.loaded_samples >= LOAD_SAMPLES {
+            self.excuse = Some("as its load has risen, and would follow the leadership");
+        }
+
         let mut peers = now.peers.values();
-        let follows_handover = peers.any(|peer| self.has_handed_over(peer, HANDOVER_INTERVAL));
-        is_beginning && (has_more_load || follows_handover)
+        if peers.any(|peer| self.has_handed_over(peer, HANDOVER_INTERVAL)) {
+            self.excuse = Some("as the previous leader was slow, too");
+        }
+    }
+
+    fn update_withdrawal(&mut self, now: &Observation, stall: Option<String>, elapsed: Duration) {
+        let was_withdrawn = self.stalled.raised.is_some();
+        self.stalled.update(stall, elapsed);
+
+        let pending = now.log_delay.max(now.apply_delay);
+        self.since_slow_storage += elapsed;
+        if self.is_storage_slow(now) {
+            self.since_slow_storage = Duration::ZERO;
+        }
+        self.recovered_for += elapsed;
+        if now.is_behind || now.leader.is_none() || !pending.is_zero() {
+            self.recovered_for = Duration::ZERO;
+        }
+
+        let relapse_within = RELAPSE_WITHIN * self.election_timeout;
+        let is_relapse = self.since_return.is_some_and(|it| it < relapse_within);
+        let has_recovered = self.recovered_for >= RECOVERED_AFTER * self.election_timeout;
+        if was_withdrawn && has_recovered && !is_relapse {
+            self.stalled.clear();
+        }
+
+        if self.stalled.raised.is_none() {
+            let served = self.since_return.map(|it| it + elapsed);
+            self.since_return = was_withdrawn.then_some(Duration::ZERO).or(served);
+        }
+    }
+
+    fn is_storage_frozen(&self, now: &Observation) -> bool {
+        now.log_delay.max(now.apply_delay) >= FROZEN_AFTER * self.election_timeout
+    }
+
+    fn is_storage_slow(&self, now: &Observation) -> bool {
+        now.log_delay >= self.election_timeout || self.is_storage_frozen(now)
     }
 
     fn has_handed_over(&self, peer: &PeerReport, election_timeouts: u32) -> bool {
@@ -241,19 +314,18 @@ impl Detector {
         others.sort();
         let others = others[now.quorum - 1];
 
-        let frozen = FROZEN_AFTER * self.election_timeout;
         let pending = now.log_delay.max(now.apply_delay);
-        let is_frozen = pending >= frozen;
-        let is_slow = now.log_delay >= self.election_timeout || is_frozen;
-        let is_slow = is_slow && pending >= STORAGE_FACTOR * others;
+        let is_slow = self.is_storage_slow(now) && pending >= STORAGE_FACTOR * others;
 
         let cannot_serve = if now.leader == Some(now.id) {
             // A leader serves without its log until its queue is full. Then all writes stop.
-            is_frozen && is_slow && self.may_hand_over
+            self.is_storage_frozen(now) && is_slow && self.may_hand_over
         } else {
             // Once it has withdrawn, a member also has to catch up before it returns.
             let lags = now.is_behind || now.leader.is_none();
-            lags && (is_slow || self.stalled.raised.is_some())
+            let is_catching_up = self.stalled.raised.is_some()
+                && self.since_slow_storage < CATCH_UP_WITHIN * self.election_timeout;
+            lags && (is_slow || is_catching_up)
         };
         cannot_serve.then(|| {
             format!(
@@ -442,6 +514,7 @@ mod tests {
             &[(60, |now| now.cores = 1.0), (20, |now| { starve(now); now.cores = 1.0 })], &[(74, 2)]);
         check("slow again after a tolerated time", 3,
             &[(20, |now| { starve(now); now.cores = 1.0 }), (20, |_| {}), (20, starve)], &[(54, 2)]);
+        check("one expensive request", 3, &[(1, |now| { starve(now); now.cores = 1.0 }), (20, starve)], &[(14, 2)]);
         check("the first peer is behind", 3, &[(20, |now| { starve(now); peer(now, 2).is_behind = true })], &[(14, 3)]);
         check("the first peer has a slow disk", 3,
             &[(20, |now| { starve(now); peer(now, 2).storage_delay_ms = 1000 })], &[(14, 3)]);
@@ -484,6 +557,11 @@ mod tests {
             (1, |now| { starve(now); now.was_made_leader = true }),
             (600, starve),
         ]);
+        check("move-leader to a member that is slow most of the time", 3, &[
+            (60, |now| { starve(now); follow(now) }),
+            (1, |now| now.was_made_leader = true),
+            (600, starve),
+        ]);
         check("the others need this member", 3, &[(600, |now| { starve(now); now.peers.pop_last(); })]);
         check("two voters", 2, &[(600, starve)]);
         check("one voter", 1, &[(600, |now| now.log_delay = ms(60_000))]);
@@ -515,11 +593,15 @@ mod tests {
             assert_eq!(withdrawals(3, phases), expected, "{name}");
         };
 
-        check("frozen log", &[(60, freeze_follower), (60, follow)], &[2, 71]);
+        check("frozen log", &[(60, freeze_follower), (60, follow)], &[2, 61]);
+        check("a relapse", &[[(10, freeze_follower as Change), (20, follow)]; 2].concat(), &[2, 11, 32, 51]);
+        check("a second stall, much later", &[[(10, freeze_follower as Change), (90, follow)]; 2].concat(), &[2, 11, 102, 111]);
+        check("the disk is still slow", &[(10, freeze_follower), (60, |now| { follow(now); now.log_delay = ms(500) })], &[2, 21]);
+        check("it lags for another reason", &[(10, freeze_follower), (600, |now| { follow(now); now.is_behind = true })], &[2, 81]);
         check("frozen store", &[(60, |now| { follow(now); (now.is_behind, now.apply_delay) = (true, ms(5000)) })], &[2]);
         check("it has lost the leader", &[(60, |now| { freeze_follower(now); (now.is_behind, now.leader) = (false, None) })], &[2]);
         check("stalled half of the time", &[[(1, freeze_follower as Change), (1, follow)]; 30].concat(), &[6]);
-        check("catching up", &[(10, freeze_follower), (50, |now| { follow(now); now.is_behind = true }), (60, follow)], &[2, 71]);
+        check("catching up", &[(10, freeze_follower), (50, |now| { follow(now); now.is_behind = true }), (60, follow)], &[2, 61]);
         check("the others elect a leader", &[
             (10, freeze_follower),
             (3, |now| { freeze_follower(now); peer(now, 3).leader = 0 }),
