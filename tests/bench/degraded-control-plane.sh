@@ -64,9 +64,10 @@ slow_down() {
     sleep 10
 }
 
-# send CURL_ARGUMENT…: prints the status and duration of each request, at most two per second.
+# send CURL_ARGUMENT…: prints the status and duration of each request, at most two per second. A
+# request fails after ten seconds.
 send() {
-    timeout "$LOAD_SECONDS" curl --silent --noproxy '*' --rate 2/s --output /dev/null \
+    timeout "$LOAD_SECONDS" curl --silent --noproxy '*' --rate 2/s --max-time 10 --output /dev/null \
         --write-out '%{stderr}%{http_code} %{time_total}\n' --cacert "$PKI/ca.crt" \
         --cert "$PKI/super-admin.crt" --key "$PKI/super-admin.key" "$@" 2>&1 || true
 }
@@ -79,7 +80,7 @@ latency() {
             else printf "no response"
         }'
 }
-lost_leases() { cat "$LOGS"/kube-*-loop.log | grep --count 'leaderelection lost' || true; }
+lost_leases() { cat "$LOGS"/kube-*-loop.log | grep --count --ignore-case 'leaderelection lost' || true; }
 
 # measure FAULT
 measure() {

@@ -33,7 +33,7 @@ const (
 type sickness struct {
 	name  string
 	roles []string
-	// grace is the time in which the cluster must have reacted.
+	// grace is the time in which the cluster must have reacted. With 0, it must not react.
 	grace time.Duration
 	// movesLeader means that the member must hand over, and only the clients of the others count.
 	movesLeader bool
@@ -58,15 +58,16 @@ var (
 // busyMachine affects all members alike, so nothing may react to it.
 const busyMachine = "busy-machine"
 
-// The measures of the degraded benchmark, and MetaStore's targets for their medians.
+// The measures of the degraded benchmark, and MetaStore's targets for them.
 var (
 	addedLatency   = row{"p90 above the usual, after the grace period", "ms"}
+	worstLatency   = row{"p90 of the worst five seconds after the grace period", "ms"}
 	lateFailures   = row{"failed requests after the grace period", ""}
 	ledFor         = row{"stays the leader for", "s"}
 	lostData       = row{"writes, events and leases lost", ""}
 	falseReactions = row{"elections and withdrawals", ""}
 
-	degradedTargets = map[row]float64{addedLatency: 20, lateFailures: 0, ledFor: 30, lostData: 0, falseReactions: 0}
+	degradedTargets = map[row]float64{addedLatency: 20, worstLatency: 100, lateFailures: 0, ledFor: 30, lostData: 0, falseReactions: 0}
 )
 
 func degradedWorkloads() (result []workload) {
@@ -186,20 +187,24 @@ func (m *machine) freezeDisk() func() {
 
 func (m *machine) throttleDisk() func() {
 	device := strings.TrimSpace(string(must(exec.Command("mountpoint", "--fs-devno", m.dataDir(m.sick)).Output())))
-	parent, file, limit, none := "/sys/fs/cgroup/blkio", "blkio.throttle.write_iops_device", " 2", " 0"
-	if _, err := os.Stat(parent); err != nil {
-		parent, file, limit, none = "/sys/fs/cgroup", "io.max", " wiops=2", " wiops=max"
-	}
-	cgroup := filepath.Join(parent, filepath.Base(m.dir))
 	write := func(dir, name string, value any) {
 		check(os.WriteFile(filepath.Join(dir, name), fmt.Append(nil, value), 0o644))
 	}
 
+	const parent, file = "/sys/fs/cgroup/blkio", "blkio.throttle.write_iops_device"
+	if _, err := os.Stat(parent); err != nil {
+		// With cgroup v2, the member has to stay in the cgroup that limits its memory.
+		cgroup := filepath.Join("/sys/fs/cgroup", filepath.Base(m.dir)+m.sick.name)
+		write(cgroup, "io.max", device+" wiops=2")
+		return func() { write(cgroup, "io.max", device+" wiops=max") }
+	}
+
+	cgroup := filepath.Join(parent, filepath.Base(m.dir))
 	check(os.Mkdir(cgroup, 0o755))
-	write(cgroup, file, device+limit)
+	write(cgroup, file, device+" 2")
 	write(cgroup, "cgroup.procs", m.sick.process.Pid)
 	return func() {
-		write(cgroup, file, device+none)
+		write(cgroup, file, device+" 0")
 		write(parent, "cgroup.procs", m.sick.process.Pid)
 		check(os.Remove(cgroup))
 	}
@@ -238,7 +243,38 @@ func (m *machine) occupyCores() func() {
 		command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		go command.Run()
 	}
-	return cancel
+
+	// Routine maintenance must not cause a reaction either.
+	var group sync.WaitGroup
+	group.Go(func() {
+		for round := 0; ctx.Err() == nil; round++ {
+			member := m.members[round%len(m.members)]
+			_, err := m.Defragment(ctx, member.clientURL)
+			if err == nil {
+				err = m.discardSnapshot(ctx, member)
+			}
+			if err != nil && ctx.Err() == nil {
+				m.fail(fmt.Errorf("maintenance of %s: %w", member.name, err))
+			}
+			select {
+			case <-ctx.Done():
+			case <-time.After(15 * time.Second):
+			}
+		}
+	})
+	return func() { cancel(); group.Wait() }
+}
+
+func (m *machine) discardSnapshot(ctx context.Context, of *member) error {
+	client := m.connectTo(of)
+	defer client.Close()
+	snapshot, err := client.Snapshot(ctx)
+	if err != nil {
+		return err
+	}
+	defer snapshot.Close()
+	_, err = io.Copy(io.Discard, snapshot)
+	return err
 }
 
 func (m *machine) status(of *member) *clientv3.StatusResponse {
@@ -346,6 +382,12 @@ func (c *cluster) degrade(name string, s sickness, isLeader bool) {
 	c.report(row{"p50 after the grace period", "ms"}, p50)
 	if s.name != busyMachine {
 		c.report(addedLatency, max(0, p90-usualP90))
+		worst := 0.0
+		for at := begin.Add(s.grace); at.Add(5 * time.Second).Before(end); at = at.Add(time.Second) {
+			_, p90, _ := requests.between(at, at.Add(5*time.Second))
+			worst = max(worst, p90)
+		}
+		c.report(worstLatency, worst)
 	}
 	c.report(lateFailures, failures)
 	c.report(lostData, countLosses(requests.acknowledged))
@@ -369,7 +411,7 @@ func (m *machine) observeFault(s sickness) {
 		if m.status(m.members[1]).Leader == first.Leader {
 			led = math.Ceil(time.Since(begin).Seconds())
 		}
-		if s.name == busyMachine {
+		if s.grace == 0 {
 			for _, member := range m.members {
 				if strings.Contains(httpGet(m.ctx, member.clientURL+"/metrics"), `metastore_slow_member{reason="storage"} 1`) {
 					withdrawals++
@@ -379,7 +421,7 @@ func (m *machine) observeFault(s sickness) {
 	}
 
 	elections := float64(m.status(m.members[1]).RaftTerm - first.RaftTerm)
-	if s.name == busyMachine {
+	if s.grace == 0 {
 		m.report(falseReactions, elections+withdrawals)
 		return
 	}
@@ -392,7 +434,15 @@ func (m *machine) observeFault(s sickness) {
 // observeData holds a lease and a watch. The result counts what is missing in the end.
 func (c *cluster) observeData(client *clientv3.Client) func(acknowledged []string) float64 {
 	lease := must(client.Grant(c.ctx, 2*leaseSeconds)).ID
-	must(client.KeepAlive(c.ctx, lease))
+	renewals, renewed := must(client.KeepAlive(c.ctx, lease)), time.Now()
+	go func() {
+		for range renewals {
+			if gap := time.Since(renewed); gap > leaseSeconds*time.Second {
+				log.Printf("%s: the lease was not renewed for %v", c.server.name, gap)
+			}
+			renewed = time.Now()
+		}
+	}()
 	var watched sync.Map
 	watch := c.watch(client, "data/", withPrefix)
 	go func() {
@@ -417,6 +467,7 @@ func (c *cluster) observeData(client *clientv3.Client) func(acknowledged []strin
 			}
 		}
 		if must(client.TimeToLive(c.ctx, lease)).TTL < 0 {
+			log.Printf("%s: the lease has expired", c.server.name)
 			losses++
 		}
 		return losses

@@ -141,7 +141,12 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 			fmt.Printf("| %s | %d of %d runs failed on %s | | | | |\n", w.name, failedRuns[cause], *rounds, cause)
 		}
 		for _, r := range rows {
-			etcd, metastore := quantile(values[r]["etcd"], 0.5), quantile(values[r]["MetaStore"], 0.5)
+			// A median would hide the one run in which something was lost.
+			rank := 0.5
+			if slices.Contains([]row{lostData, falseReactions, leasesLost, elections}, r) {
+				rank = 1
+			}
+			etcd, metastore := quantile(values[r]["etcd"], rank), quantile(values[r]["MetaStore"], rank)
 			result := formatNumber(metastore)
 			if missesTarget(r, etcd, metastore) {
 				result, failed = "**"+result+"**", true
