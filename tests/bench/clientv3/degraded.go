@@ -87,6 +87,8 @@ type machine struct {
 	isLeader bool
 	// delay is the one-way delay of its links.
 	delay atomic.Int64
+	// isPaused stops the load while a fault is being set up.
+	isPaused atomic.Bool
 }
 
 func (m *machine) run(name string, args ...string) {
@@ -170,6 +172,11 @@ func (m *machine) forward(from io.Reader, to io.WriteCloser) {
 
 // slowSyncs restarts the member under strace. Attaching to it would slow all its system calls.
 func (m *machine) slowSyncs() func() {
+	// Under load, etcd cannot move the leadership to a member with slow syncs.
+	m.isPaused.Store(true)
+	defer m.isPaused.Store(false)
+	time.Sleep(time.Second)
+
 	m.stop(m.sick, syscall.SIGTERM)
 	m.sick.wrapper = strings.Fields("strace --daemonize --follow-forks --seccomp-bpf --quiet=all --output=/dev/null " +
 		"--trace=fsync,fdatasync --inject=fsync,fdatasync:delay_exit=400000")
@@ -360,7 +367,12 @@ func (c *cluster) degrade(name string, s sickness, isLeader bool) {
 	var requests recorder
 	var begin, end time.Time
 	created := time.Now()
-	c.withBackground(requestInterval, func() { requests.send(c.ctx, client) }, func() {
+	send := func() {
+		if !m.isPaused.Load() {
+			requests.send(c.ctx, client)
+		}
+	}
+	c.withBackground(requestInterval, send, func() {
 		time.Sleep(healthyPeriod)
 		heal := sync.OnceFunc(s.inject(m))
 		defer heal()
@@ -371,7 +383,12 @@ func (c *cluster) degrade(name string, s sickness, isLeader bool) {
 
 		heal()
 		sick := c.connectTo(m.sick)
-		retry(c, func(ctx context.Context) (any, error) { return sick.Put(ctx, "rejoined", "") })
+		retry(c, func(context.Context) (any, error) {
+			// Slow syncs do not end, and with them etcd needs longer than retry allows.
+			ctx, cancel := context.WithTimeout(c.ctx, requestTimeout)
+			defer cancel()
+			return sick.Put(ctx, "rejoined", "")
+		})
 		c.report(row{"rejoins after", "s"}, time.Since(end).Seconds())
 	})
 	requests.inFlight.Wait()
@@ -394,9 +411,13 @@ func (c *cluster) degrade(name string, s sickness, isLeader bool) {
 
 	if *samplesDir != "" {
 		var lines []byte
-		for at := begin.Add(-healthyPeriod); at.Before(end); at = at.Add(time.Second) {
+		for offset := -healthyPeriod; offset+time.Second < end.Sub(begin); offset += time.Second {
+			at := begin.Add(offset)
+			if offset < 0 {
+				at = created.Add(healthyPeriod + offset)
+			}
 			_, p90, _ := requests.between(at, at.Add(time.Second))
-			lines = fmt.Appendf(lines, "%.0f,%.2f\n", at.Sub(begin).Seconds(), p90)
+			lines = fmt.Appendf(lines, "%.0f,%.2f\n", offset.Seconds(), p90)
 		}
 		file := strings.ReplaceAll(name, "/", "-") + "-" + c.server.name + ".csv"
 		check(os.WriteFile(filepath.Join(*samplesDir, file), lines, 0o644))
@@ -437,7 +458,7 @@ func (c *cluster) observeData(client *clientv3.Client) func(acknowledged []strin
 	renewals, renewed := must(client.KeepAlive(c.ctx, lease)), time.Now()
 	go func() {
 		for range renewals {
-			if gap := time.Since(renewed); gap > leaseSeconds*time.Second {
+			if gap := time.Since(renewed); gap > (2*leaseSeconds-2)*time.Second {
 				log.Printf("%s: the lease was not renewed for %v", c.server.name, gap)
 			}
 			renewed = time.Now()
