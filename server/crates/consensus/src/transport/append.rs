@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use metastore_proto::peer;
-use openraft::errors::{RPCError, Unreachable};
+use openraft::errors::{Fatal, RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -31,8 +31,16 @@ use crate::raft_types::{
 };
 use crate::recovery::RecoveryGate;
 
-/// Pipeline depth. openraft's receiver accepts 64 requests, so more would only queue there.
-const REQUESTS_IN_FLIGHT_MAX: usize = 64;
+/// Pipeline depth. A follower applies entries before it has synced them, so it serves its clients
+/// promptly for as long as the pipeline has room, however slow its disk is.
+const REQUESTS_IN_FLIGHT_MAX: usize = 256;
+/// With this many requests in flight, further ones are [paced](InFlight::paced_until).
+const PACED_REQUESTS_MIN: usize = 32;
+/// How many paced requests are sent in the time that the oldest has been waiting. A request may
+/// wait for two syncs, and those sent meanwhile must fit into the pipeline.
+const PACED_REQUESTS_PER_WAIT: u32 = 160;
+/// How many unanswered requests one call of openraft's `stream_append` accepts.
+const STREAM_REQUESTS_MAX: usize = 64;
 
 /// The error message when replication to a member is aborted. See [`PeerLink::abort_replication`].
 const FOLLOWER_TOO_FAR_BEHIND: &str = "the follower is too far behind for the log's size limit";
@@ -129,6 +137,18 @@ impl<'a> InFlight<'a> {
     /// buffer.
     fn has_capacity(&self, bytes_max: usize) -> bool {
         self.requests.len() < REQUESTS_IN_FLIGHT_MAX && self.bytes < bytes_max
+    }
+
+    /// When the next request may be sent, if not at once. A slow follower gets fewer and larger
+    /// requests. Otherwise a burst would fill the pipeline, and nothing would follow until its sync.
+    fn paced_until(&self) -> Option<Instant> {
+        if self.requests.len() < PACED_REQUESTS_MIN {
+            return None;
+        }
+
+        let ((oldest, _), (newest, _)) = self.requests.front().zip(self.requests.back())?;
+        let until = *newest + (*newest - *oldest) / PACED_REQUESTS_PER_WAIT;
+        (until > Instant::now()).then_some(until)
     }
 
     /// When the progress timeout began.
@@ -260,7 +280,8 @@ impl AppendClient {
                 }
 
                 let is_sending = writer.buffered() > 0;
-                let has_capacity = in_flight.has_capacity(bytes_max);
+                let paced_until = in_flight.paced_until();
+                let has_capacity = in_flight.has_capacity(bytes_max) && paced_until.is_none();
                 let awaits_response = !in_flight.requests.is_empty();
                 if !awaits_response && !input_open {
                     return;
@@ -279,6 +300,7 @@ impl AppendClient {
                     request = input.next(), if input_open && has_capacity && !is_sending => {
                         Event::Request(request)
                     }
+                    () = tokio::time::sleep_until(paced_until.unwrap_or(silent_since)), if paced_until.is_some() => continue,
                     () = link.abort_replication.notified(), if in_flight.bytes > 0 => Event::Aborted,
                     () = tokio::time::sleep_until(silent_since + timeout), if awaits_response => {
                         Event::Deadline
@@ -544,7 +566,7 @@ async fn serve_session(
         .inspect(move |_| {
             submitted.fetch_add(1, Ordering::Relaxed);
         });
-    let mut results = std::pin::pin!(raft.stream_append(input));
+    let mut results = stream_append(raft, Box::pin(input));
     let has_pending_appends = |_: &_| in_flight.load(Ordering::Relaxed) > 0;
 
     while let Some(result) = next_with_keepalive(&mut results, has_pending_appends, || {
@@ -562,6 +584,7 @@ async fn serve_session(
                 .await;
         }
 
+        let is_accepted = matches!(result, Ok(Ok(_)));
         let response = match result {
             _ if !recovery.can_acknowledge_leader() => peer::AppendResponse {
                 session,
@@ -578,10 +601,42 @@ async fn serve_session(
                 result: Some(peer::append_response::Result::Failed(fatal.to_string())),
             },
         };
-        if responses.send(response).await.is_err() {
+        if responses.send(response).await.is_err() || !is_accepted {
             return;
         }
     }
+}
+
+/// openraft's `stream_append` with a deeper pipeline: a chain of calls, each of which begins when
+/// the previous one has submitted its last request. Drop it after the first rejection.
+fn stream_append(
+    raft: RaftNode,
+    mut requests: BoxStream<'static, Request>,
+) -> impl Stream<Item = std::result::Result<Response, Fatal<TypeConfig>>> + Unpin {
+    let (streams, receiver) = mpsc::channel(REQUESTS_IN_FLIGHT_MAX / STREAM_REQUESTS_MAX);
+    tokio::spawn(async move {
+        loop {
+            let (hand_on, rest) = oneshot::channel();
+            let input = async_stream::stream! {
+                for _ in 0..STREAM_REQUESTS_MAX {
+                    let Some(request) = requests.next().await else { return };
+                    yield request;
+                }
+                drop(hand_on.send(requests));
+            };
+            if streams
+                .send(raft.stream_append(input).boxed())
+                .await
+                .is_err()
+            {
+                return;
+            }
+
+            let Ok(rest) = rest.await else { return };
+            requests = rest;
+        }
+    });
+    ReceiverStream::new(receiver).flatten()
 }
 
 async fn write_responses(
