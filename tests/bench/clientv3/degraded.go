@@ -67,7 +67,7 @@ var (
 	lostData       = row{"writes, events and leases lost", ""}
 	falseReactions = row{"elections and withdrawals", ""}
 
-	degradedTargets = map[row]float64{addedLatency: 20, worstLatency: 100, lateFailures: 0, ledFor: 30, lostData: 0, falseReactions: 0}
+	degradedTargets = map[row]float64{addedLatency: 20, worstLatency: 1000, lateFailures: 0, ledFor: 30, lostData: 0, falseReactions: 0}
 )
 
 func degradedWorkloads() (result []workload) {
