@@ -105,6 +105,7 @@ impl Observer {
             cores,
             is_sending_snapshot: (counters.peers.values())
                 .any(|peer| peer.snapshots_sent.in_flight > 0),
+            is_receiving_snapshot: is_receiving_snapshot(&counters),
             was_made_leader: counters.transfers_received > transfers_before,
             peers,
         }
@@ -113,7 +114,7 @@ impl Observer {
     /// How long the next committed entry has been waiting to be applied.
     fn apply_delay(&mut self, member: &Member, counters: &CounterValues, now: Instant) -> Duration {
         // Nothing is applied while a snapshot is being installed.
-        if (counters.peers.values()).any(|peer| peer.snapshots_received.in_flight > 0) {
+        if is_receiving_snapshot(counters) {
             self.apply = Lag::default();
         }
 
@@ -122,6 +123,10 @@ impl Observer {
         let next = consensus.committed_index().0.min(applied + 1);
         self.apply.update(next, applied, now)
     }
+}
+
+fn is_receiving_snapshot(counters: &CounterValues) -> bool {
+    (counters.peers.values()).any(|peer| peer.snapshots_received.in_flight > 0)
 }
 
 fn cpu_seconds(member: &Member) -> f64 {

@@ -30,8 +30,8 @@ const RETURN_FACTOR: u32 = 4;
 const RECOVERED_AFTER: u32 = 2;
 /// That does not apply if it has had to withdraw again within this many election timeouts.
 const RELAPSE_WITHIN: u32 = 60;
-/// For how many election timeouts after its storage has recovered a member may stay withdrawn to
-/// catch up. If it still lags then, it is merely slow.
+/// For how many election timeouts after its storage has recovered, or a snapshot has arrived, a
+/// member may stay withdrawn to catch up. If it still lags then, it is merely slow.
 const CATCH_UP_WITHIN: u32 = 60;
 /// A member hands over at most once in this many election timeouts. If its successor becomes slow
 /// within that time, the cause has followed the leadership.
@@ -67,6 +67,7 @@ pub(super) struct Observation {
     /// The CPU cores that this process has used since the previous observation.
     pub(super) cores: f64,
     pub(super) is_sending_snapshot: bool,
+    pub(super) is_receiving_snapshot: bool,
     /// Whether the leadership was transferred to this member since the previous observation.
     pub(super) was_made_leader: bool,
     /// The recent reports of the other voters.
@@ -248,7 +249,7 @@ impl Detector {
             self.excuse = Some("as the leadership was moved to it while it was slow");
         }
 
-        let is_beginning = self.slow.score <= self.slow.limit / 3;
+        let is_beginning = self.slow.score <= (self.slow.limit / 3).max(LOAD_SAMPLES * ELAPSED_MAX);
         if !(is_delayed && is_beginning) {
             return;
         }
@@ -273,7 +274,7 @@ impl Detector {
 
         let pending = now.log_delay.max(now.apply_delay);
         self.since_slow_storage += elapsed;
-        if self.is_storage_slow(now) {
+        if self.is_storage_slow(now) || now.is_receiving_snapshot {
             self.since_slow_storage = Duration::ZERO;
         }
         self.recovered_for += elapsed;
@@ -598,6 +599,11 @@ mod tests {
         check("a second stall, much later", &[[(10, freeze_follower as Change), (90, follow)]; 2].concat(), &[2, 11, 102, 111]);
         check("the disk is still slow", &[(10, freeze_follower), (60, |now| { follow(now); now.log_delay = ms(500) })], &[2, 21]);
         check("it lags for another reason", &[(10, freeze_follower), (600, |now| { follow(now); now.is_behind = true })], &[2, 81]);
+        check("a long snapshot", &[
+            (10, freeze_follower),
+            (600, |now| { follow(now); (now.is_behind, now.is_receiving_snapshot) = (true, true) }),
+            (60, follow),
+        ], &[2, 611]);
         check("frozen store", &[(60, |now| { follow(now); (now.is_behind, now.apply_delay) = (true, ms(5000)) })], &[2]);
         check("it has lost the leader", &[(60, |now| { freeze_follower(now); (now.is_behind, now.leader) = (false, None) })], &[2]);
         check("stalled half of the time", &[[(1, freeze_follower as Change), (1, follow)]; 30].concat(), &[6]);
