@@ -383,12 +383,7 @@ func (c *cluster) degrade(name string, s sickness, isLeader bool) {
 
 		heal()
 		sick := c.connectTo(m.sick)
-		retry(c, func(context.Context) (any, error) {
-			// Slow syncs do not end, and with them etcd needs longer than retry allows.
-			ctx, cancel := context.WithTimeout(c.ctx, requestTimeout)
-			defer cancel()
-			return sick.Put(ctx, "rejoined", "")
-		})
+		retry(c, func(ctx context.Context) (any, error) { return sick.Put(ctx, "rejoined", "") })
 		c.report(row{"rejoins after", "s"}, time.Since(end).Seconds())
 	})
 	requests.inFlight.Wait()
