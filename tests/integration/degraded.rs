@@ -17,7 +17,7 @@ use tonic::Status;
 
 mod restart;
 mod slow_links;
-mod slow_member;
+pub mod slow_member;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -27,6 +27,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+use crate::degraded::slow_member::{
+    can_freeze_disks, freeze_disk, wait_until_withdrawn, while_writing,
+};
 use crate::process::disk::SmallDisk;
 use crate::process::self_healing::corrupt_member;
 
@@ -785,6 +788,32 @@ async fn the_overview_reports_slow_disks_and_requests() {
         page.wait_for_text("Also: Requests are slow: default.")
             .await;
         writer.abort();
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn the_overview_names_a_member_with_a_frozen_disk() {
+    if !can_freeze_disks() {
+        return;
+    }
+    run_browser_test(TEST_TIMEOUT, async {
+        let cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let leader = cluster.leader().await;
+        let frozen = (leader + 1) % 3;
+        let page = Page::open(&cluster.members[frozen].endpoint()).await;
+        page.wait_for_text(&format!("m{frozen}")).await;
+
+        let _disk = freeze_disk(&cluster.members[frozen]);
+        while_writing(&cluster.members[leader], async {
+            wait_until_withdrawn(&cluster.members[frozen], true).await;
+            let notice = format!("m{frozen} is much slower than the other members.");
+            page.wait_for_text(&notice).await;
+            page.wait_for_text("waiting for its storage").await;
+        })
+        .await;
         page.close().await;
     })
     .await;

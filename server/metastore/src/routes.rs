@@ -21,6 +21,7 @@ use metastore_grpc::http_response::{self, HttpResponse, not_found};
 use metastore_grpc::precheck::{is_grpc, non_grpc_response, rejection};
 use metastore_grpc::{ConnectionService, RequestBody, ResponseBody, Traffic, compression};
 use metastore_network::tls::PeerCertificate;
+use metastore_raft_client::Drain;
 
 /// etcd's error for a gateway client whose certificate names a user.
 const CERTIFICATE_IGNORED: &str = "CommonName of client sending a request against gateway will be \
@@ -92,7 +93,7 @@ impl Routes {
             biased;
             Ok(_) = ready.wait_for(|is_ready| *is_ready) => return None,
             () = tokio::time::sleep(READY_TIMEOUT) => "the member is not ready",
-            () = member.replication.wait_for_drain() => "the member is stopping",
+            () = member.replication.wait_for_drain(Drain::ExceptKeepAlives) => "the member is stopping",
         };
         Some(http_response::error(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -284,6 +285,7 @@ impl Routes {
         }
 
         if matches!(route.handler, Handler::Gateway | Handler::Plain)
+            && !is_keep_alive(request.uri().path())
             && let Some(reason) = self.services.member().withdrawal_reason()
         {
             body.drain_if_small().await;
@@ -312,6 +314,11 @@ impl Routes {
         body.drain_if_small().await;
         response
     }
+}
+
+/// In the JSON gateway or the plain HTTP API. A withdrawn member still serves these.
+fn is_keep_alive(path: &str) -> bool {
+    path == "/v3/lease/keepalive" || path.starts_with("/leases/") && path.ends_with("/keepalive")
 }
 
 fn preflight(route: Option<&Route>) -> HttpResponse {

@@ -41,6 +41,7 @@ use metastore_options::Config;
 use metastore_proto::MemberId;
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::internal::membership_command::Change;
+use metastore_raft_client::Drain;
 use metastore_raft_log::RaftLog;
 use metastore_store::HashKv;
 use metastore_telemetry::log::Level;
@@ -821,7 +822,7 @@ async fn follow_withdrawals(member: &Member, clients: &ClientThreads) -> Infalli
     loop {
         let _ = withdrawal.wait_for(Option::is_some).await;
         go_away().await;
-        replication.drain();
+        replication.drain(Drain::ExceptKeepAlives);
 
         // Again, for the connections that were in their handshake.
         tokio::time::sleep(timeout).await;
@@ -846,7 +847,7 @@ async fn drain(member: &Member, clients: &ClientThreads, reason: &ExitReason) {
 
     let drained = async {
         connections.start_draining().await;
-        replication.drain();
+        replication.drain(Drain::All);
         connections.wait_until_drained().await;
     };
     if tokio::time::timeout(timeout, drained).await.is_err() {
@@ -860,7 +861,7 @@ async fn stop(config: &Config, member: &Member, stop: &watch::Sender<bool>, is_g
     if is_graceful {
         stop_gracefully(member, config.election_timeout).await;
     }
-    member.replication.drain();
+    member.replication.drain(Drain::All);
     stop.send_replace(true);
     member.keyspace.state().close();
     member.replication.consensus.shutdown().await;

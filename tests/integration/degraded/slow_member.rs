@@ -7,16 +7,18 @@ use futures::future::join_all;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Client, Cluster, Member, binaries, eventually, prerequisites};
-use tonic::Code;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Status, Streaming};
 
 use super::with_test_timeout;
-use crate::support::{KillOnDrop, ensure, start_watch, wait_for_log};
+use crate::support::{KillOnDrop, ensure, grant, start_watch, wait_for_log};
 
 const SLOW_MEMBER: &str = "metastore_slow_member";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Blocks the member's syncs until the result is dropped.
-fn freeze_disk(member: &Member) -> KillOnDrop {
+pub fn freeze_disk(member: &Member) -> KillOnDrop {
     let mut strace = Command::new(binaries::strace());
     strace
         .args(["--follow-forks", "--quiet=all", "--output=/dev/null"])
@@ -25,7 +27,7 @@ fn freeze_disk(member: &Member) -> KillOnDrop {
     KillOnDrop(strace.spawn().unwrap())
 }
 
-fn can_freeze_disks() -> bool {
+pub fn can_freeze_disks() -> bool {
     let is_root = rustix::process::geteuid().is_root();
     if !is_root {
         prerequisites::skip("attaching strace to a member needs root");
@@ -34,7 +36,7 @@ fn can_freeze_disks() -> bool {
 }
 
 /// Runs `work` while a client writes to `member`.
-async fn while_writing<T>(member: &Member, work: impl Future<Output = T>) -> T {
+pub async fn while_writing<T>(member: &Member, work: impl Future<Output = T>) -> T {
     let client = member.client();
     let write = async {
         loop {
@@ -49,7 +51,7 @@ async fn while_writing<T>(member: &Member, work: impl Future<Output = T>) -> T {
     }
 }
 
-async fn wait_until_withdrawn(member: &Member, expected: bool) {
+pub async fn wait_until_withdrawn(member: &Member, expected: bool) {
     eventually("the member has decided", TIMEOUT, || async {
         let gauge = member.metric_where(SLOW_MEMBER, |labels| labels["reason"] == "storage");
         ensure((gauge == 1.0) == expected, gauge)
@@ -111,6 +113,66 @@ async fn a_member_with_a_frozen_disk_lets_its_clients_go_and_returns() {
         let mut watch = start_watch(&client, watch_request()).await;
         client.put("watched", "value").await.unwrap();
         assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+    })
+    .await;
+}
+
+/// A keep-alive stream of lease 1.
+struct KeepAlive {
+    requests: mpsc::UnboundedSender<pb::LeaseKeepAliveRequest>,
+    responses: Streaming<pb::LeaseKeepAliveResponse>,
+}
+
+impl KeepAlive {
+    async fn start(client: &Client) -> Self {
+        let (requests, receiver) = mpsc::unbounded_channel();
+        requests.send(pb::LeaseKeepAliveRequest { id: 1 }).unwrap();
+        let (mut lease, stream) = (client.lease.clone(), UnboundedReceiverStream::new(receiver));
+        let mut responses = lease.lease_keep_alive(stream).await.unwrap().into_inner();
+        responses.message().await.unwrap();
+        Self {
+            requests,
+            responses,
+        }
+    }
+
+    async fn renew(&mut self) -> Result<i64, Status> {
+        let _ = self.requests.send(pb::LeaseKeepAliveRequest { id: 1 });
+        Ok(self.responses.message().await?.unwrap().ttl)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn a_withdrawn_member_renews_leases_while_it_reaches_the_leader() {
+    if !can_freeze_disks() {
+        return;
+    }
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let leader = cluster.leader().await;
+        let (healthy, frozen) = (&cluster.members[leader], &cluster.members[(leader + 1) % 3]);
+        let client = frozen.client();
+        grant(&client, 1, 600).await;
+        let mut keep_alive = KeepAlive::start(&client).await;
+        let mut watch = start_watch(&client, watch_request()).await;
+
+        let _disk = freeze_disk(frozen);
+        while_writing(healthy, async {
+            watch.message().await.unwrap_err();
+            // By then, new requests are rejected.
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            assert_eq!(keep_alive.renew().await.unwrap(), 600);
+
+            let request = HttpRequest::new("POST", "/v3/lease/keepalive").body(r#"{"ID":1}"#);
+            let response = request.send(&frozen.address()).await;
+            assert_eq!(response.json()["result"]["TTL"], "600");
+        })
+        .await;
+
+        cluster.members[leader].pause();
+        let status = keep_alive.renew().await.unwrap_err();
+        assert_eq!(status.message(), "etcdserver: server stopped");
     })
     .await;
 }

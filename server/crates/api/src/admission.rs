@@ -20,6 +20,7 @@ use metastore_grpc::{
 };
 use metastore_keyspace::auth::Credentials;
 use metastore_keyspace::{Keyspace, Proposal};
+use metastore_raft_client::Drain;
 
 use metastore_keyspace::slow_requests::{RequestExcerpt, warn_slow_unary};
 use metastore_member::Member;
@@ -570,9 +571,14 @@ impl StreamCall {
     /// the client requires a leader, its stream also ends after about three election timeouts
     /// without a leader, or when mirroring from the source cluster stalls.
     pub fn interrupted(&self) -> BoxFuture<'static, EtcdError> {
+        self.interrupted_by(Drain::ExceptKeepAlives)
+    }
+
+    /// Like [`Self::interrupted`], but outlasts a drain of less than `streams`.
+    pub fn interrupted_by(&self, streams: Drain) -> BoxFuture<'static, EtcdError> {
         let replication = &self.member().replication;
         let (drained, leaderless) = (
-            replication.wait_for_drain(),
+            replication.wait_for_drain(streams),
             replication.wait_until_leaderless(),
         );
         let stalled = self.keyspace().wait_for_stall();

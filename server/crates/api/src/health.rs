@@ -7,6 +7,7 @@ use std::collections::HashMap;
 
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
+use metastore_raft_client::Drain;
 use tonic::Status;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
@@ -51,7 +52,10 @@ pub async fn watch(
         // The protocol allows the service to appear later, so the stream stays open.
         _ => ServingStatus::ServiceUnknown,
     };
-    let end = call.member().replication.wait_for_drain();
+    let end = call
+        .member()
+        .replication
+        .wait_for_drain(Drain::ExceptKeepAlives);
     let end = end.map(|()| Err(Status::cancelled("Stream has ended.")));
     let statuses = stream::once(std::future::ready(Ok(response(status))));
     Ok(statuses.chain(stream::once(end)).boxed())

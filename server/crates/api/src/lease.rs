@@ -17,6 +17,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::LeaseRevokeCommand;
 use metastore_proto::{LeaseId, RequestError};
+use metastore_raft_client::Drain;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::traces;
 use opentelemetry::KeyValue;
@@ -142,7 +143,7 @@ pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRes
 /// LeaseKeepAlive: a stream of renewals. The requests that have arrived are renewed together.
 pub fn keep_alive(call: StreamCall, requests: Requests, mut metrics: CallMetrics) -> ResponseBody {
     let responses = async_stream::stream! {
-        let mut interrupted = call.interrupted();
+        let mut interrupted = call.interrupted_by(Drain::All);
         let mut requests = requests;
         loop {
             let first = tokio::select! {
@@ -155,7 +156,7 @@ pub fn keep_alive(call: StreamCall, requests: Requests, mut metrics: CallMetrics
 
             let (batch, end) = read_batch(first, &mut requests, &mut metrics);
             // Boxed, so that an idle stream does not hold the memory of this future.
-            let (responses, failure) = Box::pin(renew(&call, batch)).await;
+            let (responses, failure) = Box::pin(renew_or_give_up(&call, batch)).await;
             for response in responses {
                 metrics.sent(1, response.encoded_len());
                 yield Ok(response);
@@ -208,6 +209,25 @@ fn read_batch(
         }
     }
     (batch, None)
+}
+
+/// A member that has withdrawn renews leases only while that is quick. If it has lost track of the
+/// leader, the client must find another member before its leases expire.
+async fn renew_or_give_up(
+    call: &StreamCall,
+    batch: Vec<LeaseKeepAliveRequest>,
+) -> (Vec<LeaseKeepAliveResponse>, Option<Status>) {
+    let replication = &call.member().replication;
+    let is_overdue = async {
+        replication.wait_for_drain(Drain::ExceptKeepAlives).await;
+        tokio::time::sleep(replication.election_timeout()).await;
+    };
+
+    tokio::select! {
+        biased;
+        result = renew(call, batch) => result,
+        () = is_overdue => (Vec::new(), Some(EtcdError::Stopped.into())),
+    }
 }
 
 /// Returns the responses up to the first request that fails, and that request's error.

@@ -63,6 +63,15 @@ pub struct ReplicationOptions {
     pub copied_bytes_max: u64,
 }
 
+/// The client streams that a member closes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Drain {
+    /// For a withdrawal. A keep-alive needs no disk, and its client may have no other endpoint.
+    ExceptKeepAlives,
+    /// For a shutdown.
+    All,
+}
+
 /// The interface to the cluster for all layers above consensus.
 ///
 /// # Examples
@@ -82,8 +91,8 @@ pub struct Replication {
     options: ReplicationOptions,
     status: watch::Receiver<ConsensusStatus>,
     stopping: watch::Receiver<bool>,
-    /// Whether clients are being moved to other members.
-    draining: watch::Sender<bool>,
+    /// Which client streams are being moved to other members.
+    draining: watch::Sender<Option<Drain>>,
     /// Whether there has been no leader for [`LEADERLESS_ELECTIONS_MAX`] election timeouts.
     leaderless: watch::Sender<bool>,
     /// When the leader last changed. Determines which of etcd's timeout errors to return.
@@ -153,21 +162,21 @@ impl Replication {
     }
 
     /// Closes client streams so that clients reconnect to other members. The member keeps running.
-    pub fn drain(&self) {
-        self.draining.send_replace(true);
+    pub fn drain(&self, streams: Drain) {
+        self.draining.send_replace(Some(streams));
     }
 
     /// Ends a [`Self::drain`], so that new streams stay open.
     pub fn resume(&self) {
-        self.draining.send_replace(false);
+        self.draining.send_replace(None);
     }
 
-    /// Waits until [`Self::drain`] is called.
-    pub fn wait_for_drain(&self) -> impl Future<Output = ()> + Send + use<> {
+    /// Waits for a [`Self::drain`] of at least `streams`.
+    pub fn wait_for_drain(&self, streams: Drain) -> impl Future<Output = ()> + Send + use<> {
         let mut draining = self.draining.subscribe();
         async move {
             // An error means that the sender is gone: the server has stopped.
-            let _ = draining.wait_for(|draining| *draining).await.map(|_| ());
+            let _ = draining.wait_for(|it| *it >= Some(streams)).await.map(drop);
         }
     }
 
