@@ -3,7 +3,8 @@
 use metastore_store::engine::Table;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactionPri,
-    DBCompressionType, DataBlockIndexType, Options, WriteBufferManager, WriteOptions,
+    DBCompactionStyle, DBCompressionType, DataBlockIndexType, Options, WriteBufferManager,
+    WriteOptions,
 };
 
 /// The column family of the latest rows, keyed by user key.
@@ -53,7 +54,7 @@ const DELETION_WINDOW_ROWS: usize = 8192;
 /// A file is also marked for compaction at this share of tombstones.
 const DELETION_RATIO: f64 = 0.5;
 /// The maximum input of one compaction, where RocksDB can split it. Bounds the temporary disk
-/// usage.
+/// usage, except for `deleted_keys`, which holds no values.
 const COMPACTION_BYTES_MAX: u64 = 512 * MEBIBYTE as u64;
 /// Start writeback after this many bytes, so that an fsync of the Raft log never waits for a
 /// backlog of dirty pages.
@@ -232,7 +233,12 @@ impl RocksDbSettings {
         let mut blocks = self.block_options();
         blocks.set_index_type(BlockBasedIndexType::BinarySearch);
         blocks.set_index_block_restart_interval(64);
-        self.history_index(blocks)
+        let mut options = self.history_index(blocks);
+        // Each file's first and last key stay in memory, several times. The files with one key's
+        // deletions do not overlap, so leveled compaction would move them down without ever merging
+        // them. Universal compaction always merges.
+        options.set_compaction_style(DBCompactionStyle::Universal);
+        options
     }
 
     fn history_index(&self, mut blocks: BlockBasedOptions) -> Options {

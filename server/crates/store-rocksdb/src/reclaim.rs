@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use metastore_store::engine::EngineError;
+use metastore_store::engine::{EngineError, Table};
 use parking_lot::{Condvar, Mutex};
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, properties};
@@ -484,7 +484,12 @@ impl State {
         };
         ranges.retain(|range| waste(range) >= FLUSH_COST);
 
-        for range in ranges {
+        for mut range in ranges {
+            // Universal compaction always rewrites the whole table.
+            if range.family == Table::DeletedKeys.name() {
+                (range.lower, range.upper) = (Vec::new(), None);
+            }
+
             let mut files = self.db.live_files()?;
             files.retain(|file| {
                 let lower = file.start_key.as_deref().unwrap_or_default();

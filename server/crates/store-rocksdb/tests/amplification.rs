@@ -895,6 +895,27 @@ fn the_history_of_a_long_key_has_a_small_index() {
     }
 }
 
+/// RocksDB holds the first and last key of each file in memory.
+#[test]
+fn repeated_deletions_of_a_key_leave_few_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = rocksdb(directory.path());
+    let mut store = Store::open(engine.clone());
+    for _ in 0..48 {
+        store.put_all("key", 0..1, b"");
+        store.delete_prefix("k");
+        engine.flush().unwrap();
+    }
+    drop((store, engine));
+
+    let tables = [Table::DeletedKeys.name()];
+    let options = rocksdb::Options::default();
+    let database = rocksdb::DB::open_cf_for_read_only(&options, directory.path(), tables, false);
+    let mut files = database.unwrap().live_files().unwrap();
+    files.retain(|file| file.column_family_name == tables[0]);
+    assert!((1..24).contains(&files.len()), "{}", files.len());
+}
+
 #[test]
 fn a_step_of_a_compaction_holds_few_long_keys() {
     on_both_engines(|engine, mut store| {
