@@ -148,20 +148,31 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let file = settings.scratch_directory.join("snapshot.db");
 
     // A compaction or a write between the snapshot and the hash can make them incomparable. The
-    // last snapshot is kept in any case, and its verification says what is wrong with it.
-    let mut attempts = 1;
-    let (created_at, revision, hash) = loop {
-        let created_at = Some(Timestamp::now());
-        let snapshot = take_snapshot(settings, &file).await?;
-        let live = live_hash(settings, snapshot).await;
-        if attempts == SNAPSHOT_ATTEMPTS || live.as_ref().is_ok_and(|live| *live == snapshot) {
-            let live = live.inspect_err(|error| tracing::warn!(%error, "the backup has no hash"));
-            break (created_at, snapshot.revision, live.ok());
+    // last complete snapshot is kept in any case, and its verification says what is wrong with it.
+    let mut created_at = Timestamp::now();
+    let mut snapshot = take_snapshot(settings, &file).await?;
+    let mut live = live_hash(settings, snapshot).await;
+    for _ in 1..SNAPSHOT_ATTEMPTS {
+        if live.as_ref().is_ok_and(|live| *live == snapshot) {
+            break;
         }
 
         tracing::info!(?snapshot, ?live, "taking another snapshot");
-        attempts += 1;
-    };
+        let (next_file, now) = (file.with_extension("next"), Timestamp::now());
+        match take_snapshot(settings, &next_file).await {
+            Ok(next) => {
+                std::fs::rename(&next_file, &file)?;
+                (created_at, snapshot) = (now, next);
+                live = live_hash(settings, snapshot).await;
+            }
+            Err(error) => {
+                tracing::warn!(%error, "keeping the earlier snapshot");
+                break;
+            }
+        }
+    }
+    let hash = live.inspect_err(|error| tracing::warn!(%error, "the backup has no hash"));
+    let (created_at, revision, hash) = (Some(created_at), snapshot.revision, hash.ok());
 
     let file = std::fs::File::open(file)?;
     let upload = artifact::upload(

@@ -272,9 +272,9 @@ async fn backup_store_alone_shows_the_state_of_a_backup() {
     );
 }
 
-/// Takes a backup and verifies it. The shell command `meanwhile` runs between the first snapshot
-/// and its hash. Returns the revision of the backup.
-async fn verified_backup(dir: &Path, member: &Member, meanwhile: &str) -> i64 {
+/// The settings of a backup. The shell command `meanwhile` runs between the first snapshot and its
+/// hash.
+fn backup_settings(dir: &Path, member: &Member, meanwhile: &str) -> Value {
     let (utility, marker) = (dir.join("utility"), dir.join("has-run"));
     let _ = std::fs::remove_file(&marker);
     let script = format!(
@@ -285,10 +285,15 @@ async fn verified_backup(dir: &Path, member: &Member, meanwhile: &str) -> i64 {
     std::fs::write(&utility, script).unwrap();
     std::fs::set_permissions(&utility, PermissionsExt::from_mode(0o700)).unwrap();
 
-    let settings = json!({
+    json!({
         "artifact": "n/c/1/a.db", "endpoint": member.endpoint(),
         "environment": {"METASTORE_UTILITY": utility, "METASTORE_OPERATOR_PASSWORD": "secret"},
-    });
+    })
+}
+
+/// Takes a backup, verifies it, and returns its revision.
+async fn verified_backup(dir: &Path, member: &Member, meanwhile: &str) -> i64 {
+    let settings = backup_settings(dir, member, meanwhile);
     let report = run_agent(dir, "backup", settings.clone()).await.unwrap();
     let message = run_agent(dir, "verify", settings).await.unwrap();
     assert!(message.contains("matches the live data"), "{message}");
@@ -362,6 +367,24 @@ async fn backup_is_verified_if_its_token_expires_during_the_download() {
         echo secret | ctl --user=root:root user passwd --interactive=false metastore-operator";
     let revision = verified_backup(directory.path(), &member, meanwhile).await;
     assert_eq!(revision, 1, "the first snapshot is kept");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_is_uploaded_if_the_cluster_becomes_unusable_before_its_hash() {
+    let member = MemberBuilder::new(server_under_test()).flag("--bcrypt-cost=4");
+    let member = member.start().await;
+    let admin = MemberClient::new(&member.endpoint(), "localhost", None).unwrap();
+    admin.enable_auth("root", "secret").await.unwrap();
+
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+    let meanwhile = "ctl --user=root:root user delete metastore-operator";
+    let settings = backup_settings(dir, &member, meanwhile);
+    let report = run_agent(dir, "backup", settings).await.unwrap();
+
+    let report: BackupReport = serde_json::from_str(&report).unwrap();
+    assert_eq!((report.revision, report.hash_kv), (1, None));
+    assert!(dir.join(report.artifact).exists());
 }
 
 #[tokio::test]
