@@ -5879,7 +5879,9 @@ spec:
                         nullable: true
                         properties:
                           client:
-                            description: Secret with the client certificate for the operator and its Jobs.
+                            description: |-
+                              Secret with the client certificate for the operator and its Jobs. If it names neither a user
+                              nor a member, it is also copied, with its key, to the Secrets of users with a password.
                             maxLength: 253
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string

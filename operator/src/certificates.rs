@@ -213,7 +213,12 @@ pub(crate) async fn observe(
 
     // Advance a CA rotation only after all certificates have caught up with the previous step.
     if observed.due.is_empty() {
-        ca_by_name.retain(|_, ca| ca.next_step(cluster, now).is_some());
+        let client_ca = names::ca_secret(cluster.name);
+        ca_by_name.retain(|name, ca| {
+            let waits =
+                **name == client_ca && ca.waits_for_clients(cluster, observed.next_expiry, now);
+            !waits && ca.next_step(cluster, now).is_some()
+        });
         observed.due.extend(ca_by_name.into_keys().cloned());
     }
     Ok(observed)
@@ -264,9 +269,25 @@ pub(crate) struct IssuedCertificate {
     pub(crate) common_name: Option<String>,
     /// Subject alternative names (SANs): host names and IP addresses.
     names: Vec<String>,
+    /// Identifies the key of the CA that signed it, if the certificate says so.
+    pub(crate) authority_key_id: Option<Vec<u8>>,
 }
 
 impl IssuedCertificate {
+    /// Whether its holder could pass for a member of `cluster`, towards clients or peers.
+    pub(crate) fn names_a_member(&self, cluster: &Cluster<'_>) -> bool {
+        let mut own = server_alt_names(cluster);
+        // Many client certificates have this name, and it leads to no other Pod.
+        own.retain(|name| name != "localhost");
+        let wildcards: Vec<_> = (own.iter())
+            .filter_map(|name| Some(format!("*.{}", name.split_once('.')?.1)))
+            .collect();
+        own.extend(wildcards);
+
+        let peer_domain = format!(".{}.", names::peer_service(cluster.name));
+        (self.names.iter()).any(|name| own.contains(name) || name.contains(&peer_domain))
+    }
+
     /// Returns `None` if the Secret lacks a valid certificate, a key or a CA bundle.
     pub(crate) fn read(secret: &Secret) -> Option<Self> {
         let data = secret.data.as_ref()?;
@@ -285,6 +306,7 @@ impl IssuedCertificate {
             not_after,
             common_name,
             names: names.filter_map(san_text).collect(),
+            authority_key_id: key_ids(certificate)?.authority_key_id,
         })
     }
 }
@@ -625,6 +647,28 @@ impl CertificateAuthority {
                 (needs_renewal || is_requested).then_some(RotationStep::TrustNew)
             }
         }
+    }
+
+    /// Whether clients still get time to trust the successor of a CA whose key the operator lacks.
+    /// Nothing is renewed meanwhile, so the pause ends long before a certificate expires.
+    pub fn waits_for_clients(
+        &self,
+        cluster: &Cluster<'_>,
+        next_expiry: Option<Timestamp>,
+        now: Timestamp,
+    ) -> bool {
+        let (Some(spec), Some(since), Some(expiry)) =
+            (ca_spec(cluster), self.last_step_at, next_expiry)
+        else {
+            return false;
+        };
+
+        let pause = spec
+            .rotation_pause
+            .or(ROTATION_DELAY)
+            .min(renew_before(cluster) / 2);
+        let pause = to_signed(pause).min(expiry.duration_since(since) / 2);
+        !self.has_signing_key() && now.duration_since(since) < pause
     }
 
     /// Returns the state of the CA after a rotation step.

@@ -19,6 +19,7 @@ mod certificates;
 mod context;
 mod controller;
 mod dry_run;
+mod events;
 mod job_state;
 mod kubernetes;
 mod lease;

@@ -7,8 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::Api;
 use kube::runtime::controller::Action as Requeue;
-use kube::runtime::events::{Event, EventType};
-use kube::{Resource, ResourceExt};
+use kube::runtime::events::EventType;
+use kube::ResourceExt;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{BackupStore, ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
@@ -23,9 +23,8 @@ use crate::assignment;
 use crate::context::Context;
 use crate::controller::{Aborted, STANDBY_INTERVAL, contain};
 use crate::dry_run::reconcile_if_needed;
-use crate::kubernetes::{
-    format_error_chain, short_hash, uid_of, write_status, write_status_if_unchanged,
-};
+use crate::events::publish;
+use crate::kubernetes::{format_error_chain, uid_of, write_status, write_status_if_unchanged};
 use crate::observe::{Children, ClusterView, observe};
 use crate::users;
 
@@ -485,35 +484,6 @@ fn bootstrap_restore_result<'a>(action: &Action, observed: &'a Observation) -> O
         .as_ref()?
         .restore_result
         .as_deref()
-}
-
-async fn publish(
-    context: &Context,
-    object: &MetaStoreCluster,
-    kind: EventType,
-    reason: &str,
-    note: &str,
-) {
-    // Kubernetes rejects notes longer than 1 KiB.
-    let end = (0..=1024)
-        .rfind(|&index| note.is_char_boundary(index))
-        .unwrap_or(0);
-    let event = Event {
-        type_: kind,
-        reason: reason.to_owned(),
-        note: Some(note[..end].to_owned()),
-        // The recorder merges Events with the same action into a series, which keeps the first
-        // note.
-        action: format!("{reason}-{}", short_hash(&note.into())),
-        secondary: None,
-    };
-    if let Err(error) = context
-        .recorder
-        .publish(&event, &object.object_ref(&()))
-        .await
-    {
-        tracing::warn!(%error, "failed to publish an Event");
-    }
 }
 
 /// Whether it is time to write a status in which only counters have changed. The time of the last

@@ -3,9 +3,11 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ObjectMeta, PostParams};
+use kube::runtime::events::EventType;
 use kube::{Resource, ResourceExt};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{MetaStoreUser, names};
+use metastore_operator_core::lost_ca_note;
 use metastore_operator_resources::{Cluster, annotate, string_map, user_certificate};
 use tokio::sync::OnceCell;
 
@@ -15,6 +17,7 @@ use crate::certificates::{
     CERT_MANAGER_ANNOTATION, CertificateAuthority, IssuedCertificate, issue_for_user, secret_object,
 };
 use crate::context::Context;
+use crate::events::publish;
 use crate::kubernetes::{
     ObjectState, apply, delete, is_managed, merge, object_state, patch_with_deletions,
     secret_string, short_hash, uid_of, with_applied_hash,
@@ -91,14 +94,18 @@ impl<'a> UserSecrets<'a> {
         let mut remark = None;
         if tls.mode.is_encrypted() {
             let (shared, certificate) = self.shared_certificate().await?;
-            // A certificate that names a user would give this user that one's permissions.
-            let keys: &[&str] = match certificate.common_name {
+            // This user would get the permissions of whomever the certificate names.
+            let is_members = certificate.names_a_member(self.cluster);
+            let holder = certificate.common_name.map(|it| format!("the user {it}"));
+            let holder = holder.or_else(|| is_members.then(|| "a member".to_owned()));
+            let keys: &[&str] = match holder {
                 None => &TLS_KEYS,
-                Some(other) => {
+                Some(holder) => {
                     remark = tls.client_auth.then(|| {
                         format!(
                             "the Secret {name} has no certificate, because the one in {} names \
-                             the user {other}: replace that with one without a common name",
+                             {holder}: replace that with one that has neither a common name nor \
+                             a member's host name",
                             shared.name_any()
                         )
                     });
@@ -188,9 +195,24 @@ impl<'a> UserSecrets<'a> {
         );
 
         let mut entries = self.connection_entries(user);
-        entries.extend(issued.await?.into_iter().flatten());
+        let issued = issued.await?;
+        if ca.is_none() && issued.is_some() {
+            self.report_lost_ca(user, &ca_name).await;
+        }
+
+        entries.extend(issued.into_iter().flatten());
         self.write(user, existing, &entries, &["password"]).await?;
         Ok(())
+    }
+
+    /// A CA that had to be created was lost if the operator has signed the shared certificate.
+    async fn report_lost_ca(&self, user: &MetaStoreUser, ca_name: &str) {
+        if let Ok((shared, _)) = self.shared_certificate().await
+            && !shared.annotations().contains_key(CERT_MANAGER_ANNOTATION)
+        {
+            let (reason, note) = (reasons::CA_REGENERATED, lost_ca_note(ca_name));
+            publish(self.context, user, EventType::Warning, reason, &note).await;
+        }
     }
 
     /// Has cert-manager create the Secret, so that no Pod starts with one that lacks a certificate,
@@ -202,8 +224,9 @@ impl<'a> UserSecrets<'a> {
     ) -> anyhow::Result<()> {
         let (name, client) = (user.login_name(), &self.context.client);
         let secret_name = names::user_secret(&user.name_any());
-        let (shared, _) = self.shared_certificate().await?;
-        let ca_hash = short_hash(&secret_string(shared, "ca.crt").into());
+        let (shared, shared_certificate) = self.shared_certificate().await?;
+        let bundle = secret_string(shared, "ca.crt");
+        let ca_hash = short_hash(&bundle.clone().into());
         let desired = user_certificate(self.cluster, &self.metadata(user), &name, &ca_hash);
         let desired = with_applied_hash(desired);
         match object_state(client, &desired).await? {
@@ -213,18 +236,31 @@ impl<'a> UserSecrets<'a> {
         }
 
         let issued = existing.as_ref().and_then(IssuedCertificate::read);
+        let has_same_bundle =
+            existing.as_ref().and_then(|it| secret_string(it, "ca.crt")) == bundle;
         if existing.is_some() {
             let entries = self.connection_entries(user);
             self.write(user, existing, &entries, &["password"]).await?;
         }
 
-        if issued.is_some_and(|it| it.common_name == Some(name) && it.not_after > self.now) {
-            return Ok(());
-        }
-        let message = format!(
-            "cert-manager has not issued a valid certificate: see `kubectl describe certificate \
-             {secret_name}`"
-        );
+        let valid = issued.filter(|it| it.common_name == Some(name) && it.not_after > self.now);
+        let message = match valid {
+            Some(_) if has_same_bundle => return Ok(()),
+            // The CA's certificate was renewed, with the same key.
+            Some(it) if it.authority_key_id == shared_certificate.authority_key_id => return Ok(()),
+            Some(_) => {
+                let secrets = self.cluster.tls_secrets();
+                format!(
+                    "the certificate is from another CA than the cluster's. If this lasts, have \
+                     those reissued: `kubectl delete secret {} {}`",
+                    secrets.server, secrets.client
+                )
+            }
+            None => format!(
+                "cert-manager has not issued a valid certificate: see `kubectl describe \
+                 certificate {secret_name}`"
+            ),
+        };
         Err(rejection(reasons::ISSUING, message))
     }
 

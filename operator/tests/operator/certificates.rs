@@ -297,6 +297,28 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
     });
 }
 
+#[test]
+fn clients_get_the_rotation_pause_to_trust_the_successor_of_a_lost_ca() {
+    let start = Timestamp::now();
+    let later = |minutes: i64| start + jiff::SignedDuration::from_mins(minutes);
+    with_cluster(0, |cluster| {
+        let mut ca = test_ca(cluster);
+        ca.current.1.clear();
+        (ca.next, ca.last_step_at) = (Some(new_ca(cluster).unwrap()), Some(start));
+
+        for (expiry, now, waits) in [
+            (10_000, 59, true),
+            (10_000, 61, false),
+            (40, 19, true),
+            (40, 21, false),
+            (-5, 0, false),
+        ] {
+            let actual = ca.waits_for_clients(cluster, Some(later(expiry)), later(now));
+            assert_eq!(actual, waits, "{expiry}, {now}");
+        }
+    });
+}
+
 /// The user switched from the operator's CA to cert-manager and is now switching back. The members
 /// no longer trust the operator's old CA, so it must not sign their certificates.
 #[test]

@@ -880,7 +880,8 @@ pub struct TlsSecrets {
     /// grants full access to the cluster.
     #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub peer: String,
-    /// Secret with the client certificate for the operator and its Jobs.
+    /// Secret with the client certificate for the operator and its Jobs. If it names neither a user
+    /// nor a member, it is also copied, with its key, to the Secrets of users with a password.
     #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub client: String,
 }

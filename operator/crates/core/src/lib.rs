@@ -75,4 +75,4 @@ pub use status_change::StatusChange;
 pub use step::{Decision, Warning};
 pub use task_status::*;
 pub use user::*;
-pub use warnings::new_warnings;
+pub use warnings::{lost_ca_note, new_warnings};

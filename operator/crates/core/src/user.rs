@@ -119,7 +119,10 @@ pub fn user_wait_reason(
         return Some((reasons::UNKNOWN, message));
     };
     if !cluster.spec.auth.enabled {
-        let message = format!("the MetaStoreCluster {name} does not set auth.enabled");
+        let message = format!(
+            "the MetaStoreCluster {name} does not set auth.enabled, so the user's Secret is \
+             neither created nor renewed"
+        );
         return Some((reasons::DISABLED, message));
     }
     let status = user.status.as_ref();

@@ -141,8 +141,13 @@ fn lost_ca(context: &Context<'_>) -> Option<String> {
     ];
     let missing = &observed.certificates.missing_cas;
     let name = used.into_iter().flatten().find(|it| missing.contains(it))?;
-    Some(format!(
+    Some(lost_ca_note(&name))
+}
+
+/// The note of the Warning for the lost CA whose Secret was `name`.
+pub fn lost_ca_note(name: &str) -> String {
+    format!(
         "the Secret {name} is gone: creating a new CA. Whatever has a copy of the old ca.crt needs \
          the new one"
-    ))
+    )
 }

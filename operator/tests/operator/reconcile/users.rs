@@ -418,6 +418,54 @@ async fn secret_of_a_password_user_has_a_certificate_that_names_nobody() {
 }
 
 #[tokio::test]
+async fn key_of_a_member_is_not_copied_to_a_user() {
+    let fixture = Fixture::new().await;
+    for (name, is_copied) in [
+        ("client.n.svc", true),
+        ("localhost", true),
+        ("secure.n.svc", false),
+        ("*.n.svc", false),
+        ("*.secure-peer.n.svc", false),
+        ("secure-0.secure-peer.n.svc", false),
+    ] {
+        let leaf = LeafCertificate {
+            secret: String::new(),
+            dns_names: vec![name.to_owned()],
+            is_server: false,
+            user: None,
+            ca: None,
+        };
+        let issuer = fixture.ca.issuer().unwrap();
+        let (certificate, key) = sign(&leaf, &issuer, Duration::from_secs(3600)).unwrap();
+        let bundle = fixture.ca.trust_bundle();
+        let entries = [
+            ("ca.crt", bundle),
+            ("tls.crt", certificate),
+            ("tls.key", key),
+        ];
+        let shared = secret("secure-client-tls", &entries);
+        fixture.harness.insert(SHARED_SECRET, shared);
+
+        fixture.sync().await;
+        assert_eq!(fixture.keys().contains("tls.key"), is_copied, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn ca_that_is_regenerated_for_a_user_gives_a_warning() {
+    let fixture = Fixture::with_certificate().await;
+    fixture.harness.world().objects.remove("secrets/secure-ca");
+    fixture.sync().await;
+    fixture.sync().await;
+
+    let warnings = fixture.harness.world().warnings.clone();
+    assert!(
+        matches!(&warnings[..], [it] if it.starts_with("CARegenerated")),
+        "{warnings:?}"
+    );
+}
+
+#[tokio::test]
 async fn certificate_gives_the_permissions_of_its_user_until_that_is_deleted() {
     let fixture = Fixture::with_certificate().await;
     fixture.sync().await;
@@ -616,6 +664,8 @@ async fn cert_manager_issues_the_certificate_while_it_is_the_issuer() {
     fixture.store_ca();
     fixture.sync().await;
     assert_ne!(fixture.harness.get(CERTIFICATE)["spec"], spec);
+    assert_eq!(fixture.ready_condition(), "False Issuing");
+    fixture.assert_message_contains("another CA");
 
     fixture.set_issuer(json!({"operatorCA": {}}));
     fixture.sync().await;
