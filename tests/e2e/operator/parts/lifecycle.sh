@@ -55,6 +55,24 @@ lose_pod() {
 }
 step_under_load clients "deleting a Pod" lose_pod
 step_under_load clients "kill -9 of a follower" kill_member follower
+# Each member in turn, because it is not known which ones the clients are connected to. The history
+# shows how long they waited.
+freeze_disk() {
+    local id pid strace status=0
+    strace=$(tests/tools/install-strace.sh)/strace
+    id=$(field pod "$1-0" '{.status.containerStatuses[0].containerID}')
+    pid=$(pgrep --exact metastore | while read -r pid; do
+        ! grep --quiet "${id#containerd://}" "/proc/$pid/cgroup" || echo "$pid"
+    done)
+
+    timeout 30 "$strace" --follow-forks --quiet=all --output=/dev/null --attach="$pid" \
+        --trace=fdatasync --inject=fdatasync:delay_enter=3600s || status=$?
+    [ "$status" = 124 ]
+    eventually "three members serve" has_converged example 3
+}
+for member in $(members example); do
+    step_under_load clients "a frozen disk" freeze_disk "$member"
+done
 lose_volume() {
     local member
     member=$(follower example)
@@ -143,6 +161,8 @@ step_under_load clients "another operator is the leader" eventually "another ope
 step_under_load clients "scaling down to one" scale example 1
 step "the clients' history is checked" stop_clients clients
 show_verdict clients
+awk -F'|' '$2 == " a frozen disk " && $7 + 0 < 15 && $9 + 0 < 15 { found = 1 } END { exit !found }' "$work/clients.verdict" ||
+    die "a frozen disk held up a client for 15 s or more"
 output_is hello value example greeting || die "the key is gone"
 
 # --- enabling TLS on a cluster in use: first alongside plaintext, then exclusively
