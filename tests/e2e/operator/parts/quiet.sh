@@ -70,10 +70,13 @@ no_alert_has_fired() {
     scraped 'metastore_operator_leader == 1'
     query "count_over_time(ALERTS{alertstate=\"firing\", ${2:-}}[$(($(date +%s) - $1 + 1))s])" | jq -e 'debug == []'
 }
-# warnings SINCE [KIND]: prints the Warning Events about all objects, or those of one kind.
+# warnings SINCE [KIND]: prints the Warning Events about all objects, or those of one kind. A
+# kubelet waits only a second for the API server when it mounts a Secret, and then tries again. That
+# Warning is left out, because it only says that the machine is busy.
 warnings() {
     kubectl get events -A --field-selector "type=Warning${2:+,involvedObject.kind=$2}" -o json | jq -r --argjson since "$1" '
         .items[] | select((.series.lastObservedTime // .lastTimestamp // .eventTime)[:19] + "Z" | fromdate > $since)
+        | select(.reason != "FailedMount" or (.message | test("failed to sync (secret|configmap) cache") | not))
         | "\(.involvedObject.name) \(.reason): \(.message)"'
 }
 # Retention deletes backups, so each is recorded when it has finished.
