@@ -57,6 +57,7 @@ parts+=(
     'bench-degraded-long: make bench SUITE=degraded ARGUMENTS="--etcd= --rounds 1 --fault-duration 5m"'
     'bench-degraded-control-plane: make bench SUITE=degraded-control-plane'
     'bench-busy: make bench SUITE=degraded ARGUMENTS="--etcd= --rounds 1 --fault-duration 1h --only busy"'
+    'bench-fleet: make bench SUITE=fleet ARGUMENTS=50'
     'bench-overload: make bench SUITE=overload'
     'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--cpu-limit 0.5"'
 )
@@ -128,6 +129,8 @@ record() {
     sed -i "/^| $1 |/d" "$results"
     echo "| $1 | \`$2\` | $commit | $(date -I) | $4 | $3 |" >>"$results"
     [[ $1 == bench* ]] && grep -q '^|' "$log" || return 0
+    # These repeat a benchmark under other conditions, and only their verdict counts.
+    [[ ! $1 =~ ^bench-(busy|degraded-long|overload-cpu)$ ]] || return 0
 
     printf '%s\n\n%s\n' "$conditions" "$(grep '^|' "$log")" | replace_section "$benchmarks" "$1"
 
@@ -173,7 +176,7 @@ for part in "${parts[@]}"; do
     fi
 
     # The operator's suite also expects this tool of the tests in BIN_DIR.
-    [[ $name != operator* ]] || cp "$(.ci/scripts/binaries.sh)/check-history" "$BIN_DIR"
+    [[ $name != operator* && $name != bench-fleet ]] || cp "$(.ci/scripts/binaries.sh)/check-history" "$BIN_DIR"
 
     say "$name: $command"
     result=passed SECONDS=0
