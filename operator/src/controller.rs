@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use jiff::Timestamp;
 use k8s_openapi::NamespaceResourceScope;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams};
 use kube::core::DeserializeGuard;
 use kube::runtime::Controller;
 use kube::runtime::controller::{Action as Requeue, Error as ControllerError};
@@ -21,7 +21,7 @@ use metastore_operator_api::{MetaStoreCluster, Phase};
 use metastore_operator_core::undecodable_conditions;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 use tracing::Instrument;
 
 use crate::context::Context;
@@ -37,7 +37,7 @@ const UNDECODABLE_INTERVAL: Duration = Duration::from_secs(60);
 /// A reconciliation is cancelled after this long. That is safe, because the operator may crash at
 /// any point.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(180);
-/// With its own field manager, a report leaves the rest of the status alone.
+/// With its own field manager, a report owns no other part of the status.
 const UNDECODABLE_FIELD_MANAGER: &str = "metastore-operator-decoder";
 
 /// One of our custom resources.
@@ -219,7 +219,7 @@ async fn report_undecodable<K: Kind>(
     };
     let conditions = undecodable_conditions(others, error, generation, time);
 
-    let mut status = json!({"observedGeneration": generation, "conditions": conditions});
+    let mut status = json!({"observedGeneration": generation});
     if is_cluster::<K>() {
         status["phase"] = json!(Phase::Rejected);
         context.forget(&name);
@@ -228,11 +228,29 @@ async fn report_undecodable<K: Kind>(
             .record_conditions(&name.0, &name.1, &conditions);
     }
 
-    let body = json!({"apiVersion": K::api_version(&()), "kind": kind, "status": status});
-    let api: Api<DeserializeGuard<K>> = context.api(&name.0);
-    let parameters = PatchParams::apply(UNDECODABLE_FIELD_MANAGER).force();
+    // Server-side apply fails on an object that does not match the CRD's present schema. A merge
+    // patch replaces the whole list, so it must repeat the other conditions.
+    let resource = ApiResource::erase::<K>(&());
+    let api = Api::<DynamicObject>::namespaced_with(context.client.clone(), &name.0, &resource);
+    let Some(live) = api.get_opt(&name.1).await? else {
+        return Ok(());
+    };
+    if live.metadata.generation != object.meta().generation {
+        return Ok(());
+    }
+
+    let existing = live.data["status"]["conditions"].as_array();
+    let is_kept = |old: &&Value| conditions.iter().all(|new| old["type"] != new.type_);
+    let kept = existing.into_iter().flatten().filter(is_kept).cloned();
+    status["conditions"] = kept.chain(conditions.iter().map(|it| json!(it))).collect();
+
+    let body = json!({"metadata": {"resourceVersion": live.resource_version()}, "status": status});
+    let parameters = PatchParams {
+        field_manager: Some(UNDECODABLE_FIELD_MANAGER.to_owned()),
+        ..PatchParams::default()
+    };
     ignore_not_found(
-        api.patch_status(&name.1, &parameters, &Patch::Apply(body))
+        api.patch_status(&name.1, &parameters, &Patch::Merge(body))
             .await,
     )
 }

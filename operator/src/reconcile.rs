@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
 use kube::api::Api;
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::events::EventType;
-use kube::ResourceExt;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{BackupStore, ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
