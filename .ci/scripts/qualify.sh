@@ -57,7 +57,7 @@ parts+=(
     'bench-degraded-long: make bench SUITE=degraded ARGUMENTS="--etcd= --rounds 1 --fault-duration 5m"'
     'bench-degraded-control-plane: make bench SUITE=degraded-control-plane'
     'bench-busy: make bench SUITE=degraded ARGUMENTS="--etcd= --rounds 1 --fault-duration 1h --only busy"'
-    'bench-fleet: make bench SUITE=fleet ARGUMENTS=50'
+    'bench-fleet: make bench SUITE=fleet'
     'bench-overload: make bench SUITE=overload'
     'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--cpu-limit 0.5"'
 )

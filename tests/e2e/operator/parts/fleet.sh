@@ -121,5 +121,5 @@ step "$CLUSTERS clusters are created" create_fleet
 step "idle clusters cause no LIST" measure_idle_fleet
 step "a member is replaced in the fleet" repair "in the fleet"
 step "the operator has stayed within its default memory limit" output_is 0 operator_restarts
-say "the cost of $CLUSTERS clusters, on $(nproc) cores:"$'\n'"$(cat "$work/fleet.md")"
+say "the cost of $CLUSTERS clusters, on $(nproc) cores:"$'\n| Measure | Result |\n|---|---|\n'"$(cat "$work/fleet.md")"
 step "the fleet is deleted" kubectl delete namespace fleet --timeout="$((timeout_seconds + 10 * CLUSTERS))s"
