@@ -243,11 +243,12 @@ impl<'a> UserSecrets<'a> {
             self.write(user, existing, &entries, &["password"]).await?;
         }
 
+        let ca_key = shared_certificate.authority_key_id;
         let valid = issued.filter(|it| it.common_name == Some(name) && it.not_after > self.now);
         let message = match valid {
             Some(_) if has_same_bundle => return Ok(()),
             // The CA's certificate was renewed, with the same key.
-            Some(it) if it.authority_key_id == shared_certificate.authority_key_id => return Ok(()),
+            Some(it) if ca_key.is_some() && it.authority_key_id == ca_key => return Ok(()),
             Some(_) => {
                 let secrets = self.cluster.tls_secrets();
                 format!(
