@@ -238,6 +238,8 @@ impl RocksDbSettings {
         // deletions do not overlap, so leveled compaction would move them down without ever merging
         // them. Universal compaction always merges.
         options.set_compaction_style(DBCompactionStyle::Universal);
+        // A merge may rewrite the whole table. `reclaim` allows merges while there is room for one.
+        options.set_disable_auto_compactions(true);
         options
     }
 

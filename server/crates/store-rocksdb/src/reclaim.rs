@@ -370,8 +370,11 @@ impl State {
         let bursts_written = || self.written_bytes.load(Ordering::Relaxed) / self.slack_bytes;
         let mut last_burst = 0;
         let mut next_space_check = Instant::now();
+        let mut merges_deleted_keys = false;
 
         loop {
+            self.allow_merges_that_fit(&mut merges_deleted_keys, self.free_bytes())?;
+
             // Tombstones slow down every scan until they are compacted, so poll more often during a
             // bulk deletion.
             let interval = if self.had_deletion_within(POLL_INTERVAL) {
@@ -400,6 +403,31 @@ impl State {
             self.update_backpressure()?;
             self.compact_slow_ranges()?;
         }
+    }
+
+    /// Enables the automatic compactions of `deleted_keys` while a copy of the table fits on the
+    /// disk. While they are disabled, RocksDB does not stall writes because of the table's files.
+    fn allow_merges_that_fit(
+        &self,
+        is_allowed: &mut bool,
+        free_bytes: u64,
+    ) -> Result<(), rocksdb::Error> {
+        let Some(family) = self.db.cf_handle(Table::DeletedKeys.name()) else {
+            return Ok(());
+        };
+        let fits = has_space_for_compaction(self.file_bytes(family)?, free_bytes);
+        if fits == *is_allowed {
+            return Ok(());
+        }
+
+        let option = (
+            "disable_auto_compactions",
+            if fits { "false" } else { "true" },
+        );
+        // On a full disk, the option takes effect, and only the unused OPTIONS file is not written.
+        let _ = self.db.set_options_cf(family, &[option]);
+        *is_allowed = fits;
+        Ok(())
     }
 
     /// `None` until the store has reported its size.
@@ -600,6 +628,45 @@ mod tests {
             reclaimer.state.throttle_threshold.load(Ordering::Relaxed),
             0
         );
+    }
+
+    #[test]
+    fn deleted_keys_are_not_merged_on_a_full_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut options = rocksdb::Options::default();
+        options.create_if_missing(true);
+        let mut db = DB::open(&options, directory.path()).unwrap();
+        options.set_compaction_style(rocksdb::DBCompactionStyle::Universal);
+        db.create_cf(Table::DeletedKeys.name(), &options).unwrap();
+        let db = Arc::new(db);
+        let family = db.cf_handle(Table::DeletedKeys.name()).unwrap();
+        let add_file = |key: u8| {
+            db.put_cf(family, [key], "").unwrap();
+            db.flush_cf(family).unwrap();
+        };
+        let settled_files = || {
+            db.wait_for_compact(&rocksdb::WaitForCompactOptions::default())
+                .unwrap();
+            db.live_files().unwrap().len()
+        };
+
+        // Stop the thread, which would see the real disk.
+        let mut reclaimer = Reclaimer::start(Arc::clone(&db), directory.path(), 1 << 20).unwrap();
+        reclaimer.state.closed.store(true, Ordering::Relaxed);
+        reclaimer.state.notify();
+        reclaimer.thread.take().unwrap().join().unwrap();
+
+        let (state, mut is_allowed) = (&reclaimer.state, true);
+        add_file(0);
+        state.allow_merges_that_fit(&mut is_allowed, 0).unwrap();
+        // More files than it takes to stop writes.
+        (1..48).for_each(add_file);
+        assert_eq!(settled_files(), 48);
+
+        state
+            .allow_merges_that_fit(&mut is_allowed, 1 << 30)
+            .unwrap();
+        assert!(settled_files() < 8);
     }
 
     #[test]
