@@ -159,7 +159,8 @@ pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
         let name = &member.name;
         let action = Action::DeleteMember {
             name: name.clone(),
-            deletes_claim: should_delete_claims(context),
+            // A PVC that was not observed may only have lost its labels.
+            deletes_claim: should_delete_claims(context) && member.claim.is_some(),
         };
         let why = format!("{name} is no longer a member");
         return Some(Step::act(action, why).member_operation(reasons::SCALING_IN, name));
@@ -535,7 +536,8 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
 }
 
 /// Picks the voter to remove. In order of preference: the one being replaced, an unhealthy one, one
-/// in the most crowded zone and node, a follower, one with an outdated template.
+/// whose PVC is being deleted, one in the most crowded zone and node, a follower, one with an
+/// outdated template.
 fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
     let observed = context.observed;
     let leader = observed.leader_id();
@@ -548,6 +550,7 @@ fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
         (
             member_to_replace.is_none() || name != member_to_replace,
             is_healthy(observed, voter),
+            !member.is_some_and(is_claim_terminating),
             Reverse(member.map(|member| voters_in_same_domains(context, member))),
             Some(voter.id) == leader,
             member.is_none_or(|member| member.template_hash == observed.desired_template_hash),

@@ -1523,6 +1523,33 @@ fn scale_in_does_not_remove_the_leader() {
 }
 
 #[test]
+fn scale_in_does_not_keep_a_volume_that_is_being_deleted() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.replicas = 1;
+    observed.members[2].claim.as_mut().unwrap().is_deleting = true;
+    let action = next_action(&spec, &observed);
+    assert!(
+        matches!(action, Action::RemoveMember { id: 3, .. }),
+        "{action:?}"
+    );
+}
+
+#[test]
+fn volume_that_was_not_observed_is_not_deleted() {
+    let (spec, mut observed) = healthy_cluster(3);
+    let removed = MemberObservation {
+        claim: None,
+        ..member(4)
+    };
+    observed.members.push(removed);
+    let deletion = Action::DeleteMember {
+        name: "m4".into(),
+        deletes_claim: false,
+    };
+    assert_eq!(next_action(&spec, &observed), deletion);
+}
+
+#[test]
 fn stale_peer_url_is_updated_only_while_all_members_are_healthy() {
     let (mut spec, mut observed) = healthy_cluster(3);
     spec.cluster_domain = "cluster.local".into();
