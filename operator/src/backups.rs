@@ -136,6 +136,7 @@ pub async fn reconcile_backup_once(
         store,
         cluster,
         spec,
+        uses_tls,
     } = observe_backup(backup, context, now).await?;
     let cluster = cluster.as_ref().zip(spec.as_ref());
     let api: Api<MetaStoreBackup> = context.api(&observed.namespace);
@@ -168,6 +169,7 @@ pub async fn reconcile_backup_once(
                     &source,
                     cluster.zip(origin),
                     member,
+                    uses_tls,
                 );
                 apply(&context.client, &job)
                     .await
@@ -214,6 +216,8 @@ struct BackupView {
     cluster: Option<MetaStoreCluster>,
     /// The cluster's spec: the effective one if the Job has yet to be started.
     spec: Option<ClusterSpec>,
+    /// Whether a Job that has yet to be started should use TLS.
+    uses_tls: bool,
 }
 
 async fn observe_backup(
@@ -259,11 +263,13 @@ async fn observe_backup(
         }
         None => JobState::Missing,
     };
+    let mut members = Vec::new();
     let spec = match (&cluster, &job) {
         // Use the spec that the operator actually applies, since the latest spec may have been
         // rejected or rolled back.
         (Some(object), JobState::Missing) => {
-            let (effective, _) = observe_cluster(context, object, Timestamp::now()).await?;
+            let (effective, view) = observe_cluster(context, object, Timestamp::now()).await?;
+            members = view.observation.members;
             Some(effective.spec)
         }
         (cluster, _) => cluster.as_ref().map(|object| object.spec.clone()),
@@ -285,12 +291,21 @@ async fn observe_backup(
         namespace,
         uid,
     };
+
+    // While TLS is being enabled, the spec is ahead of the members.
+    let source = observation.source.as_ref().ok();
+    let member = source.and_then(|source| members.iter().find(|it| it.name == source.member));
+    let uses_tls = spec
+        .as_ref()
+        .is_some_and(|spec| spec.tls.client.mode.is_encrypted())
+        && !member.is_some_and(|member| member.lacks_tls);
     Ok(BackupView {
         observation,
         awaited_purpose,
         store,
         cluster,
         spec,
+        uses_tls,
     })
 }
 
@@ -302,6 +317,7 @@ fn build_job(
     source: &RestoreSource,
     cluster: Option<((&MetaStoreCluster, &ClusterSpec), BackupOrigin)>,
     member: &str,
+    uses_tls: bool,
 ) -> Job {
     let BackupObservation {
         name,
@@ -348,7 +364,10 @@ fn build_job(
 
     let job = job_name(name, purpose);
     match cluster.filter(|_| purpose == JobPurpose::Backup) {
-        Some((cluster, origin)) => builder.backup(&job, source, &cluster, member, to_json(origin)),
+        Some((cluster, origin)) => {
+            let endpoint = cluster.client_url(member, uses_tls);
+            builder.backup(&job, source, &cluster, &endpoint, to_json(origin))
+        }
         None => builder.for_artifact(&job, purpose.as_str(), source),
     }
 }

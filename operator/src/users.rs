@@ -124,7 +124,8 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
             client,
             cluster_id: &id,
         });
-    if let Err(error) = sync_users(applier.context, cluster, admin, applier.now).await {
+    let uses_tls = observed.service_uses_tls(cluster.spec);
+    if let Err(error) = sync_users(applier.context, cluster, uses_tls, admin, applier.now).await {
         tracing::warn!(
             namespace = cluster.namespace,
             cluster = cluster.name,
@@ -136,7 +137,8 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
 
 /// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user whose
 /// MetaStoreUser was deleted. Without `admin`, it only keeps their Secrets up to date, because
-/// certificates also expire while a cluster is paused or down.
+/// certificates also expire while a cluster is paused or down. `uses_tls` selects the scheme of the
+/// Secrets' endpoint.
 ///
 /// # Errors
 /// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into
@@ -144,6 +146,7 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
 pub async fn sync_users(
     context: &Context,
     cluster: &Cluster<'_>,
+    uses_tls: bool,
     admin: Option<UserAdmin<'_>>,
     now: Timestamp,
 ) -> anyhow::Result<()> {
@@ -165,7 +168,7 @@ pub async fn sync_users(
         )
     });
 
-    let secrets = UserSecrets::new(context, cluster, now);
+    let secrets = UserSecrets::new(context, cluster, uses_tls, now);
     let mut managed_names = BTreeSet::new();
     for user in &users {
         let claim = claim_name(user, &mut managed_names);

@@ -33,8 +33,8 @@ pub(crate) fn member_clients(
 
             // Use the URL scheme from the member's own config, which may lag behind the spec.
             // Prefer TLS if the member serves both TLS and plaintext.
-            let is_encrypted =
-                serves_tls(&member.name, config_maps).unwrap_or(cluster.client_scheme() == "https");
+            let is_encrypted = serves_tls(&member.name, config_maps)
+                .unwrap_or(cluster.spec.tls.client.mode.is_encrypted());
             let (scheme, tls) = if is_encrypted {
                 ("https", tls)
             } else {

@@ -33,6 +33,7 @@ type Entries = Vec<(&'static str, String)>;
 pub(super) struct UserSecrets<'a> {
     context: &'a Context,
     cluster: &'a Cluster<'a>,
+    uses_tls: bool,
     api: Api<Secret>,
     now: Timestamp,
     shared: OnceCell<Option<Secret>>,
@@ -40,10 +41,16 @@ pub(super) struct UserSecrets<'a> {
 }
 
 impl<'a> UserSecrets<'a> {
-    pub(super) fn new(context: &'a Context, cluster: &'a Cluster<'a>, now: Timestamp) -> Self {
+    pub(super) fn new(
+        context: &'a Context,
+        cluster: &'a Cluster<'a>,
+        uses_tls: bool,
+        now: Timestamp,
+    ) -> Self {
         Self {
             context,
             cluster,
+            uses_tls,
             api: context.api(cluster.namespace),
             now,
             shared: OnceCell::new(),
@@ -286,7 +293,7 @@ impl<'a> UserSecrets<'a> {
         vec![
             (
                 "endpoint",
-                format!("{}://{host}:{port}", cluster.client_scheme()),
+                format!("{}://{host}:{port}", names::client_scheme(self.uses_tls)),
             ),
             ("host", host),
             ("port", port.to_string()),

@@ -227,7 +227,7 @@ fn render(spec: &ClusterSpec, store: &BackupStore) -> Value {
             }
         ),
         history_objects(cluster, true, ""),
-        jobs.backup("b", &target, cluster, "m", json!({})),
+        jobs.backup("b", &target, cluster, "https://m", json!({})),
     ])
 }
 

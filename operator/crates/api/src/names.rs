@@ -163,6 +163,11 @@ pub fn pod(member: &str) -> String {
     format!("{member}-0")
 }
 
+/// The scheme of a client URL.
+pub const fn client_scheme(uses_tls: bool) -> &'static str {
+    if uses_tls { "https" } else { "http" }
+}
+
 /// The host name of the client Service.
 pub fn service_host(cluster: &str, namespace: &str, cluster_domain: &str) -> String {
     match cluster_domain {

@@ -208,7 +208,7 @@ fn endpoint(context: &Context<'_>) -> String {
     let Observation {
         cluster, namespace, ..
     } = context.observed;
-    let scheme = context.spec.tls.client.mode.schemes()[0];
+    let scheme = names::client_scheme(context.observed.service_uses_tls(context.spec));
     let host = names::service_host(cluster, namespace, &context.spec.cluster_domain);
     format!("{scheme}://{host}:{}", names::CLIENT_PORT)
 }

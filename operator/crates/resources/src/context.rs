@@ -88,11 +88,6 @@ impl Cluster<'_> {
             .unwrap_or(&self.platform.server_version)
     }
 
-    /// The scheme that the operator and its Jobs use to reach members: `http` or `https`.
-    pub fn client_scheme(&self) -> &'static str {
-        self.spec.tls.client.mode.schemes()[0]
-    }
-
     /// Host name of a member.
     pub fn host(&self, member: &str) -> String {
         names::member_host(member, self.name, self.namespace, &self.spec.cluster_domain)
@@ -105,13 +100,13 @@ impl Cluster<'_> {
     }
 
     /// The URL at which the operator's Jobs reach a member.
-    pub fn client_url(&self, member: &str) -> String {
-        client_url(self.client_scheme(), &self.host(member))
+    pub fn client_url(&self, member: &str, uses_tls: bool) -> String {
+        client_url(names::client_scheme(uses_tls), &self.host(member))
     }
 
     /// The in-cluster URL of the client Service.
     pub(crate) fn service_url(&self, uses_tls: bool) -> String {
-        let scheme = if uses_tls { "https" } else { "http" };
+        let scheme = names::client_scheme(uses_tls);
         client_url(scheme, &format!("{}.{}.svc", self.name, self.namespace))
     }
 

@@ -46,18 +46,18 @@ pub struct JobBuilder<'a> {
 }
 
 impl JobBuilder<'_> {
-    /// Builds the Job that backs up `member`, which should be a follower if possible. `origin` goes
-    /// into the manifest.
+    /// Builds the Job that backs up the member at `endpoint`, which should be a follower if
+    /// possible. `origin` goes into the manifest.
     pub fn backup(
         &self,
         name: &str,
         target: &RestoreSource,
         cluster: &Cluster<'_>,
-        member: &str,
+        endpoint: &str,
         origin: Value,
     ) -> Job {
         let mut access = PodAccess::for_source(self.pods, self.platform, target);
-        access.add_cluster(cluster, &cluster.client_url(member));
+        access.add_cluster(cluster, endpoint);
         access.settings["origin"] = origin;
 
         let mut job = self.build(name, "backup", Some(cluster.name), access);

@@ -206,7 +206,7 @@ fn permissive_member_serves_plaintext_and_tls_on_one_port() {
     }
     assert!(file.contains("client-transport-security"), "{file}");
     assert_eq!(
-        cluster.client_url("a"),
+        cluster.client_url("a", true),
         "https://a-0.prod-peer.data.svc:2379"
     );
     let set = running_member(cluster);
@@ -271,7 +271,13 @@ fn backup_jobs() {
     };
     let artifact = source(store, "data/prod/1/first.db.zst");
     let jobs = [
-        builder.backup("first-backup", &artifact, cluster, "prod-abcde", json!({})),
+        builder.backup(
+            "first-backup",
+            &artifact,
+            cluster,
+            &cluster.client_url("prod-abcde", true),
+            json!({}),
+        ),
         builder.for_artifact("first-verify", "verify", &artifact),
         builder.for_artifact("first-delete", "delete", &artifact),
     ];
@@ -329,7 +335,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         ));
         let [member, backup, test_restore] = [
             set,
-            to_json(builder.backup("b", &restore.source, cluster, "a", json!({}))),
+            to_json(builder.backup("b", &restore.source, cluster, "https://a", json!({}))),
             to_json(builder.for_artifact("a", "test-restore", &restore.source)),
         ]
         .map(|object| object["spec"]["template"].clone());
@@ -887,7 +893,7 @@ fn only_pods_that_use_a_bucket_get_the_proxy_and_the_private_ca() {
             "b",
             &source,
             cluster,
-            "a",
+            "http://a",
             json!({}),
         )));
         let archiver = pod(history_objects(cluster, false, "").remove(0));

@@ -82,7 +82,10 @@ pub(crate) async fn client_secrets(
         .as_ref()
         .is_some_and(|user| user.spec.authentication == Authentication::Certificate);
 
-    if cluster.spec.tls.client.mode.is_encrypted() {
+    // While TLS is being enabled, the spec is ahead of the members.
+    let endpoint = cluster.status.as_ref().and_then(|it| it.endpoint.as_ref());
+    let is_plaintext = endpoint.is_some_and(|url| url.starts_with("http:"));
+    if cluster.spec.tls.client.mode.is_encrypted() && (has_certificate || !is_plaintext) {
         let secret = match user {
             Some(user) if has_certificate => names::user_secret(user),
             _ => cluster.spec.tls_secrets(name).client,

@@ -71,6 +71,25 @@ fn agent_settings(job: &Value) -> Value {
     serde_json::from_str(settings["value"].as_str().unwrap()).unwrap()
 }
 
+/// The members get TLS when they restart, which may be days after the spec has changed.
+#[tokio::test]
+async fn backup_uses_plaintext_until_the_members_serve_tls() {
+    let harness = three_member_cluster().await;
+    harness.spec()["paused"] = json!(true);
+    harness.spec()["tls"] = json!({"client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}}});
+    harness.settle().await;
+    let status = &harness.get("metastoreclusters/c")["status"];
+    assert_eq!(status["endpoint"], "http://c.n.svc:2379");
+
+    harness.insert("metastorebackups/b", backup_object("b", "c"));
+    reconcile_backup(&harness).await;
+    let endpoint = &agent_settings(&harness.get("jobs/b-backup"))["endpoint"];
+    assert!(
+        endpoint.as_str().unwrap().starts_with("http://c-"),
+        "{endpoint}"
+    );
+}
+
 #[tokio::test]
 async fn backups_are_healthy_only_with_a_working_schedule_and_a_verified_backup() {
     let harness = three_member_cluster().await;

@@ -26,6 +26,7 @@ struct Fixture {
     token: String,
     harness: Harness,
     spec: ClusterSpec,
+    is_enabling_tls: bool,
     platform: PlatformSettings,
     ca: CertificateAuthority,
     /// Has the shared certificate.
@@ -127,6 +128,7 @@ impl Fixture {
             member,
             harness: Harness::new(Server::default()).await,
             spec,
+            is_enabling_tls: false,
             platform,
             ca,
             directory,
@@ -181,7 +183,8 @@ impl Fixture {
 
     async fn sync_at(&self, admin: Option<UserAdmin<'_>>, now: Timestamp) {
         let cluster = cluster(&self.spec, &self.platform);
-        let result = sync_users(&self.harness.context, &cluster, admin, now);
+        let uses_tls = self.spec.tls.client.mode.is_encrypted() && !self.is_enabling_tls;
+        let result = sync_users(&self.harness.context, &cluster, uses_tls, admin, now);
         Box::pin(result).await.unwrap();
     }
 
@@ -415,6 +418,17 @@ async fn secret_of_a_password_user_has_a_certificate_that_names_nobody() {
     fixture.sync().await;
     assert_eq!(fixture.keys(), "endpoint host password port username");
     assert_eq!(fixture.text(SECRET, "endpoint"), "http://secure.n.svc:2379");
+}
+
+#[tokio::test]
+async fn endpoint_has_tls_only_once_all_members_serve_it() {
+    let mut fixture = Fixture::new().await;
+    for (is_enabling_tls, scheme) in [(true, "http"), (false, "https")] {
+        fixture.is_enabling_tls = is_enabling_tls;
+        fixture.sync().await;
+        let endpoint = fixture.text(SECRET, "endpoint");
+        assert_eq!(endpoint, format!("{scheme}://secure.n.svc:2379"));
+    }
 }
 
 #[tokio::test]
