@@ -14,11 +14,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/common.sh"
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source .ci/scripts/environment.sh
-if ! { command -v help2man && command -v jq && command -v dh && command -v pip3 && command -v qemu-x86_64; } >/dev/null; then
-    say "installing help2man, jq, debhelper, pip and QEMU"
-    as_root apt-get update -qq >&2
-    as_root apt-get install -y -qq --no-install-recommends help2man jq debhelper python3-pip qemu-user >&2
-fi
+ensure_packages help2man=help2man jq=jq dh=debhelper pip3=python3-pip qemu-x86_64=qemu-user
 
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)

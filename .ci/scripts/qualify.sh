@@ -5,7 +5,7 @@
 #   make qualify                        every part that has not passed on this build yet
 #   make qualify PARTS="seeds kind"     only these parts, even if they have passed
 #   make qualify OLD=REVISION           upgrades from this revision or binary instead of the last
-#                                       release, or the 100th last commit if there is none
+#                                       release
 #
 # The logs are in target/qualify.
 set -euo pipefail
@@ -17,10 +17,9 @@ source tests/tools/common.sh
 product=(Cargo.{toml,lock} server operator proto charts crds)
 product+=(.ci/scripts/{dist,images,portability}.sh)
 
-# Counts from the last change of the product, so that committing results does not move it.
+# Before the first release: the oldest commit that has its formats.
 previous_release() {
-    git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null ||
-        git rev-parse --short=12 "$(git rev-list -1 HEAD -- "${product[@]}")~100"
+    git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo bf8e9d727e59
 }
 
 results=docs/design/results.md
@@ -37,7 +36,7 @@ parts=(
     'endurance: make e2e SUITE=endurance DURATION=60m'
     'robustness: robustness 50'
     'robustness-busy: with_busy_cores robustness 50'
-    'operator: make e2e SUITE=operator TIMEOUT_FACTOR=2'
+    'operator: make e2e SUITE=operator JOBS=2 TIMEOUT_FACTOR=2'
     'operator-ipv6: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6 TIMEOUT_FACTOR=2'
     'operator-chaos: make e2e SUITE=operator PARTS=chaos TIMEOUT_FACTOR=2'
     'released-chart: make e2e SUITE=kind PROVIDER=nodes ARGUMENTS=charts'
@@ -128,7 +127,7 @@ record() {
     conditions="\`$2\` on commit $commit, $(date -I), with $(nproc) cores."
     sed -i "/^| $1 |/d" "$results"
     echo "| $1 | \`$2\` | $commit | $(date -I) | $4 | $3 |" >>"$results"
-    [[ $1 == bench* ]] && grep -q '^|' "$log" || return 0
+    [[ $1 == bench* && $3 == passed ]] && grep -q '^|' "$log" || return 0
     # These repeat a benchmark under other conditions, and only their verdict counts.
     [[ ! $1 =~ ^bench-(busy|degraded-long|overload-cpu)$ ]] || return 0
 
@@ -136,7 +135,6 @@ record() {
 
     case $1 in
     bench)
-        [ "$3" = passed ] || return 0
         for page in README.md docs/design/performance.md; do
             printf '%s\n\n%s\n' "$(awk -f tests/bench/summary.awk "$log")" "$conditions" |
                 replace_section "$page" summary
@@ -180,8 +178,12 @@ for part in "${parts[@]}"; do
 
     say "$name: $command"
     result=passed SECONDS=0
-    (eval "$command") &>"$output/$name.log" || { result=failed && failed+=("$name"); }
+    if [ "$name" = kind ] && ! docker info &>/dev/null; then
+        result='not run: no Docker'
+    else
+        (eval "$command") &>"$output/$name.log" || { result=failed && failed+=("$name"); }
+    fi
     check_candidate
-    record "$name" "$command" "$result" $(((SECONDS + 30) / 60))
+    (flock 9 && record "$name" "$command" "$result" $(((SECONDS + 30) / 60))) 9>"$output/lock"
 done
 [ ${#failed[@]} = 0 ] || die "these parts failed: ${failed[*]}. See $output"
