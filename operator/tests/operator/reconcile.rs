@@ -176,6 +176,8 @@ impl Server {
                     object["status"] = body["status"].clone();
                 }
             }
+            // Only server-side apply creates objects, and its body always has a kind.
+            Method::PATCH if after.is_none() && body["kind"].is_null() => {}
             // Server-side apply is equivalent to a merge patch for an object with a single field
             // manager.
             Method::PATCH => merge(after.get_or_insert_with(|| json!({})), body.clone()),
