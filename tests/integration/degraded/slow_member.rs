@@ -4,10 +4,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Client, Cluster, Member, binaries, eventually, prerequisites};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
@@ -36,19 +38,25 @@ pub fn can_freeze_disks() -> bool {
 }
 
 /// Runs `work` while a client writes to `member`.
+///
+/// A follower with a frozen disk stays up to date, and rightly serves, until a few hundred appends
+/// have filled its pipeline. So no write waits for the previous one, or for `work`, which blocks
+/// its task while it reads metrics.
 pub async fn while_writing<T>(member: &Member, work: impl Future<Output = T>) -> T {
+    const WRITES_IN_FLIGHT_MAX: usize = 32;
+
     let client = member.client();
-    let write = async {
-        loop {
+    let mut writer = JoinSet::new();
+    writer.spawn(async move {
+        let ticks = stream::repeat(Duration::from_millis(20)).then(tokio::time::sleep);
+        let write = |()| async {
             // Elections fail some writes.
             drop(client.put("key", "value").await);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::select! {
-        output = work => output,
-        () = write => unreachable!(),
-    }
+        };
+        ticks.for_each_concurrent(WRITES_IN_FLIGHT_MAX, write).await;
+    });
+
+    work.await
 }
 
 pub async fn wait_until_withdrawn(member: &Member, expected: bool) {
