@@ -17,11 +17,6 @@ source tests/tools/common.sh
 product=(Cargo.{toml,lock} server operator proto charts crds)
 product+=(.ci/scripts/{dist,images,portability}.sh)
 
-# Before the first release: the oldest commit that has its formats.
-previous_release() {
-    git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo bf8e9d727e59
-}
-
 results=docs/design/results.md
 benchmarks=docs/design/benchmarks.md
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")

@@ -61,8 +61,7 @@ jobs:
           - name: undo
             command: make e2e SUITE=undo
           - name: upgrade
-            # From the latest release, or from the previous commit if there is no release yet.
-            command: make e2e SUITE=upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 HEAD~ || echo HEAD~)"
+            command: make e2e SUITE=upgrade
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     env:

@@ -74,7 +74,7 @@ jobs:
       - name: Test the upgrade from the last release
         run: |
           tar --extract --file target/dist/*-linux-*.tar.gz --strip-components 1 --directory "$RUNNER_TEMP"
-          METASTORE_BIN="$RUNNER_TEMP/bin/metastore" make e2e SUITE=upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 HEAD~ || echo HEAD~)"
+          METASTORE_BIN="$RUNNER_TEMP/bin/metastore" make e2e SUITE=upgrade
       - name: Start the Compose examples
         run: |
           docker load --input target/dist/*-images.tar

@@ -5,6 +5,11 @@
 say() { echo "${SAY_AS:-${0##*/}}: $*" >&2; }
 die() { say "$*" && exit 1; }
 
+# Prints the last release, or before the first one, the oldest commit that has its formats.
+previous_release() {
+  git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo bf8e9d727e59
+}
+
 # eventually WHAT COMMAND…: repeats COMMAND, in this shell, until it succeeds. Otherwise, prints its
 # last output and the condition WHAT, and fails. A caller may set these variables:
 #

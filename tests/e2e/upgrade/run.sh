@@ -2,7 +2,7 @@
 # `make e2e SUITE=upgrade`: a rolling upgrade from an old build to the working tree and back, under
 # load.
 #
-#   OLD=REVISION   builds this git revision once, in the cache (default: HEAD)
+#   OLD=REVISION   builds this git revision once, in the cache (default: the last release)
 #   OLD=FILE       uses this metastore binary
 #   BIN_DIR=DIR    upgrades to the metastore in DIR instead of the working tree
 set -euo pipefail
@@ -10,15 +10,18 @@ set -euo pipefail
 [ -z "${BIN_DIR:-}" ] || METASTORE_BIN=$(realpath --canonicalize-existing "$BIN_DIR/metastore")
 export METASTORE_BIN
 
-old=${OLD:-HEAD}
+old=${OLD:-}
 [ ! -f "$old" ] || old=$(realpath "$old")
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+SAY_AS=upgrade
+source tests/tools/common.sh
+old=${old:-$(previous_release)}
 
 if [ ! -f "$old" ]; then
     commit=$(git rev-parse --verify "$old^{commit}")
-    if git diff --quiet "$commit" -- Cargo.lock server proto; then
-        echo "upgrade: the server is the same in $old: set OLD to an older revision" >&2
-        exit 1
+    # Without OLD, that is normal just after a release.
+    if [ -n "${OLD:-}" ] && git diff --quiet "$commit" -- Cargo.lock server proto; then
+        die "the server is the same in $old: set OLD to an older revision"
     fi
     # Outside the repository, or cargo would apply our configuration to the old revision.
     cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/upgrade
