@@ -14,5 +14,6 @@ END {
     }
 
     print ""
-    print "A member's resident memory peaked at " figures["peak resident memory", "MiB"] " MiB."
+    print "A member's own memory peaked at " figures["peak memory", "MiB"] " MiB, or at " \
+        figures["peak resident memory", "MiB"] " MiB with mapped files."
 }
