@@ -75,18 +75,27 @@ usage() {
 }
 # report_process NAME PID USAGE_BEFORE
 report_process() {
-    report "$1" "$(awk -v before="$3" -v after="$(usage "$2")" -v seconds="$idle_seconds" '
+    local after cost
+    after=$(usage "$2")
+    cost=$(awk -v before="$3" -v after="$after" -v seconds="$idle_seconds" '
         /^RssAnon/ { anonymous = $2 / 1024 }
         /^VmHWM/ { peak = $2 / 1024 }
         END {
             split(before, b); split(after, a)
             printf "%.1f ms of CPU time and %d wakeups per second; %d MiB anonymous, %d MiB resident at most",
                 (a[1] - b[1]) / seconds, (a[2] - b[2]) / seconds, anonymous, peak
-        }' "/proc/$2/status")"
+        }' "/proc/$2/status")
+    report "$1" "$cost"
+}
+# Prints a line for each member, which changes when its Pod is recreated or its container restarts.
+incarnations() {
+    kubectl get pods -A -l metastore.io/cluster -o json |
+        jq -r '.items[] | "\(.metadata.name) \(.metadata.uid) \(.status.containerStatuses[0].restartCount)"'
 }
 
 measure_idle_fleet() {
     local operator member follower operator_before member_before follower_before first_line
+    incarnations >"$work/incarnations"
     operator=$(process_of metastore-system "$(operator_leader)")
     member=$(process_of fleet "$(kubectl get msc -n fleet small1 -o jsonpath='{.status.leader}')-0")
     follower=$(process_of default "$(follower example)-0")
@@ -96,6 +105,7 @@ measure_idle_fleet() {
     first_line=$(($(wc -l <"$audit") + 1))
     operator_before=$(usage "$operator") member_before=$(usage "$member") follower_before=$(usage "$follower")
     sleep "$idle_seconds"
+    incarnations | diff "$work/incarnations" - || die "idle members have restarted"
 
     report_process "The operator" "$operator" "$operator_before"
     report_process "An idle single member" "$member" "$member_before"
