@@ -126,6 +126,9 @@ operator_restarts() {
 }
 
 step "a cluster of three is created" create_example
+# A repair may leave two members on one node. Moving one of them would end the idle period.
+step "its members stay on their nodes" \
+    kubectl patch msc example --type=merge -p '{"spec": {"pods": {"rebalanceAfter": "0s"}}}'
 step "a member is replaced" repair alone
 step "$CLUSTERS clusters are created" create_fleet
 step "idle clusters cause no LIST" measure_idle_fleet
