@@ -147,10 +147,14 @@ impl Flags {
     }
 }
 
+/// The help for what [`Keys::plain_selection`] accepts.
+const PLAIN_SELECTION: &str = "namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), \
+    objects as in kubectl (deployment/front, configmaps), key=KEY, or prefix=PREFIX";
+
 #[derive(Subcommand)]
 enum Command {
     /// Lists the recent deletions and bulk edits, newest first
-    #[command(mut_arg("what", |what| what.required(false).default_value("prefix=")))]
+    #[command(mut_arg("what", |what| what.help(PLAIN_SELECTION).required(false).default_value("prefix=")))]
     Incidents {
         #[command(flatten)]
         keys: Keys,
@@ -180,6 +184,7 @@ enum Command {
         flags: show::Flags,
     },
     /// Prints each change to the selected keys, oldest first
+    #[command(mut_arg("what", |what| what.help(PLAIN_SELECTION)))]
     Log {
         #[command(flatten)]
         keys: Keys,
