@@ -79,6 +79,7 @@ const RULES: &[(Scope, Rule)] = &[
     // terminating PVC alive.
     (Scope::Members, membership::replace_for_deleted_claim),
     (Scope::Members, membership::replace_for_cordoned_node),
+    (Scope::FailedMembers, rollout::update_failed_member),
     (Scope::Members, rollout::restart_outdated_member),
     (Scope::Members, membership::replace_slow_voter),
     (Scope::Members, membership::replace_for_storage_class),

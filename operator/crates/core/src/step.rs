@@ -107,6 +107,9 @@ pub(crate) enum Scope {
     /// must not spread to the others. Restarting the leader would also abort a snapshot that it
     /// is sending to a learner.
     Members,
+    /// Restarts of members that are already down. No wait for another change blocks them, because
+    /// the old template may be why a member is down, and why that change cannot finish.
+    FailedMembers,
     /// Volume sizes.
     Volumes,
     /// Compactions and the NOSPACE alarm.

@@ -30,18 +30,24 @@ pub(crate) const ROLLOUT_DEFERRED_MESSAGE: &str =
 /// Waiting reasons of a container that is still being set up.
 const SETUP_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
-/// Restarts outdated members one at a time: those that are down first, then followers, and finally
-/// the leader, after a leadership transfer.
+/// Gives the desired template to a member that is down.
+pub(crate) fn update_failed_member(context: &Context<'_>) -> Option<Step> {
+    restart_failed_member(context).filter(|_| has_certificates(context.observed))
+}
+
+/// A member that starts without its certificate exits immediately.
+fn has_certificates(observed: &Observation) -> bool {
+    !observed.certificates.is_enabled || observed.certificates.is_ready
+}
+
+/// Restarts outdated members that are serving, one at a time: followers first, and finally the
+/// leader, after a leadership transfer.
 pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    // A member that starts without its certificate exits immediately.
-    if observed.certificates.is_enabled && !observed.certificates.is_ready {
+    if !has_certificates(observed) {
         return None;
     }
 
-    if let Some(step) = restart_failed_member(context) {
-        return Some(step);
-    }
     if let Some(member) = restarting_member(context) {
         let name = &member.name;
         let why = with_down_reason(context, format!("{name} is restarting"), member);

@@ -2103,6 +2103,39 @@ fn pending_learner_blocks_rollouts_but_not_certificates_or_volumes() {
     }
 }
 
+/// The old template may be why the member is down, and each of these waits can take an hour.
+#[test]
+fn corrected_template_reaches_a_failed_member_during_any_wait() {
+    let mut learner_is_down = with_learner_at(899);
+    fail_member(&mut learner_is_down.1, 4);
+    let mut learner_is_behind = with_learner_at(899);
+    fail_member(&mut learner_is_behind.1, 3);
+
+    let (spec, mut observed) = healthy_cluster(5);
+    fail_member(&mut observed, 4);
+    set_unhealthy_for(&mut observed, "m4", 1000);
+    fail_member(&mut observed, 5);
+    observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
+    let replacement_is_rate_limited = (spec, observed);
+
+    for ((spec, mut observed), index) in [
+        (learner_is_down, 3),
+        (learner_is_behind, 2),
+        (replacement_is_rate_limited, 4),
+    ] {
+        assert_waits(&spec, &observed);
+
+        set_template_hash(&mut observed.members[index], "bad");
+        let name = observed.members[index].name.clone();
+        let roll = Action::Roll { name };
+        assert_eq!(next_action(&spec, &observed), roll);
+
+        // A ResourceQuota may have rejected the Pod.
+        observed.members[index].pod = None;
+        assert_eq!(next_action(&spec, &observed), roll);
+    }
+}
+
 #[test]
 fn learner_is_promoted_at_90_percent_of_the_log() {
     let (spec, observed) = with_learner_at(900);
