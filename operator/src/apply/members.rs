@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PersistentVol
 use kube::api::{DeleteParams, ObjectMeta};
 use metastore_operator_api::{QuantityText, TlsMode, names};
 use metastore_operator_core::{
-    FORCE_NEW_CLUSTER_HASH, MemberPhase, PASSWORD_RESET_TEMPLATE_PREFIX, StartMode,
+    MemberPhase, StartMode, force_new_cluster_hash, password_reset_hash,
 };
 use metastore_operator_resources::{
     MemberStart, StringMap, annotate, claim, config_map, mount_root_password, set_template_hash,
@@ -159,7 +159,8 @@ impl Applier<'_> {
         let mut set = stateful_set(self.cluster, name, phase, 1, None);
         // Use a special template hash, so that the member restarts now, and again later without
         // `force-new-cluster`.
-        set_template_hash(&mut set, FORCE_NEW_CLUSTER_HASH);
+        let generation = self.observed.observation.generation;
+        set_template_hash(&mut set, &force_new_cluster_hash(generation));
         apply(client, &set).await?;
         Ok(())
     }
@@ -172,10 +173,8 @@ impl Applier<'_> {
         let mut set = stateful_set(self.cluster, name, phase, 1, None);
         mount_root_password(self.cluster, &mut set);
         let version = &self.observed.observation.root_secret_version;
-        set_template_hash(
-            &mut set,
-            &format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{version}"),
-        );
+        let generation = self.observed.observation.generation;
+        set_template_hash(&mut set, &password_reset_hash(version, generation));
         apply(client, &set).await?;
         Ok(())
     }

@@ -6,14 +6,26 @@ use metastore_operator_api::{JobPhase, UndoStatus};
 
 use crate::records::{Alarm, BadTemplate, RestoreRecord};
 
-/// Template hash of a member started with `--force-new-cluster`. No real template has this hash, so
-/// the member is restarted once more, without the flag.
-pub const FORCE_NEW_CLUSTER_HASH: &str = "force-new-cluster";
+/// Prefix of the template hash of a member started with `--force-new-cluster`.
+pub const FORCE_NEW_CLUSTER_TEMPLATE_PREFIX: &str = "force-new-cluster-";
 
-/// Prefix of the template hash of a member that resets the root password on startup. The rest of
-/// the hash is the Secret's version.
-/// No desired template has such a hash, so the member is restarted once more, without the reset.
-pub const PASSWORD_RESET_TEMPLATE_PREFIX: &str = "password-";
+/// Prefix of the template hash of a member that resets the root password on startup.
+pub(crate) const PASSWORD_RESET_TEMPLATE_PREFIX: &str = "password-";
+
+/// Template hash of a member started with `--force-new-cluster`.
+///
+/// No desired template has this hash, so the member is restarted once more, without the flag. It
+/// includes the spec's generation, so that a correction reaches a member that cannot start. The
+/// desired template would not do: it also changes by itself, as when a rollback is retried.
+pub fn force_new_cluster_hash(generation: i64) -> String {
+    format!("{FORCE_NEW_CLUSTER_TEMPLATE_PREFIX}{generation}")
+}
+
+/// Like [`force_new_cluster_hash`], for a member that resets the root password from this version of
+/// its Secret.
+pub fn password_reset_hash(secret_version: &str, generation: i64) -> String {
+    format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{secret_version}-{generation}")
+}
 
 /// A single idempotent step. The variant names appear in metric labels and Event reasons.
 #[derive(Clone, Debug, PartialEq, strum::IntoStaticStr)]

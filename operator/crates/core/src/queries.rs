@@ -185,11 +185,16 @@ pub(crate) fn is_outdated(observed: &Observation, member: &MemberObservation) ->
 /// Whether the member is down and has an outdated template. A member without a Pod counts as down:
 /// the old template may be why Kubernetes cannot create the Pod.
 pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObservation) -> bool {
+    // A learner is never ready, and one missed probe does not show that it is down.
+    let is_learner = list_entry_of(context.observed, member).is_some_and(|m| m.is_learner);
+    let is_down =
+        |pod: &PodObservation| !pod.is_ready && (!is_learner || pod.waiting_reason.is_some());
+
     is_outdated(context.observed, member)
         && !is_repairing(context, member)
         && member.desired_replicas != 0
         && member.probe.response().is_none()
-        && (member.pod.as_ref()).is_none_or(|pod| !pod.is_ready && is_pod_current(member))
+        && (member.pod.as_ref()).is_none_or(|pod| is_down(pod) && is_pod_current(member))
 }
 
 /// Whether the member is running a new template that has not yet worked on any member. A failure

@@ -3,10 +3,12 @@
 use metastore_operator_api::RetainPolicy;
 use metastore_operator_api::conditions::reasons;
 
-use crate::action::{Action, PASSWORD_RESET_TEMPLATE_PREFIX};
+use crate::action::{Action, PASSWORD_RESET_TEMPLATE_PREFIX, password_reset_hash};
 use crate::classify::ClusterHealth;
 use crate::observation::{LoginState, MemberObservation};
-use crate::queries::{is_claim_terminating, is_repairing, prefer_follower};
+use crate::queries::{
+    is_claim_terminating, is_down_and_outdated, is_pod_current, is_repairing, prefer_follower,
+};
 use crate::rules::rollout::RESTART_TIMEOUT;
 use crate::step::{Context, Scope, Step, UNREACHABLE_MESSAGE};
 
@@ -73,12 +75,8 @@ pub(crate) fn wait_while_unreachable(context: &Context<'_>) -> Option<Step> {
 /// the password.
 pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let reset_hash = format!(
-        "{PASSWORD_RESET_TEMPLATE_PREFIX}{}",
-        observed.root_secret_version
-    );
-    let mut members = observed.members.iter();
-    let restarting_member = members.find(|member| member.template_hash == reset_hash);
+    let version = &observed.root_secret_version;
+    let reset_hash = password_reset_hash(version, observed.generation);
 
     // While a single-member cluster is restarting, logins fail with connection errors, so assume
     // that the operator is still locked out.
@@ -87,6 +85,16 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         let started_at = started_at.max(member.template_applied_at);
         started_at.is_some_and(|at| !context.has_elapsed(at, RESTART_TIMEOUT))
     };
+
+    // A new spec does not move the reset to a second member, which could cost the quorum. A new
+    // Secret does, but only after the first member has had time to start.
+    let restarting_member = observed.members.iter().find(|member| {
+        let hash = &member.template_hash;
+        let is_ready =
+            is_pod_current(member) && member.pod.as_ref().is_some_and(|pod| pod.is_ready);
+        hash.starts_with(&format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{version}-"))
+            || hash.starts_with(PASSWORD_RESET_TEMPLATE_PREFIX) && !is_ready && is_starting(member)
+    });
 
     // Even if all passwords are rejected, the operator may be able to list members with its client
     // certificate. That still counts as a lockout, except during a live migration, where the
@@ -100,11 +108,17 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     }
 
     let step = if let Some(restarting_member) = restarting_member {
+        let name = restarting_member.name.clone();
         let why = format!(
-            "the members reject all logins: {} is restarting to reset the root password from its Secret",
-            restarting_member.name
+            "the members reject all logins: {name} is restarting to reset the root password from its Secret"
         );
-        Step::hold(Scope::Cluster, why)
+        if restarting_member.template_hash != reset_hash
+            && is_down_and_outdated(context, restarting_member)
+        {
+            Step::act(Action::ResetRootPassword { name }, why)
+        } else {
+            Step::hold(Scope::Cluster, why)
+        }
     } else if observed
         .members
         .iter()

@@ -3,7 +3,7 @@
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{CorruptPolicy, JobPhase, RecoverQuorumTask};
 
-use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, StartMode, StateUpdate, TaskStep};
+use crate::action::{Action, StartMode, StateUpdate, TaskStep, force_new_cluster_hash};
 use crate::classify::{ClusterHealth, observed_member};
 use crate::damage::damage;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
@@ -133,8 +133,8 @@ fn force_new_cluster_on_survivor(observed: &Observation, survivor: &str) -> Step
 
     // The operator writes the member's phase before its Pod template and may crash in between, so
     // check both.
-    let is_forced =
-        member.phase == MemberPhase::Recovering && member.template_hash == FORCE_NEW_CLUSTER_HASH;
+    let is_forced = member.phase == MemberPhase::Recovering
+        && member.template_hash == force_new_cluster_hash(observed.generation);
     if !is_single_member && !is_forced {
         let name = survivor.to_owned();
         Step::act(

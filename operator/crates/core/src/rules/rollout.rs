@@ -5,7 +5,9 @@ use std::time::Duration;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::names;
 
-use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, PASSWORD_RESET_TEMPLATE_PREFIX, StateUpdate};
+use crate::action::{
+    Action, FORCE_NEW_CLUSTER_TEMPLATE_PREFIX, PASSWORD_RESET_TEMPLATE_PREFIX, StateUpdate,
+};
 use crate::classify::ClusterHealth;
 use crate::observation::{
     AlarmKind, BadTemplate, MemberObservation, MemberPhase, Observation, PodObservation,
@@ -115,8 +117,12 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
 /// the password.
 fn has_temporary_template(member: &MemberObservation) -> bool {
     let hash = &member.template_hash;
-    let prefixes = [names::RESTORING_HASH_PREFIX, PASSWORD_RESET_TEMPLATE_PREFIX];
-    hash == FORCE_NEW_CLUSTER_HASH || prefixes.iter().any(|prefix| hash.starts_with(prefix))
+    let prefixes = [
+        names::RESTORING_HASH_PREFIX,
+        PASSWORD_RESET_TEMPLATE_PREFIX,
+        FORCE_NEW_CLUSTER_TEMPLATE_PREFIX,
+    ];
+    prefixes.iter().any(|prefix| hash.starts_with(prefix))
 }
 
 /// Whether the pending restarts are caused by an operator upgrade rather than by a spec change.

@@ -19,7 +19,7 @@ use metastore_operator_core::{
     EffectiveSpec, JobState, ListedMember, LoginState, MemberObservation, MemberPhase, Observation,
     PersistedState, PodObservation, Probe, ProbeResponse, RestoreRecord, RolloutLimiter,
     SpecContext, StartMode, StateUpdate, TaskObservation, TaskStep, change_state, decide,
-    task_wait_reason,
+    force_new_cluster_hash, password_reset_hash, task_wait_reason,
 };
 
 mod corruption;
@@ -549,9 +549,10 @@ fn root_password_is_synced_from_its_secret() {
     observed.login = LoginState::Rejected;
     observed.member_list = None;
     observed.root_secret_version = "5".into();
+    let generation = observed.generation;
     let reset = Action::ResetRootPassword { name: "m2".into() };
     assert_eq!(next_action(&spec, &observed), reset);
-    observed.members[1].template_hash = "password-5".into();
+    observed.members[1].template_hash = password_reset_hash("5", generation);
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "AllMembersReady", "False", "PasswordRejected");
     // The Secret's password has changed again.
@@ -561,7 +562,7 @@ fn root_password_is_synced_from_its_secret() {
     let (_, healthy) = healthy_cluster(3);
     observed.member_list = healthy.member_list;
     observed.login = LoginState::Operator;
-    observed.members[1].pod.as_mut().unwrap().template_hash = "password-5".into();
+    observed.members[1].pod.as_mut().unwrap().template_hash = password_reset_hash("5", generation);
     assert_eq!(
         next_action(&spec, &observed),
         Action::Roll { name: "m2".into() }
@@ -574,8 +575,9 @@ fn single_member_gets_time_to_reset_the_password() {
     let (spec, mut observed) = healthy_cluster(1);
     observed.member_list = None;
     observed.root_secret_version = "5".into();
+    let generation = observed.generation;
     let member = &mut observed.members[0];
-    member.template_hash = "password-5".into();
+    member.template_hash = password_reset_hash("5", generation);
     member.template_applied_at = Some(ago(10));
     member.probe = Probe::Failed("no response".into());
     let pod = member.pod.take();
@@ -585,7 +587,7 @@ fn single_member_gets_time_to_reset_the_password() {
     );
     observed.members[0].pod = pod.map(|pod| PodObservation {
         is_ready: false,
-        template_hash: "password-5".into(),
+        template_hash: password_reset_hash("5", generation),
         ..pod
     });
     assert!(
@@ -2108,6 +2110,8 @@ fn pending_learner_blocks_rollouts_but_not_certificates_or_volumes() {
 fn corrected_template_reaches_a_failed_member_during_any_wait() {
     let mut learner_is_down = with_learner_at(899);
     fail_member(&mut learner_is_down.1, 4);
+    let pod = learner_is_down.1.members[3].pod.as_mut().unwrap();
+    pod.waiting_reason = Some("CrashLoopBackOff".into());
     let mut learner_is_behind = with_learner_at(899);
     fail_member(&mut learner_is_behind.1, 3);
 
@@ -2133,6 +2137,65 @@ fn corrected_template_reaches_a_failed_member_during_any_wait() {
         // A ResourceQuota may have rejected the Pod.
         observed.members[index].pod = None;
         assert_eq!(next_action(&spec, &observed), roll);
+    }
+}
+
+#[test]
+fn learner_that_misses_a_probe_keeps_its_template() {
+    let (spec, mut observed) = with_learner_at(899);
+    fail_member(&mut observed, 4);
+    observed.desired_template_hash = "untested".into();
+    assert_waits(&spec, &observed);
+}
+
+#[test]
+fn corrected_template_reaches_a_survivor_that_cannot_start() {
+    let (spec, mut observed) = healthy_cluster(1);
+    observed.member_list = None;
+    observed.persisted.as_mut().unwrap().survivor = Some("m1".into());
+    fail_member(&mut observed, 1);
+    observed.members[0].phase = MemberPhase::Recovering;
+    let generation = observed.generation;
+    set_template_hash(
+        &mut observed.members[0],
+        &force_new_cluster_hash(generation),
+    );
+    assert_waits(&spec, &observed);
+
+    // The retry of a bad template must not reach it, because nothing would roll that back.
+    observed.desired_template_hash = "other".into();
+    assert_waits(&spec, &observed);
+
+    observed.generation += 1;
+    let retry = Action::ForceNewCluster { name: "m1".into() };
+    assert_eq!(next_action(&spec, &observed), retry);
+}
+
+#[test]
+fn failed_password_reset_is_repeated_on_the_same_member() {
+    let (spec, mut observed) = healthy_cluster(3);
+    observed.login = LoginState::Rejected;
+    observed.root_secret_version = "5".into();
+    let generation = observed.generation;
+    fail_member(&mut observed, 3);
+    set_template_hash(
+        &mut observed.members[2],
+        &password_reset_hash("5", generation),
+    );
+    observed.members[2].template_applied_at = Some(ago(10));
+    assert_waits(&spec, &observed);
+
+    let (mut new_spec, mut new_secret) = (observed.clone(), observed);
+    new_spec.generation += 1;
+    new_secret.root_secret_version = "6".into();
+    for mut observed in [new_spec, new_secret] {
+        let retry = Action::ResetRootPassword { name: "m3".into() };
+        assert_eq!(next_action(&spec, &observed), retry);
+
+        // Its old Pod is still terminating.
+        let pod = observed.members[2].pod.as_mut().unwrap();
+        (pod.is_ready, pod.is_terminating) = (true, true);
+        assert_waits(&spec, &observed);
     }
 }
 

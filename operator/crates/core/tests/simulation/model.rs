@@ -10,10 +10,11 @@ use metastore_operator_api::{
     RestoreInPlaceTask, RestoreSourceSpec, TaskSpec, TlsMode, names,
 };
 use metastore_operator_core::{
-    Action, ClaimObservation, ClusterHealth, FORCE_NEW_CLUSTER_HASH, JobReport, JobState,
-    ListedMember, MemberObservation, MemberPhase, NodeObservation, Observation, PersistedState,
-    PodObservation, Probe, ProbeResponse, RestoreObservation, StartMode, StateUpdate, StorageState,
-    TaskObservation, TaskStep, VerifyReport, change_state, classify, decide, next_tls_mode, quorum,
+    Action, ClaimObservation, ClusterHealth, FORCE_NEW_CLUSTER_TEMPLATE_PREFIX, JobReport,
+    JobState, ListedMember, MemberObservation, MemberPhase, NodeObservation, Observation,
+    PersistedState, PodObservation, Probe, ProbeResponse, RestoreObservation, StartMode,
+    StateUpdate, StorageState, TaskObservation, TaskStep, VerifyReport, change_state, classify,
+    decide, force_new_cluster_hash, next_tls_mode, quorum,
 };
 
 /// The number of steps within which the world must converge.
@@ -250,8 +251,8 @@ impl World {
         let is_tls = |listed: &ListedMember| listed.peer_urls[0].starts_with("https");
         let schemes = set.pod_hash.rsplit('-').next().unwrap();
         let accepts = |scheme| schemes.split('+').any(|accepted| accepted == scheme);
-        let is_single_member =
-            self.member_list.len() == 1 || set.pod_hash == FORCE_NEW_CLUSTER_HASH;
+        let is_single_member = self.member_list.len() == 1
+            || set.pod_hash.starts_with(FORCE_NEW_CLUSTER_TEMPLATE_PREFIX);
         let mut entries = self.member_list.iter().filter(|listed| listed.id == id);
         let is_reachable =
             entries.all(|entry| accepts(if is_tls(entry) { "https" } else { "http" }));
@@ -621,8 +622,9 @@ impl World {
                 if self.crashes_here() {
                     return;
                 }
+                let hash = force_new_cluster_hash(self.spec_generation().try_into().unwrap());
                 let set = self.sets.get_mut(name).unwrap();
-                set.hash = FORCE_NEW_CLUSTER_HASH.into();
+                set.hash = hash;
                 set.replicas = 1;
                 set.down_steps = 2;
             }
