@@ -20,7 +20,7 @@ trap finish EXIT
 
 # Prints whatever is left of the cluster.
 leftovers() {
-    ls -d "$state" {/sys/class/net,/run/netns}/metastore"$family" /sys/fs/cgroup/{,*/}metastore"$family"-* 2>/dev/null
+    ls -d "$state" {/sys/class/net,/run/netns}/metastore"$family" /sys/fs/cgroup/{,*/}metastore"$family"-node-* 2>/dev/null
     grep -lsFf <(echo "$state") /proc/mounts /proc/[0-9]*/cmdline /sys/block/loop*/loop/backing_file
     docker ps --all --quiet --filter name=metastore-run 2>/dev/null
 }
