@@ -399,6 +399,10 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     if pod.is_ready || is_down_and_outdated(context, member) || is_canary(context, member) {
         return None;
     }
+    // The StatefulSet controller has yet to act on a new template, which may fix the failure.
+    if !pod.is_terminating && !is_pod_current(member) {
+        return None;
+    }
     let waiting_reason = pod.waiting_reason.as_deref().unwrap_or_default();
     if START_FAILURE_REASONS
         .iter()
@@ -423,9 +427,9 @@ pub(crate) fn entered_state_at(
     states.contains(&member.state).then_some(since.0)
 }
 
-/// Returns when a voter stopped serving, or `None` if it is serving or repairing itself. A new Pod
-/// resets this time, because the Pod may have a different template, and its node may need to pull
-/// the image.
+/// Returns when a voter stopped serving, or `None` if it is serving or repairing itself. A new
+/// template resets this time, because it may fix the failure. So does a new Pod, whose node may
+/// need to pull the image.
 pub(crate) fn failing_since(
     context: &Context<'_>,
     member: &MemberObservation,
@@ -436,10 +440,8 @@ pub(crate) fn failing_since(
         Some(_) => entered_state_at(observed, &member.name, &FAILING_STATES)?,
         None => entered_state_at(observed, &member.name, &[MemberState::Unhealthy])?,
     };
-    let started_at = match &member.pod {
-        Some(pod) => pod.started_at,
-        None => member.template_applied_at,
-    };
+    let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
+    let started_at = started_at.max(member.template_applied_at);
     Some(started_at.map_or(since, |at| at.max(since)))
 }
 

@@ -1263,6 +1263,27 @@ fn unschedulable_pod_has_a_longer_rollback_timeout() {
     }
 }
 
+/// The old Pod outlives a rollback or a corrected spec for a moment. Its failure says nothing about
+/// the new template.
+#[test]
+fn member_is_not_replaced_before_it_has_tried_its_new_template() {
+    for is_terminating in [false, true] {
+        let (spec, mut observed) = with_member_down_for(3600);
+        let member = &mut observed.members[2];
+        member.template_applied_at = Some(ago(1));
+        let pod = member.pod.as_mut().unwrap();
+        pod.template_hash = "bad".into();
+        pod.started_at = Some(ago(3600));
+        pod.is_terminating = is_terminating;
+        assert_waits(&spec, &observed);
+
+        // A Pod on a lost node terminates forever. Any other is waiting for Kubernetes.
+        observed.members[2].template_applied_at = Some(ago(301));
+        let replace = Action::UpdateState(StateUpdate::ReplacementStarted("m3".into()));
+        assert_eq!(next_action(&spec, &observed) == replace, is_terminating);
+    }
+}
+
 /// A replacement would fail too, because it would have the same image and be subject to the same
 /// ResourceQuota.
 #[test]

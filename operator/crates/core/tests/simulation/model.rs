@@ -40,6 +40,8 @@ pub struct StatefulSet {
     force_new_cluster: bool,
     /// Steps until the Pod runs again.
     pub down_steps: u32,
+    template_applied_at: Timestamp,
+    /// After a new template is applied, the old Pod remains until `down_steps` have passed.
     pod_created_at: Timestamp,
     /// When the node was lost. The Pod is not running, and its status is stale.
     pub node_lost_at: Option<Timestamp>,
@@ -296,7 +298,10 @@ impl World {
             if set.down_steps > 0 && set.node_lost_at.is_none() {
                 set.down_steps -= 1;
                 if set.down_steps == 0 {
-                    set.pod_hash = set.hash.clone();
+                    if set.pod_hash != set.hash {
+                        set.pod_hash = set.hash.clone();
+                        set.pod_created_at = self.now;
+                    }
                     if set.force_new_cluster && set.replicas == 1 {
                         forcing_new_cluster.push(name.clone());
                     }
@@ -426,6 +431,7 @@ impl World {
             name: name.to_owned(),
             desired_replicas: set.replicas,
             template_hash: set.hash.clone(),
+            template_applied_at: Some(set.template_applied_at),
             phase: set.phase,
             recorded_id: set.id,
             initial_cluster_for_new_member: set.initial_cluster_for_new_member.clone(),
@@ -625,6 +631,7 @@ impl World {
                 let hash = force_new_cluster_hash(self.spec_generation().try_into().unwrap());
                 let set = self.sets.get_mut(name).unwrap();
                 set.hash = hash;
+                set.template_applied_at = self.now;
                 set.replicas = 1;
                 set.down_steps = 2;
             }
@@ -718,6 +725,7 @@ impl World {
                 force_new_cluster: false,
                 down_steps: 2,
                 node_lost_at: None,
+                template_applied_at: self.now,
                 pod_created_at: self.now,
             },
         );
@@ -748,7 +756,7 @@ impl World {
         let set = self.sets.get_mut(name).unwrap();
         set.hash = observed.desired_template_hash.clone();
         set.down_steps = 3;
-        set.pod_created_at = self.now;
+        set.template_applied_at = self.now;
     }
 
     fn remove(&mut self, id: u64) {
