@@ -11,7 +11,8 @@ use crate::action::Action;
 use crate::classify::{is_healthy, list_entry_of, listed_name, observed_member};
 use crate::damage::{FAILING_STATES, damage};
 use crate::observation::{
-    ListedMember, MemberObservation, MemberPhase, Observation, PodObservation, Probe, ProbeResponse,
+    AlarmKind, ListedMember, MemberObservation, MemberPhase, Observation, PodObservation, Probe,
+    ProbeResponse,
 };
 use crate::quorum::removal_keeps_quorum;
 use crate::step::Context;
@@ -356,20 +357,31 @@ pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) ->
     let Some(since) = entered_state_at(observed, &member.name, &FAILING_STATES) else {
         return true;
     };
-    // A repair needs a quorum, so its timeout restarts when the quorum returns.
-    let available = observed
-        .previous_status
-        .conditions
-        .iter()
-        .find(|c| c.type_ == conditions::AVAILABLE);
-    let quorum_has_returned =
-        observed.member_list.is_some() && available.is_some_and(|c| is_outage(&c.reason));
-    let since = available.map_or(since, |c| since.max(c.last_transition_time.0));
-    quorum_has_returned || !context.has_elapsed(since, context.catch_up_timeout())
+    !has_elapsed_since_outage(context, since, context.catch_up_timeout())
 }
 
-fn is_outage(reason: &str) -> bool {
-    [reasons::QUORUM_LOST, reasons::NO_LEADER].contains(&reason)
+/// Whether `timeout` has passed since `since`, and since the cluster's last outage. No member can
+/// serve or repair itself without a quorum, and they do not all recover at the same moment.
+fn has_elapsed_since_outage(context: &Context<'_>, since: Timestamp, timeout: Duration) -> bool {
+    let observed = context.observed;
+    let mut conditions = observed.previous_status.conditions.iter();
+    let Some(available) = conditions.find(|c| c.type_ == conditions::AVAILABLE) else {
+        return context.has_elapsed(since, timeout);
+    };
+
+    let was_outage = match available.reason.as_str() {
+        reasons::QUORUM_LOST
+        | reasons::NO_LEADER
+        | reasons::UNREACHABLE
+        | reasons::SPLIT_BRAIN_SUSPECTED => true,
+        // The CORRUPT alarm keeps all members unready until the corrupt one is gone.
+        reasons::MEMBERS_NOT_READY => observed.alarm(AlarmKind::Corrupt).is_none(),
+        _ => false,
+    };
+    let has_quorum_returned = was_outage && observed.member_list.is_some();
+
+    !has_quorum_returned
+        && context.has_elapsed(since.max(available.last_transition_time.0), timeout)
 }
 
 /// Returns why a voter is considered permanently failed, or `None` if it is healthy or may recover.
@@ -412,7 +424,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     }
 
     let since = failing_since(context, member)?;
-    let has_timed_out = context.has_elapsed(since, context.unhealthy_after());
+    let has_timed_out = has_elapsed_since_outage(context, since, context.unhealthy_after());
     has_timed_out.then(|| format!("{name} has been unhealthy since {since}"))
 }
 

@@ -1284,6 +1284,45 @@ fn member_is_not_replaced_before_it_has_tried_its_new_template() {
     }
 }
 
+/// All members count as unhealthy during an outage, and one of them is the last to recover.
+#[test]
+fn outage_does_not_count_against_the_last_member_to_recover() {
+    let outages: [fn(&mut Observation); 3] = [
+        lose_quorum,
+        // The members are ready, but the operator cannot reach them.
+        |observed| {
+            observed.member_list = None;
+            for member in &mut observed.members {
+                member.probe = Probe::Failed("no response".into());
+            }
+        },
+        // There is a quorum, but the readiness probes have not noticed yet.
+        |observed| {
+            for member in &mut observed.members {
+                member.pod.as_mut().unwrap().is_ready = false;
+            }
+        },
+    ];
+
+    for start_outage in outages {
+        let (spec, mut observed) = healthy_cluster(3);
+        let mut during = observed.clone();
+        start_outage(&mut during);
+        observed.previous_status = decide(&spec, &during, ago(3600)).status;
+        fail_member(&mut observed, 3);
+
+        for seconds in [301, 300, 2] {
+            let decision = decide(&spec, &observed, ago(seconds));
+            assert!(is_wait(&decision), "{decision:?}");
+            observed.previous_status = decision.status;
+        }
+        assert_eq!(
+            next_change(&spec, &observed),
+            StateUpdate::ReplacementStarted("m3".into())
+        );
+    }
+}
+
 /// A replacement would fail too, because it would have the same image and be subject to the same
 /// ResourceQuota.
 #[test]
