@@ -14,7 +14,7 @@ use crate::observation::{
     AlarmKind, ListedMember, MemberObservation, MemberPhase, Observation, PodObservation, Probe,
     ProbeResponse,
 };
-use crate::quorum::removal_keeps_quorum;
+use crate::quorum::{removal_keeps_quorum, stop_keeps_quorum};
 use crate::step::Context;
 
 /// Rolling restarts wait while any member has more unapplied entries than this.
@@ -81,11 +81,15 @@ pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
 /// depends on it.
 pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
-    let voters = voters(observed);
-    let others = voters.iter().filter(|other| other.id != listed.id);
-    let healthy_others = others.filter(|other| is_healthy(observed, other)).count();
-    (listed.is_learner || removal_keeps_quorum(voters.len(), healthy_others))
+    let healthy_others = healthy_others(observed, listed);
+    (listed.is_learner || removal_keeps_quorum(voters(observed).len(), healthy_others))
         && !corruption_blocks_removal(context, listed)
+}
+
+fn healthy_others(observed: &Observation, listed: &ListedMember) -> usize {
+    let voters = voters(observed).into_iter();
+    let others = voters.filter(|other| other.id != listed.id);
+    others.filter(|other| is_healthy(observed, other)).count()
 }
 
 /// Whether `listed` must not be removed because another voter is corrupt. If `listed` is failing
@@ -183,6 +187,25 @@ pub(crate) fn is_outdated(observed: &Observation, member: &MemberObservation) ->
         && member.phase != MemberPhase::Recovering
 }
 
+/// Whether the member runs, as far as its template is concerned. A bad template can also cut a
+/// member off from its peers. Such a voter responds, so it counts as down only when it would
+/// otherwise be replaced, and only if the quorum does not depend on it.
+fn is_up(context: &Context<'_>, member: &MemberObservation) -> bool {
+    let observed = context.observed;
+    let is_cut_off = |listed: &ListedMember| {
+        let timeout = context.unhealthy_after();
+        !listed.is_learner
+            && member.pod.as_ref().is_some_and(|pod| !pod.is_ready)
+            && damage(observed, member).is_none()
+            && observed.alarm(AlarmKind::Corrupt).is_none()
+            && stop_keeps_quorum(voters(observed).len(), healthy_others(observed, listed))
+            && failing_since(context, member)
+                .is_some_and(|since| has_elapsed_since_outage(context, since, timeout))
+    };
+
+    member.probe.response().is_some() && !list_entry_of(observed, member).is_some_and(is_cut_off)
+}
+
 /// Whether the member is down and has an outdated template. A member without a Pod counts as down:
 /// the old template may be why Kubernetes cannot create the Pod.
 pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObservation) -> bool {
@@ -194,7 +217,7 @@ pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObserva
     is_outdated(context.observed, member)
         && !is_repairing(context, member)
         && member.desired_replicas != 0
-        && member.probe.response().is_none()
+        && !is_up(context, member)
         && (member.pod.as_ref()).is_none_or(|pod| is_down(pod) && is_pod_current(member))
 }
 
@@ -207,14 +230,13 @@ pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bo
     let is_template_new = observed.rollback.is_none()
         && good.is_some_and(|good| *good != observed.serialized_template);
     let has_template = |m: &MemberObservation| m.template_hash == observed.desired_template_hash;
-    let is_serving = |m: &MemberObservation| m.probe.response().is_some();
     let pod = member.pod.as_ref();
     is_template_new
         && has_template(member)
         && !observed
             .members
             .iter()
-            .any(|m| has_template(m) && is_serving(m))
+            .any(|m| has_template(m) && is_up(context, m))
         && pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
 }
 

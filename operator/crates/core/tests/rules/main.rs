@@ -1224,6 +1224,41 @@ fn image_pull_error_marks_the_template_bad_and_is_reported() {
     assert!(bad.message.contains(pull_error), "{}", bad.message);
 }
 
+/// A template can break the traffic between peers, and leave that from the operator intact.
+#[test]
+fn member_that_responds_but_never_serves_is_rolled_back() {
+    let cut_off_for = |seconds| {
+        let (spec, mut observed) = with_failing_canary("", seconds);
+        observed.members[0].probe = member(1).probe;
+        response_mut(&mut observed.members[0]).leader_id = 0;
+        for member in &mut observed.members[1..] {
+            response_mut(member).leader_id = 2;
+        }
+        (spec, observed)
+    };
+    let roll_back = |observed: &mut Observation| {
+        observed.rollback = Some(("RolledBack".into(), String::new()));
+        observed.desired_template_hash = "old".into();
+    };
+
+    // It may be catching up.
+    let (spec, mut observed) = cut_off_for(299);
+    assert_waits(&spec, &observed);
+    roll_back(&mut observed);
+    assert_waits(&spec, &observed);
+
+    let (spec, mut observed) = cut_off_for(301);
+    let decision = decide(&spec, &observed, now());
+    assert!(bad_template_of(&decision).is_some(), "{decision:?}");
+    roll_back(&mut observed);
+    let restart = Action::Roll { name: "m1".into() };
+    assert_eq!(next_action(&spec, &observed), restart);
+
+    // With another member down, the quorum may depend on it.
+    fail_member(&mut observed, 3);
+    assert_waits(&spec, &observed);
+}
+
 /// The user has changed nothing, so the status must explain why members have outdated templates.
 #[test]
 fn status_reports_a_rollout_deferred_for_other_clusters() {
