@@ -1,7 +1,7 @@
 //! Cluster lifecycle: deletion, pausing, hibernation, and states in which nothing may be changed.
 
-use metastore_operator_api::RetainPolicy;
 use metastore_operator_api::conditions::reasons;
+use metastore_operator_api::{JobPhase, RetainPolicy};
 
 use crate::action::{Action, PASSWORD_RESET_TEMPLATE_PREFIX, password_reset_hash};
 use crate::classify::ClusterHealth;
@@ -9,6 +9,7 @@ use crate::observation::{LoginState, MemberObservation};
 use crate::queries::{
     is_claim_terminating, is_down_and_outdated, is_pod_current, is_repairing, prefer_follower,
 };
+use crate::rules::recovery::recovery_tasks;
 use crate::rules::rollout::RESTART_TIMEOUT;
 use crate::step::{Context, Scope, Step, UNREACHABLE_MESSAGE};
 
@@ -145,6 +146,15 @@ pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
     if !context.spec.hibernated || running().any(is_claim_terminating) {
         return None;
     }
+
+    // Left pending, the task would mistake the members' next start for a lost quorum.
+    let mut tasks = recovery_tasks(observed);
+    if let Some((task, _)) = tasks.find(|(task, _)| task.status.phase == JobPhase::Pending) {
+        let result = "the cluster is hibernated: set spec.hibernated to false first".to_owned();
+        let action = Action::finish_task(&task.name, JobPhase::Rejected, result);
+        return Some(Step::act(action, "the task is rejected"));
+    }
+
     Some(match prefer_follower(observed, running()) {
         Some(member) => Step::act(Action::scale(&member.name, 0), "hibernating the cluster"),
         None => Step::idle(Scope::Cluster, "the cluster is hibernated"),

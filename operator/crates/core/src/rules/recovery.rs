@@ -105,7 +105,7 @@ fn change_survivor(context: &Context<'_>, survivor: &str) -> Option<Step> {
     Some(begin_recovery(context, task, request))
 }
 
-fn recovery_tasks(
+pub(crate) fn recovery_tasks(
     observed: &Observation,
 ) -> impl Iterator<Item = (&TaskObservation, &RecoverQuorumTask)> {
     let tasks = observed.tasks.iter();

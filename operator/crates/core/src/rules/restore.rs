@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metastore_operator_api::conditions::{self, reasons};
-use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, names};
+use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, MemberState, MemberStatus, names};
 
 use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
@@ -182,14 +182,26 @@ fn newest_known_revision(observed: &Observation) -> i64 {
         .unwrap_or(0)
 }
 
-/// Whether the status has reported a lost quorum for at least `QUORUM_LOSS_TIMEOUT`.
+/// Whether the cluster is hibernated or has lacked a quorum for at least `QUORUM_LOSS_TIMEOUT`.
 fn is_quorum_loss_persistent(context: &Context<'_>) -> bool {
     if context.health == ClusterHealth::Unreachable
         || context.observed.login == LoginState::Rejected
     {
         return false;
     }
-    let mut conditions = context.observed.previous_status.conditions.iter();
+
+    // The time in hibernation does not count once the members are starting.
+    let status = &context.observed.previous_status;
+    let is_waking_up = |member: &MemberStatus| {
+        let since = member.since.as_ref();
+        member.state == MemberState::Stopped
+            || since.is_some_and(|since| !context.has_elapsed(since.0, QUORUM_LOSS_TIMEOUT))
+    };
+    if !context.spec.hibernated && status.members.iter().any(is_waking_up) {
+        return false;
+    }
+
+    let mut conditions = status.conditions.iter();
     conditions.any(|condition| {
         let since = condition.last_transition_time.0;
         condition.type_ == conditions::AVAILABLE

@@ -11,15 +11,15 @@ use metastore_operator_api::{
     AuthSpec, AutoGrow, BackupStore, BootstrapSpec, CertManagerIssuer, ClusterSpec, ClusterStatus,
     CompactTask, CutoverTask, DefragTask, JobPhase, LocalReference, MaintenanceWindow, MemberState,
     MemberStatus, MirrorBootstrap, MirrorPhase, MirrorStatus, MoveLeaderTask, OperationStatus,
-    Phase, RecoverQuorumTask, ReplaceMemberTask, RestoreSource, RetainPolicy, ServiceTask,
-    TaskSpec, TaskStatus, TlsIssuer, TlsMode, conditions,
+    Phase, RecoverQuorumTask, ReplaceMemberTask, RestoreInPlaceTask, RestoreSource, RetainPolicy,
+    ServiceTask, TaskSpec, TaskStatus, TlsIssuer, TlsMode, conditions,
 };
 use metastore_operator_core::{
     Action, Alarm, AlarmKind, BackupUnavailable, BadTemplate, ClaimObservation, Decision,
-    EffectiveSpec, JobState, ListedMember, LoginState, MemberObservation, MemberPhase, Observation,
-    PersistedState, PodObservation, Probe, ProbeResponse, RestoreRecord, RolloutLimiter,
-    SpecContext, StartMode, StateUpdate, TaskObservation, TaskStep, change_state, decide,
-    force_new_cluster_hash, password_reset_hash, task_wait_reason,
+    EffectiveSpec, JobReport, JobState, ListedMember, LoginState, MemberObservation, MemberPhase,
+    Observation, PersistedState, PodObservation, Probe, ProbeResponse, RestoreObservation,
+    RestoreRecord, RolloutLimiter, SpecContext, StartMode, StateUpdate, TaskObservation, TaskStep,
+    change_state, decide, force_new_cluster_hash, password_reset_hash, task_wait_reason,
 };
 
 mod corruption;
@@ -822,6 +822,68 @@ fn recovery_task(cluster_id: &str, survivor: &str) -> TaskObservation {
         recover_quorum: Some(request),
         ..TaskSpec::default()
     })
+}
+
+/// Returns a cluster that has been hibernated for an hour.
+fn hibernated_cluster() -> (ClusterSpec, Observation) {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.hibernated = true;
+    observed.member_list = None;
+    for member in &mut observed.members {
+        member.desired_replicas = 0;
+        member.pod = None;
+        member.probe = Probe::Skipped;
+    }
+    observed.previous_status = decide(&spec, &observed, ago(3600)).status;
+    (spec, observed)
+}
+
+#[test]
+fn quorum_recovery_is_rejected_during_hibernation() {
+    let (spec, mut observed) = hibernated_cluster();
+    observed.tasks = vec![recovery_task("abc", "m1")];
+    let step = next_task_step(&spec, &observed);
+    assert!(format!("{step:?}").contains("is hibernated"), "{step:?}");
+}
+
+#[test]
+fn restore_does_not_skip_its_safety_backup_while_members_wake_up() {
+    let (mut spec, mut observed) = hibernated_cluster();
+    let cluster_id = observed.persisted.as_ref().unwrap().cluster_id.unwrap();
+    let task = mark_running(task(TaskSpec {
+        restore_in_place: Some(RestoreInPlaceTask {
+            accept_data_loss: format!("{cluster_id:x}"),
+            safety_backup: true,
+            ..RestoreInPlaceTask::default()
+        }),
+        ..TaskSpec::default()
+    }));
+    observed.restore = Some(RestoreObservation {
+        task: task.name.clone(),
+        source: Ok(RestoreSource::default()),
+        test_restore: JobState::Succeeded(JobReport::Done),
+        claim_rejection: None,
+        safety_backup: None,
+    });
+    observed.tasks = vec![task];
+    let restores = |decision: &Decision| {
+        matches!(
+            decision.action,
+            Action::UpdateState(StateUpdate::RestoreStarted(_))
+        )
+    };
+    assert!(restores(&decide(&spec, &observed, now())));
+
+    spec.hibernated = false;
+    for member in &mut observed.members {
+        member.desired_replicas = 1;
+    }
+    for seconds in [61, 60, 2] {
+        let decision = decide(&spec, &observed, ago(seconds));
+        assert!(!restores(&decision), "{decision:?}");
+        observed.previous_status = decision.status;
+    }
+    assert!(restores(&decide(&spec, &observed, now())));
 }
 
 #[test]
