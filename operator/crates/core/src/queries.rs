@@ -433,8 +433,10 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     if pod.is_ready || is_down_and_outdated(context, member) || is_canary(context, member) {
         return None;
     }
-    // The StatefulSet controller has yet to act on a new template, which may fix the failure.
-    if !pod.is_terminating && !is_pod_current(member) {
+    // A new template may fix the failure, unless the old Pod cannot make way for it.
+    let deadline = pod.node_unresponsive_since.filter(|_| pod.is_terminating);
+    let is_stuck = deadline.is_some_and(|at| context.has_elapsed(at, KUBELET_TIMEOUT));
+    if pod.template_hash != member.template_hash && !is_stuck {
         return None;
     }
     let waiting_reason = pod.waiting_reason.as_deref().unwrap_or_default();

@@ -1,7 +1,11 @@
 //! Recovery from quorum loss, a lost StatefulSet, or a member's corrupt data.
 
+use std::time::Duration;
+
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{CorruptPolicy, JobPhase, RecoverQuorumTask};
+use metastore_operator_api::{
+    CorruptPolicy, JobPhase, MemberState, MemberStatus, RecoverQuorumTask,
+};
 
 use crate::action::{Action, StartMode, StateUpdate, TaskStep, force_new_cluster_hash};
 use crate::classify::{ClusterHealth, observed_member};
@@ -13,6 +17,9 @@ use crate::queries::{
 };
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
+
+/// After this long, a quorum loss is no longer treated as transient.
+pub(crate) const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Recovers from permanent quorum loss, using the survivor that a user named. All other members are
 /// stopped first, so that none can contact the new cluster. Their StatefulSets are deleted only
@@ -211,6 +218,11 @@ fn begin_recovery(
             "the task is rejected",
         );
     }
+    if task.status.phase == JobPhase::Pending && may_be_starting(context) {
+        let why = "the quorum may still return: waiting a minute before recovering it";
+        return Step::hold(Scope::Cluster, why);
+    }
+
     let why = format!("the task {} names a survivor", task.name);
     if let Some(previous) = &context.persisted.survivor {
         let result = format!("superseded: {why} ({})", request.survivor);
@@ -224,6 +236,20 @@ fn begin_recovery(
     }
     let change = StateUpdate::SetSurvivor(Some(request.survivor.clone()));
     Step::update_state(change, why).member_operation(reasons::QUORUM_LOST, &request.survivor)
+}
+
+/// Whether a member is about to start or has only just changed its state, as after hibernation.
+/// The quorum may then return by itself.
+pub(crate) fn may_be_starting(context: &Context<'_>) -> bool {
+    let is_recent = |member: &MemberStatus| {
+        let since = member.since.as_ref();
+        member.state == MemberState::Stopped
+            || since.is_some_and(|since| !context.has_elapsed(since.0, QUORUM_LOSS_TIMEOUT))
+    };
+    let mut members = context.observed.previous_status.members.iter();
+
+    // Hibernation and quorum recovery keep members stopped.
+    !context.spec.hibernated && context.persisted.survivor.is_none() && members.any(is_recent)
 }
 
 /// Returns why the recovery request is invalid, or `None` if it is valid.

@@ -1,20 +1,15 @@
 //! In-place restore: replacing a cluster's data with a backup, under the same name.
 
-use std::time::Duration;
-
 use metastore_operator_api::conditions::{self, reasons};
-use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, MemberState, MemberStatus, names};
+use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, names};
 
 use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
 use crate::job::JobState;
 use crate::observation::{LoginState, MemberObservation, MemberPhase, Observation, RestoreRecord};
 use crate::queries::is_pod_current;
-use crate::rules::recovery::{retire_members, stop_members};
+use crate::rules::recovery::{QUORUM_LOSS_TIMEOUT, may_be_starting, retire_members, stop_members};
 use crate::step::{Context, Scope, Step};
-
-/// After this long, a quorum loss is no longer treated as transient.
-const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Restores a backup in place: test-restores it, takes a safety backup, deletes all members
 /// (keeping their volumes), and bootstraps a new first member (the seed) from the backup.
@@ -186,22 +181,11 @@ fn newest_known_revision(observed: &Observation) -> i64 {
 fn is_quorum_loss_persistent(context: &Context<'_>) -> bool {
     if context.health == ClusterHealth::Unreachable
         || context.observed.login == LoginState::Rejected
+        || may_be_starting(context)
     {
         return false;
     }
-
-    // The time in hibernation does not count once the members are starting.
-    let status = &context.observed.previous_status;
-    let is_waking_up = |member: &MemberStatus| {
-        let since = member.since.as_ref();
-        member.state == MemberState::Stopped
-            || since.is_some_and(|since| !context.has_elapsed(since.0, QUORUM_LOSS_TIMEOUT))
-    };
-    if !context.spec.hibernated && status.members.iter().any(is_waking_up) {
-        return false;
-    }
-
-    let mut conditions = status.conditions.iter();
+    let mut conditions = context.observed.previous_status.conditions.iter();
     conditions.any(|condition| {
         let since = condition.last_transition_time.0;
         condition.type_ == conditions::AVAILABLE

@@ -267,6 +267,7 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
         ),
         "{step:?}"
     );
+    reconciler.reconcile_after(60);
     assert_eq!(step_for(&mut reconciler, "m2"), TaskStep::Begin);
     fail_member(&mut reconciler.observed, 2);
     assert_eq!(step_for(&mut reconciler, "m1"), TaskStep::Begin);

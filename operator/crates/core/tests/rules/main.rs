@@ -847,6 +847,23 @@ fn quorum_recovery_is_rejected_during_hibernation() {
 }
 
 #[test]
+fn quorum_recovery_waits_while_members_wake_up() {
+    let (mut spec, mut observed) = hibernated_cluster();
+    spec.hibernated = false;
+    for member in &mut observed.members {
+        member.desired_replicas = 1;
+    }
+    observed.tasks = vec![recovery_task("7", "m1")];
+
+    for seconds in [61, 2] {
+        let decision = decide(&spec, &observed, ago(seconds));
+        assert!(is_wait(&decision), "{decision:?}");
+        observed.previous_status = decision.status;
+    }
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
+}
+
+#[test]
 fn restore_does_not_skip_its_safety_backup_while_members_wake_up() {
     let (mut spec, mut observed) = hibernated_cluster();
     let cluster_id = observed.persisted.as_ref().unwrap().cluster_id.unwrap();
@@ -874,7 +891,12 @@ fn restore_does_not_skip_its_safety_backup_while_members_wake_up() {
     };
     assert!(restores(&decide(&spec, &observed, now())));
 
+    // Members that a failed quorum recovery has stopped are not waking up.
     spec.hibernated = false;
+    let mut recovering = observed.clone();
+    recovering.persisted.as_mut().unwrap().survivor = Some("m1".into());
+    assert!(restores(&decide(&spec, &recovering, now())));
+
     for member in &mut observed.members {
         member.desired_replicas = 1;
     }
@@ -1374,8 +1396,13 @@ fn member_is_not_replaced_before_it_has_tried_its_new_template() {
         pod.is_terminating = is_terminating;
         assert_waits(&spec, &observed);
 
-        // A Pod on a lost node terminates forever. Any other is waiting for Kubernetes.
+        // Kubernetes, or the user, may delete the Pod much later.
         observed.members[2].template_applied_at = Some(ago(301));
+        assert_waits(&spec, &observed);
+
+        // A Pod on a lost node terminates forever.
+        let pod = observed.members[2].pod.as_mut().unwrap();
+        pod.node_unresponsive_since = Some(ago(60));
         let replace = Action::UpdateState(StateUpdate::ReplacementStarted("m3".into()));
         assert_eq!(next_action(&spec, &observed) == replace, is_terminating);
     }
