@@ -108,6 +108,13 @@ use_dist() {
     export SERVER=$unpacked/bin/metastore METASTORE_BENCH_SERVER=$unpacked/bin/metastore
 }
 
+# The operator's suite also expects this tool of the tests in BIN_DIR.
+add_check_history() (
+    source .ci/scripts/environment.sh
+    cargo build --workspace --bin check-history
+    cp "$target/debug/check-history" "$BIN_DIR"
+)
+
 # replace_section FILE NAME: replaces what is between the markers of NAME with the standard input.
 replace_section() {
     local begin="<!-- begin $2 -->" end="<!-- end $2 -->"
@@ -168,8 +175,7 @@ for part in "${parts[@]}"; do
         continue
     fi
 
-    # The operator's suite also expects this tool of the tests in BIN_DIR.
-    [[ $name != operator* && $name != bench-fleet ]] || cp "$(.ci/scripts/binaries.sh)/check-history" "$BIN_DIR"
+    [[ $name != operator* && $name != bench-fleet ]] || add_check_history
 
     say "$name: $command"
     result=passed SECONDS=0
