@@ -53,7 +53,7 @@ parts+=(
     'bench-busy: make bench SUITE=degraded ARGUMENTS="--etcd= --rounds 1 --fault-duration 1h --only busy"'
     'bench-fleet: make bench SUITE=fleet'
     'bench-overload: make bench SUITE=overload'
-    'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--cpu-limit 0.5"'
+    'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--etcd= --cpu-limit 0.5"'
 )
 
 # keep_failure COMMAND…: keeps what a failed conformance run has saved, which the next one deletes.
