@@ -44,6 +44,8 @@ jobs:
             command: make e2e SUITE=kind ARGUMENTS=charts; make e2e SUITE=kind ARGUMENTS=manifest
           - name: live-migration
             command: make e2e SUITE=live-migration
+          - name: dial-graphs
+            command: make e2e SUITE=dial-graphs
           - name: object-stores
             command: make e2e SUITE=object-stores
           - name: operator

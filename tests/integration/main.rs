@@ -20,6 +20,7 @@ mod maintenance;
 mod metastorectl;
 mod mirror;
 mod observability;
+mod one_direction;
 mod process;
 mod snapshot;
 mod support;

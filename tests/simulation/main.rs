@@ -1,9 +1,9 @@
 //! Deterministic simulation of a whole cluster, in one process and in virtual time.
 //!
 //! Each seed picks network and disk conditions: latency, packet loss, bandwidth and sync time. It
-//! then injects partitions, crashes, power failures, pauses, storage faults and membership changes.
-//! Client histories must stay linearizable, watches
-//! must miss no event, and leases must not expire early.
+//! then injects partitions, members that cannot dial each other, crashes, power failures, pauses,
+//! storage faults and membership changes. Client histories must stay linearizable, watches must
+//! miss no event, and leases must not expire early.
 //!
 //! Members run the server's real code. Disks, network and clocks are simulated, and clients bypass
 //! gRPC and call a member's functions directly. Each member has its own runtime, so that it can be
@@ -60,7 +60,7 @@ use leases::lease_client;
 use member::{
     Crash, ELECTION_TIMEOUT_MS, Environment, Member, Request, VirtualTimeRuntime, peer_url,
 };
-use network::Network;
+use network::{DialFailure, Network};
 use observer::SnapshotCounts;
 use replay::Scenario;
 
@@ -200,6 +200,9 @@ const LOW_BANDWIDTH: SimulationPlan = SimulationPlan {
 struct Simulation {
     tick: u64,
     random: StdRng,
+    /// Decides which members cannot dial each other, or `None` if all can throughout the run.
+    dial_faults: Option<StdRng>,
+    initial_members: u64,
     has_faults: bool,
     stresses_storage: bool,
     conditions: Conditions,
@@ -302,12 +305,17 @@ impl Simulation {
             member.start(0);
         }
 
+        let mut dial_faults = StdRng::seed_from_u64(seed.rotate_left(32));
+        let dial_faults = dial_faults.random_bool(0.5).then_some(dial_faults);
+
         let first_fault = plan
             .has_faults
             .then(|| (FAULTS_START, vec![Event::NextFault]));
         Self {
             tick: 0,
             random,
+            dial_faults,
+            initial_members: plan.initial_members,
             has_faults: plan.has_faults,
             stresses_storage: plan.stresses_storage,
             conditions,
@@ -523,6 +531,7 @@ impl Simulation {
             Event::NextFault => {
                 if self.tick < FAULTS_END {
                     self.inject_fault();
+                    self.inject_dial_fault();
                     if !self.corruption_targets.is_empty() && self.random.random_bool(0.3) {
                         self.damage_random_member();
                     }
@@ -647,6 +656,37 @@ impl Simulation {
                 self.members[&id].set_disk_latency(delay);
                 self.schedule(200, 1_500, Event::HealDisk { member: id });
             }
+        }
+    }
+
+    /// Sometimes makes one member unable to dial another, or lifts all such blocks. One direction
+    /// is enough for everything, so [`Self::heal`] leaves the blocks in place, and the cluster must
+    /// pass the checks of a healthy one with them.
+    fn inject_dial_fault(&mut self) {
+        let running = self.running();
+        let Some(random) = &mut self.dial_faults else {
+            return;
+        };
+        if random.random_bool(0.1) {
+            self.log_event("all members can dial each other".into());
+            return self.network.allow_all_dials();
+        }
+
+        let pair: Vec<u64> = running.choose_multiple(random, 2).copied().collect();
+        let [from, to] = pair[..] else {
+            return;
+        };
+        // A member can offer connections only to members that it knows. It may have missed the
+        // addition of one that joined after it.
+        let is_known = from < to || from <= self.initial_members;
+        if is_known && random.random_bool(0.5) {
+            let failure = if random.random_bool(0.5) {
+                DialFailure::Refused
+            } else {
+                DialFailure::Dropped
+            };
+            self.log_event(format!("{from} cannot dial {to}: {failure:?}"));
+            self.network.block_dials(from, to, failure);
         }
     }
 
@@ -888,6 +928,8 @@ impl Simulation {
         self.compare_members(&members)?;
         self.write_via_each(&members)?;
         let removed = self.check_member_list(members[0])?;
+        // A member that was down during its removal must dial a peer to learn of it.
+        self.network.allow_all_dials();
         self.wait_for_removed_members_to_exit(&members, &removed)?;
         self.check_history(members[0])
     }
@@ -1335,6 +1377,42 @@ fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
     simulation.run()
 }
 
+/// The other members cannot dial a follower. It must catch up from a snapshot, and then lead.
+fn member_that_cannot_be_dialed(seed: u64) -> Result<String, String> {
+    let mut simulation = Simulation::new(seed, IDEAL);
+    let leader = simulation.wait_for_leader()?;
+    let (member, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    simulation
+        .members
+        .get_mut(&member)
+        .unwrap()
+        .crash(Crash::Killed);
+    simulation
+        .network
+        .block_dials(leader, member, DialFailure::Dropped);
+    simulation
+        .network
+        .block_dials(third, member, DialFailure::Refused);
+    simulation.purge_log(leader)?;
+
+    simulation.last_snapshot_receiver = None;
+    simulation.handle_event(Event::Start { member });
+    simulation.step_until("a snapshot is sent", |sim| {
+        sim.last_snapshot_receiver == Some(member) && sim.running().contains(&member)
+    })?;
+    simulation.write_via_each(&[member])?;
+
+    simulation.step_for(SETTLING_TICKS)?;
+    simulation.transfer_leadership(member);
+    simulation.step_for(TRANSFER_RECOVERY_TICKS)?;
+    if simulation.wait_for_leader()? != member {
+        return Err(format!(
+            "{member} cannot be dialed, and did not become leader"
+        ));
+    }
+    simulation.run()
+}
+
 /// Runs the seeds. On failure, panics with the command that replays the first failing one.
 fn check(seeds: impl IntoIterator<Item = u64, IntoIter: Send>, scenario: Scenario) {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
@@ -1464,6 +1542,12 @@ fn a_member_that_lost_a_write_does_not_vote_for_a_candidate_that_lacks_the_write
 #[ignore = "slow"]
 fn a_value_that_looks_like_records_stops_no_member() {
     check([metastore_tests::seed()], damage::hostile_values);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_that_cannot_be_dialed_gets_a_snapshot_and_leads() {
+    check([metastore_tests::seed()], member_that_cannot_be_dialed);
 }
 
 #[test]

@@ -11,7 +11,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use metastore_consensus::{BoxedStream, Connector, Listener, Negotiation, PEER_MAGIC, PeerAddress};
+use metastore_consensus::{
+    BoxedStream, Connector, InboundStream, Listener, Negotiation, PEER_MAGIC, PeerAddress,
+};
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -42,6 +44,8 @@ struct State {
     slow_member: Option<(u64, u64)>,
     /// One-way partitions, as (from, to) pairs.
     partitions: BTreeSet<(u64, u64)>,
+    /// The (from, to) pairs between which new connections fail. Those opened by `to` still work.
+    blocked_dials: BTreeMap<(u64, u64), DialFailure>,
     /// Members that have lost power, and so never close their connections.
     powered_off: BTreeSet<u64>,
     listeners: BTreeMap<u64, mpsc::UnboundedSender<Stream>>,
@@ -49,9 +53,20 @@ struct State {
     next_pipe: u64,
 }
 
+/// What a member sees when it dials a blocked peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DialFailure {
+    /// The connection is refused, as if the peer's port had changed.
+    Refused,
+    /// Nothing responds, as behind a firewall that drops packets.
+    Dropped,
+}
+
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
+    /// The member that opened the connection.
+    opened_by: u64,
     from: u64,
     to: u64,
     chunks: VecDeque<(u64, Vec<u8>)>,
@@ -67,8 +82,9 @@ struct Pipe {
 }
 
 impl Pipe {
-    fn new(from: u64, to: u64) -> Self {
+    fn new(opened_by: u64, from: u64, to: u64) -> Self {
         Self {
+            opened_by,
             from,
             to,
             open_ends: 2,
@@ -98,6 +114,7 @@ impl Network {
                 link_free_at: BTreeMap::new(),
                 slow_member: None,
                 partitions: BTreeSet::new(),
+                blocked_dials: BTreeMap::new(),
                 powered_off: BTreeSet::new(),
                 listeners: BTreeMap::new(),
                 pipes: BTreeMap::new(),
@@ -137,6 +154,24 @@ impl Network {
 
     pub(crate) fn partition(&self, from: u64, to: u64) {
         self.state.lock().partitions.insert((from, to));
+    }
+
+    /// Makes `from` unable to open connections to `to`, and resets those that it has opened. Allows
+    /// the opposite direction again, so that one of the two always works.
+    pub(crate) fn block_dials(&self, from: u64, to: u64, failure: DialFailure) {
+        let mut state = self.state.lock();
+        state.blocked_dials.remove(&(to, from));
+        state.blocked_dials.insert((from, to), failure);
+        for pipe in state.pipes.values_mut() {
+            if pipe.opened_by == from && [pipe.from, pipe.to].contains(&to) {
+                pipe.abort();
+            }
+        }
+    }
+
+    /// Undoes all calls of [`Self::block_dials`]. [`Self::heal_all`] does not.
+    pub(crate) fn allow_all_dials(&self) {
+        self.state.lock().blocked_dials.clear();
     }
 
     /// Whether traffic flows in both directions.
@@ -219,6 +254,11 @@ impl Network {
         }
 
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+        match state.blocked_dials.get(&(from, to)) {
+            Some(DialFailure::Refused) => return Some(Err(refused())),
+            Some(DialFailure::Dropped) => return None,
+            None => {}
+        }
         let Some(listener) = state.listeners.get(&to).cloned() else {
             return Some(Err(refused()));
         };
@@ -226,8 +266,8 @@ impl Network {
         let outbound = state.next_pipe;
         let inbound = outbound + 1;
         state.next_pipe += 2;
-        state.pipes.insert(outbound, Pipe::new(from, to));
-        state.pipes.insert(inbound, Pipe::new(to, from));
+        state.pipes.insert(outbound, Pipe::new(from, from, to));
+        state.pipes.insert(inbound, Pipe::new(from, to, from));
         drop(state);
 
         let client = Stream {
@@ -284,7 +324,10 @@ impl Listener for Acceptor {
                 let mut magic = [0; PEER_MAGIC.len()];
                 stream.read_exact(&mut magic).await?;
                 assert_eq!(magic, PEER_MAGIC);
-                Ok(Some(Box::new(stream) as BoxedStream))
+                Ok(Some(InboundStream {
+                    stream: Box::new(stream),
+                    is_encrypted: false,
+                }))
             }) as Negotiation)
         })
     }

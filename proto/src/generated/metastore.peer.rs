@@ -432,6 +432,9 @@ pub enum Channel {
     Snapshot = 3,
     /// CallRequest and CallResponse for application RPCs.
     Application = 4,
+    /// The roles are swapped after the Welcome: the receiver may send a Hello of its own, and then use
+    /// the connection as if it had opened it. It does so only while it cannot dial the sender.
+    Reverse = 5,
 }
 impl Channel {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -445,6 +448,7 @@ impl Channel {
             Self::Control => "CONTROL",
             Self::Snapshot => "SNAPSHOT",
             Self::Application => "APPLICATION",
+            Self::Reverse => "REVERSE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -455,6 +459,7 @@ impl Channel {
             "CONTROL" => Some(Self::Control),
             "SNAPSHOT" => Some(Self::Snapshot),
             "APPLICATION" => Some(Self::Application),
+            "REVERSE" => Some(Self::Reverse),
             _ => None,
         }
     }

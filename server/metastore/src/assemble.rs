@@ -71,6 +71,8 @@ pub fn consensus_options(
     options.heartbeat_interval = config.heartbeat_interval;
     options.election_timeout = config.election_timeout;
     options.pre_vote = config.pre_vote;
+    let peer_urls = &config.initial_advertise_peer_urls;
+    options.advertises_only_tls = peer_urls.iter().all(|url| url.scheme.is_secure());
 
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
     // The limit must fit the largest request, or that request alone would look like a backlog on

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use metastore_proto::MemberId;
@@ -41,6 +41,7 @@ pub(crate) struct PeerCounters {
     /// Like `append_failures`, but excluding heartbeats.
     pub(crate) replication_failures: AtomicU64,
     pub(crate) connect_failures: AtomicU64,
+    is_dial_failing: AtomicBool,
     round_trip_micros: AtomicU64,
     nearby_until: Mutex<Option<Instant>>,
     pub(crate) snapshots_sent: SnapshotTransferCounters,
@@ -111,6 +112,10 @@ impl Drop for SnapshotTransferGuard<'_> {
 }
 
 impl PeerCounters {
+    pub(crate) fn set_dial_failing(&self, is_failing: bool) {
+        self.is_dial_failing.store(is_failing, Ordering::Relaxed);
+    }
+
     /// Adds a sample to the smoothed round-trip time, with a weight of 1/8 as in TCP.
     pub(crate) fn observe_round_trip(&self, round_trip: Duration) {
         let sample = round_trip.as_micros().min(u128::from(u64::MAX)) as u64;
@@ -185,6 +190,7 @@ impl Counters {
                         append_streams: load(&peer.append_streams),
                         append_failures: load(&peer.append_failures),
                         connect_failures: load(&peer.connect_failures),
+                        is_dial_failing: peer.is_dial_failing.load(Ordering::Relaxed),
                         round_trip: peer.round_trip(),
                         snapshots_sent: peer.snapshots_sent.read(),
                         snapshots_received: peer.snapshots_received.read(),
@@ -244,6 +250,9 @@ pub struct PeerCounterValues {
     pub append_failures: u64,
     /// Failed connection attempts.
     pub connect_failures: u64,
+    /// Whether the last attempt to dial the peer failed. The peer may still be reachable, over
+    /// connections that it has opened.
+    pub is_dial_failing: bool,
     /// Smoothed round-trip time of appends and heartbeats, or `None` before the first sample.
     pub round_trip: Option<Duration>,
     /// Snapshots sent to the peer.

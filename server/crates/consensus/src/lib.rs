@@ -59,5 +59,6 @@ pub use peers::{BoxedStream, HandlerError, PeerAddress, PeerHandler, PeerResolve
 pub use recovery::{Recovery, StorageHealth};
 pub use status::{ConsensusStatus, PeerProgress, ReadIndex};
 pub use transport::{
-    Connector, Listener, Negotiation, PEER_MAGIC, TcpConnector, negotiate, set_tcp_options,
+    Connector, InboundStream, Listener, Negotiation, PEER_MAGIC, TcpConnector, negotiate,
+    set_tcp_options,
 };

@@ -41,6 +41,7 @@ use crate::transport::leader_loss::LeaderLossDetector;
 use crate::transport::network::NetworkFactory;
 use crate::transport::server::PeerServer;
 use crate::transport::snapshot::SnapshotService;
+use crate::transport::standby::maintain_connections;
 use crate::transport::{Connector, Listener, Peers};
 
 /// Minimum timeout for a peer connection that makes no progress. Allows for one fsync on a slow
@@ -59,10 +60,6 @@ const CATCH_UP_LOG_BYTES_FACTOR: u64 = 4;
 const APPEND_ENTRIES_MAX: u64 = 1024;
 /// openraft's snapshot timeout, as a last resort. The transport detects stalled transfers.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// How often to replace standby connections (spare peer connections opened in advance) that were
-/// used or closed.
-const STANDBY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Everything needed to start a node, except the runtime.
 pub(crate) struct NodeDependencies {
@@ -222,15 +219,6 @@ async fn run_election_timer(
     }
 }
 
-async fn maintain_standby_connections(dialer: Arc<Dialer>, leadership: Arc<Leadership>) {
-    loop {
-        let mut members: Vec<u64> = leadership.membership().nodes().map(|(id, _)| *id).collect();
-        members.retain(|member| *member != dialer.identity.member_id);
-        dialer.refill_standby(&members).await;
-        tokio::time::sleep(STANDBY_INTERVAL).await;
-    }
-}
-
 fn millis(duration: Duration) -> u64 {
     duration.as_millis().min(u128::from(u64::MAX)) as u64
 }
@@ -359,14 +347,14 @@ impl Node {
             read_index_round::run(context, waiters),
         );
         self.spawn_group_commit(queue);
-        let standby = maintain_standby_connections(dialer.clone(), self.leadership.clone());
-        self.fatal.spawn("the standby connections", standby);
 
         let server = Arc::new(self.peer_server(&options, dialer, invariants, contact.clone()));
         for listener in listeners {
             self.fatal
                 .spawn("the peer listener", server.clone().accept(listener));
         }
+        let standby = maintain_connections(server, self.leadership.clone());
+        self.fatal.spawn("the standby connections", standby);
 
         self.spawn_election_timer(&options, contact.clone());
         let periodic_work = PeriodicWork {
@@ -555,7 +543,9 @@ fn new_dialer(
         counters: counters.clone(),
         timeouts: timeouts(options),
         append_bytes_max: options.in_flight_bytes_max,
+        advertises_only_tls: options.advertises_only_tls,
         standby: parking_lot::Mutex::default(),
+        reverse: parking_lot::Mutex::default(),
     })
 }
 

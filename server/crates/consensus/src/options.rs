@@ -33,6 +33,10 @@ pub struct ConsensusOptions {
     pub election_timeout: Duration,
     /// Whether to run a pre-vote before increasing the term; default true.
     pub pre_vote: bool,
+    /// Whether this member is configured to advertise only peer URLs with TLS; default false. It
+    /// then never sends over a plaintext connection that a peer has opened, even while it replays
+    /// an old member list that gives it a plaintext URL.
+    pub advertises_only_tls: bool,
     /// Applied entries between snapshots; default 10 000.
     pub snapshot_entries: u64,
     /// Minimum command bytes applied between snapshots; default 0. A snapshot flushes the
@@ -68,6 +72,7 @@ impl ConsensusOptions {
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
             pre_vote: true,
+            advertises_only_tls: false,
             snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,
             snapshot_log_bytes: 0,
             snapshot_catchup_entries: SNAPSHOT_CATCHUP_ENTRIES_DEFAULT,

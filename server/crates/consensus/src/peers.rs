@@ -31,6 +31,22 @@ pub enum PeerAddress {
     },
 }
 
+impl PeerAddress {
+    /// Whether connections to this address use TLS.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        matches!(
+            self,
+            Self::Tcp {
+                encrypted: true,
+                ..
+            } | Self::Unix {
+                encrypted: true,
+                ..
+            }
+        )
+    }
+}
+
 impl std::fmt::Display for PeerAddress {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -46,11 +62,12 @@ impl std::fmt::Display for PeerAddress {
 /// Looks up peers in the application's member list. Called on every connection attempt, so it must
 /// be cheap.
 pub trait PeerResolver: Send + Sync + 'static {
-    /// A member's peer addresses, tried in order. Empty if unknown.
+    /// A member's peer addresses, tried in order. Empty if the member is not listed: nothing is
+    /// then sent to it, not even over a connection that it has opened.
     fn addresses(&self, member: MemberId) -> Vec<PeerAddress>;
 
     /// The members that were known at first startup. Until this member has a log, it asks them
-    /// whether it was removed.
+    /// whether it was removed, and offers them reverse connections.
     fn seeds(&self) -> Vec<MemberId>;
 
     /// Whether the member was removed from the cluster. A removed member that connects is rejected

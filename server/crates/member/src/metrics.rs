@@ -244,6 +244,11 @@ fn collect_consensus(counters: &CounterValues, families: &mut Families) {
                 peer.bytes_received,
             ),
             ("etcd_network_peer_sent_failures_total", to(), failures),
+            (
+                "metastore_peer_dial_failing",
+                to(),
+                peer.is_dial_failing.into(),
+            ),
             ("metastore_peer_entries_sent_total", to(), peer.entries_sent),
         ] {
             families.add_labelled(name, labels, value as f64);

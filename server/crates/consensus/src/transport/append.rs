@@ -17,8 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::dialer::{Connection, DialError};
-use super::frame::{FrameWriter, next_with_keepalive};
+use super::dialer::DialError;
+use super::frame::{Connection, FrameWriter, next_with_keepalive};
 use super::peers::PeerLink;
 use crate::apply::RaftNode;
 use crate::counters::PeerCounters;

@@ -4,20 +4,24 @@
 //! down, or a firewall may pass only established connections. So each member keeps standby
 //! connections to every peer. A standby connection's first `Hello` names no channel. A second
 //! `Hello` assigns the channel, and the reply proves that the connection still works.
+//!
+//! While a peer cannot be dialed, [reverse connections](super::reverse) take the place of new ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{join_all, select_ok};
+use futures::future::select_ok;
 use metastore_proto::{MemberId, peer};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Connector;
-use super::frame::{FrameReader, FrameWriter, MAGIC, PROTOCOL_VERSION, split};
+use super::frame::{Connection, MAGIC, PROTOCOL_VERSION, split};
+use super::reverse::ReversePool;
 use crate::counters::Counters;
 use crate::error::PeerError;
 use crate::peers::{PeerAddress, PeerHandler, PeerResolver};
@@ -25,9 +29,12 @@ use crate::recovery::StorageHealth;
 
 /// Standby connections per peer: for entries, heartbeats, control calls, large calls and a
 /// snapshot.
-const STANDBY_CONNECTIONS: usize = 5;
+pub(crate) const STANDBY_CONNECTIONS: usize = 5;
 /// How long to wait for a standby connection before racing a new connection against it.
 const STANDBY_HEAD_START: Duration = Duration::from_millis(250);
+
+/// What the logs show as the address of a peer that is reached over a reverse connection.
+const REVERSE_ADDRESS: &str = "(inbound connection)";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeouts {
@@ -48,17 +55,12 @@ pub(crate) struct Identity {
     pub(crate) member_id: u64,
 }
 
-/// A connection that has completed the handshake.
-pub(crate) struct Connection {
-    pub(crate) reader: FrameReader,
-    pub(crate) writer: FrameWriter,
-}
-
-impl Connection {
-    /// Whether there is nothing to read, not even EOF.
-    fn is_idle(&mut self) -> bool {
-        self.reader.next::<()>().now_or_never().is_none()
-    }
+/// The standby connections to one peer.
+#[derive(Default)]
+pub(crate) struct StandbyPool {
+    open: Vec<(PeerAddress, Connection)>,
+    /// See [`Dialer::take_standby_failure`].
+    has_failed: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -93,8 +95,12 @@ pub(crate) struct Dialer {
     pub(crate) timeouts: Timeouts,
     /// Maximum unacknowledged entry bytes per follower.
     pub(crate) append_bytes_max: usize,
+    /// See [`crate::ConsensusOptions::advertises_only_tls`].
+    pub(crate) advertises_only_tls: bool,
     /// Standby connections, by member ID.
-    pub(crate) standby: Mutex<BTreeMap<u64, Vec<(PeerAddress, Connection)>>>,
+    pub(crate) standby: Mutex<BTreeMap<u64, StandbyPool>>,
+    /// The reverse connections that peers have offered, by member ID.
+    pub(crate) reverse: Mutex<BTreeMap<u64, Arc<ReversePool>>>,
 }
 
 impl Dialer {
@@ -105,7 +111,8 @@ impl Dialer {
         self.timeouts.progress + round_trip.min(self.timeouts.round_trip_max)
     }
 
-    /// Connects to a member, using a standby connection or the first address that works.
+    /// Connects to a member, using a standby connection, the first address that works, or else a
+    /// reverse connection.
     pub(crate) async fn dial(
         &self,
         member: u64,
@@ -120,33 +127,117 @@ impl Dialer {
         result
     }
 
-    /// Replenishes the standby connections to `members`, and closes those to other peers.
-    pub(crate) async fn refill_standby(&self, members: &[u64]) {
+    /// Replenishes the standby connections to a member. While dialing it fails, tries at least once,
+    /// to find out when the reverse connections are no longer needed.
+    pub(crate) async fn refill_standby(&self, member: u64) {
+        while self.with_standby(member, |pool| pool.open.len()) < STANDBY_CONNECTIONS
+            || self.reverse_pool(member).is_dial_failing()
+        {
+            if self.open_standby(member).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Dials a new standby connection. If the pool is full, it replaces the oldest.
+    async fn open_standby(&self, member: u64) -> Result<(), DialError> {
+        let connection = self
+            .try_addresses(member, peer::Channel::Unspecified)
+            .await?;
+        self.with_standby(member, |pool| {
+            if pool.open.len() == STANDBY_CONNECTIONS {
+                pool.open.remove(0);
+            }
+            pool.open.push(connection);
+        });
+        Ok(())
+    }
+
+    /// Whether a standby connection to the member has failed, or has been slow to respond, since
+    /// the last call.
+    pub(crate) fn take_standby_failure(&self, member: u64) -> bool {
+        self.with_standby(member, |pool| std::mem::take(&mut pool.has_failed))
+    }
+
+    /// Closes the standby connections to members other than `peers`, the idle reverse connections
+    /// of members that are no longer listed, and plaintext reverse connections if they are no
+    /// longer allowed.
+    pub(crate) fn close_unwanted_connections(&self, peers: &BTreeSet<u64>) {
         self.standby
             .lock()
-            .retain(|member, _| members.contains(member));
-        let refill = async |member: u64| {
-            let count = self.with_standby(member, |open| open.len());
-            for _ in count..STANDBY_CONNECTIONS {
-                match self.try_addresses(member, peer::Channel::Unspecified).await {
-                    Ok(connection) => self.with_standby(member, |open| open.push(connection)),
-                    Err(_) => return,
-                }
+            .retain(|member, _| peers.contains(member));
+
+        let requires_encryption = self.requires_encryption();
+        self.reverse.lock().retain(|member, pool| {
+            if requires_encryption {
+                pool.close_plaintext();
             }
-        };
-        join_all(members.iter().copied().map(refill)).await;
+            let is_wanted = peers.contains(member) || self.is_listed(*member);
+            if !is_wanted {
+                self.counters.peer(*member).set_dial_failing(false);
+            }
+            is_wanted
+        });
     }
 
     /// Calls `access` with the open standby connections to a member.
-    fn with_standby<T>(
+    fn with_standby<T>(&self, member: u64, access: impl FnOnce(&mut StandbyPool) -> T) -> T {
+        let mut standby = self.standby.lock();
+        let pool = standby.entry(member).or_default();
+        pool.open.retain_mut(|(_, connection)| connection.is_idle());
+        access(pool)
+    }
+
+    pub(crate) fn reverse_pool(&self, member: u64) -> Arc<ReversePool> {
+        let mut pools = self.reverse.lock();
+        let new_pool = || Arc::new(ReversePool::new(self.counters.peer(member)));
+        pools.entry(member).or_insert_with(new_pool).clone()
+    }
+
+    /// Keeps a reverse connection that `member` has offered, or closes it if this member must not
+    /// send over it.
+    pub(crate) async fn accept_reverse(
         &self,
         member: u64,
-        access: impl FnOnce(&mut Vec<(PeerAddress, Connection)>) -> T,
-    ) -> T {
-        let mut standby = self.standby.lock();
-        let open = standby.entry(member).or_default();
-        open.retain_mut(|(_, connection)| connection.is_idle());
-        access(open)
+        connection: Connection,
+        is_encrypted: bool,
+    ) {
+        if !self.is_listed(member) || (self.requires_encryption() && !is_encrypted) {
+            return;
+        }
+
+        // Dials also fail while a peer is down, and an offer may mean that it has returned.
+        let pool = self.reverse_pool(member);
+        let dial_again = async {
+            if pool.is_dial_failing() {
+                let timeout = self.timeouts.round_trip_max;
+                let _ = tokio::time::timeout(timeout, self.open_standby(member)).await;
+            }
+        };
+
+        if pool.reason_for_use().is_some() {
+            // Senders may be waiting for this connection.
+            pool.add(connection, is_encrypted);
+            dial_again.await;
+        } else {
+            // In this order, a healthy cluster never uses the offer.
+            dial_again.await;
+            pool.add(connection, is_encrypted);
+        }
+    }
+
+    /// Whether `member` is another member of the cluster, as far as this member knows.
+    fn is_listed(&self, member: u64) -> bool {
+        member != self.identity.member_id
+            && !self.resolver.is_removed(MemberId(member))
+            && !self.resolver.addresses(MemberId(member)).is_empty()
+    }
+
+    /// Whether all peer URLs of this member use TLS, or it does not know them. No peer would then
+    /// connect in plaintext, even if a listener still accepts that.
+    fn requires_encryption(&self) -> bool {
+        let addresses = self.resolver.addresses(MemberId(self.identity.member_id));
+        self.advertises_only_tls || addresses.iter().all(PeerAddress::is_encrypted)
     }
 
     async fn activate_or_connect(
@@ -154,25 +245,90 @@ impl Dialer {
         member: u64,
         channel: peer::Channel,
     ) -> Result<Connection, DialError> {
-        let dial_new = async { Ok(self.try_addresses(member, channel).await?.1) }.boxed();
-        let standby = self.with_standby(member, Vec::pop);
+        let connect = self.connect(member, channel).boxed();
+        let standby = self.with_standby(member, |pool| pool.open.pop());
         let Some((address, connection)) =
             standby.filter(|_| !self.resolver.is_removed(MemberId(member)))
         else {
-            return dial_new.await;
+            return connect.await;
         };
-        let timeout = self.progress_timeout(member);
+
+        let (address, timeout) = (address.to_string(), self.progress_timeout(member));
         let mut activate = self
             .handshake(member, channel, &address, connection, timeout)
             .boxed();
-        match tokio::time::timeout(STANDBY_HEAD_START, &mut activate).await {
-            Ok(Err(DialError::Unreachable(_))) => dial_new.await,
+        let result = tokio::time::timeout(STANDBY_HEAD_START, &mut activate).await;
+        if !matches!(result, Ok(Ok(_))) {
+            self.with_standby(member, |pool| pool.has_failed = true);
+        }
+
+        match result {
+            Ok(Err(DialError::Unreachable(_))) => connect.await,
             Ok(result) => result,
-            Err(_) => Ok(select_ok([activate, dial_new]).await?.0),
+            Err(_) => Ok(select_ok([activate, connect]).await?.0),
         }
     }
 
-    async fn try_addresses(
+    /// Dials the member. If an earlier dial has failed, tries the reverse connections at the same
+    /// time, because a dial that a firewall drops takes seconds to time out.
+    async fn connect(&self, member: u64, channel: peer::Channel) -> Result<Connection, DialError> {
+        let pool = self.reverse_pool(member);
+        let mut reverse = std::pin::pin!(self.activate_reverse(&pool, member, channel));
+        let dial_error = tokio::select! {
+            biased;
+            result = self.try_addresses(member, channel) => match result {
+                Ok((_, connection)) => return Ok(connection),
+                Err(DialError::Removed) => return Err(DialError::Removed),
+                Err(error) => error,
+            },
+            result = &mut reverse => return result,
+        };
+
+        // Other senders may have taken all idle reverse connections. Wait for the peer to replace
+        // one, unless it has none open: it is then down, and the caller should learn that at once.
+        let is_down = || (pool.is_empty() || !pool.is_dial_failing()).then_some(());
+        tokio::select! {
+            biased;
+            result = reverse => result,
+            () = pool.wait_for(is_down) => Err(dial_error),
+            () = tokio::time::sleep(self.progress_timeout(member)) => Err(dial_error),
+        }
+    }
+
+    /// Waits until a reverse connection may be used, and assigns it a channel. Tries further ones
+    /// if that fails.
+    async fn activate_reverse(
+        &self,
+        pool: &Arc<ReversePool>,
+        member: u64,
+        channel: peer::Channel,
+    ) -> Result<Connection, DialError> {
+        // The member list may have changed since the connection was offered.
+        let take = || {
+            if !pool.is_dial_failing() || !self.is_listed(member) {
+                return None;
+            }
+            pool.take(self.requires_encryption())
+        };
+
+        loop {
+            let connection = pool.wait_for(take).await;
+            let timeout = self.progress_timeout(member);
+            let handshake = self.handshake(member, channel, REVERSE_ADDRESS, connection, timeout);
+            match handshake.await {
+                Ok(connection) => {
+                    pool.record_response();
+                    return Ok(connection);
+                }
+                Err(DialError::Removed) => return Err(DialError::Removed),
+                Err(DialError::Unreachable(_)) => {}
+            }
+        }
+    }
+
+    /// Opens a new connection to the first of the member's addresses that works. The outcome decides
+    /// whether the member's reverse connections may be used.
+    pub(crate) async fn try_addresses(
         &self,
         member: u64,
         channel: peer::Channel,
@@ -180,22 +336,31 @@ impl Dialer {
         if self.resolver.is_removed(MemberId(member)) {
             return Err(DialError::Unreachable("the member was removed".into()));
         }
-        let mut last_error = DialError::Unreachable("no address is known".into());
+
+        let started_at = Instant::now();
+        let mut last_error = "no address is known".to_owned();
         for address in self.resolver.addresses(MemberId(member)) {
             let attempt = self.try_address(member, channel, address.clone());
             last_error = match tokio::time::timeout(self.timeouts.connect, attempt).await {
-                Ok(Ok(connection)) => return Ok((address, connection)),
-                Ok(Err(DialError::Removed)) => return Err(DialError::Removed),
-                Ok(Err(DialError::Unreachable(reason))) => {
-                    DialError::Unreachable(format!("{address}: {reason}"))
+                Ok(Ok(connection)) => {
+                    if self.reverse_pool(member).record_dial_success() {
+                        tracing::info!(
+                            "remote-peer-id" = format_args!("{member:x}"),
+                            %address,
+                            "a peer can be dialed again"
+                        );
+                    }
+                    return Ok((address, connection));
                 }
-                Err(_) => DialError::Unreachable(format!(
-                    "{address}: no response within {:?}",
-                    self.timeouts.connect
-                )),
+                Ok(Err(DialError::Removed)) => return Err(DialError::Removed),
+                Ok(Err(DialError::Unreachable(reason))) => format!("{address}: {reason}"),
+                Err(_) => format!("{address}: no response within {:?}", self.timeouts.connect),
             };
         }
-        Err(last_error)
+
+        self.reverse_pool(member)
+            .record_dial_failure(started_at, &last_error);
+        Err(DialError::Unreachable(last_error))
     }
 
     async fn try_address(
@@ -206,9 +371,9 @@ impl Dialer {
     ) -> Result<Connection, DialError> {
         let stream = self.connector.connect(address.clone()).await;
         let stream = stream.map_err(|error| self.unreachable(&error))?;
-        let (reader, mut writer) = split(stream, self.counters.peer(member));
-        writer.put_raw(MAGIC);
-        let connection = Connection { reader, writer };
+        let mut connection = split(stream, self.counters.peer(member));
+        connection.writer.put_raw(MAGIC);
+        let address = address.to_string();
         self.handshake(member, channel, &address, connection, self.timeouts.connect)
             .await
     }
@@ -222,7 +387,7 @@ impl Dialer {
         &self,
         member: u64,
         channel: peer::Channel,
-        address: &PeerAddress,
+        address: &str,
         Connection {
             mut reader,
             mut writer,
@@ -246,7 +411,7 @@ impl Dialer {
     fn check_welcome(
         &self,
         member: u64,
-        address: &PeerAddress,
+        address: &str,
         welcome: &peer::Welcome,
     ) -> Result<(), DialError> {
         match welcome.rejection() {

@@ -16,7 +16,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use metastore_proto::peer;
 use prost::Message;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
@@ -273,13 +273,29 @@ pub fn put_frame<M: Message>(buffer: &mut BytesMut, message: &M) {
     header.put_u32_le(checksum);
 }
 
-pub(crate) fn split(
-    stream: BoxedStream,
-    counters: Arc<PeerCounters>,
-) -> (FrameReader, FrameWriter) {
+/// Both halves of a peer connection.
+pub(crate) struct Connection {
+    pub(crate) reader: FrameReader,
+    pub(crate) writer: FrameWriter,
+}
+
+impl Connection {
+    /// Whether there is nothing to read, not even EOF.
+    pub(crate) fn is_idle(&mut self) -> bool {
+        self.reader.next::<()>().now_or_never().is_none()
+    }
+
+    /// Returns the byte stream of an idle connection. Anything that is buffered is dropped.
+    pub(crate) fn into_stream(self) -> BoxedStream {
+        self.reader.frames.into_inner().unsplit(self.writer.stream)
+    }
+}
+
+/// Adds framing to a byte stream. Its traffic is counted in `counters`.
+pub(crate) fn split(stream: BoxedStream, counters: Arc<PeerCounters>) -> Connection {
     let (reader, writer) = tokio::io::split(stream);
-    (
-        FrameReader {
+    Connection {
+        reader: FrameReader {
             frames: FramedRead::new(
                 reader,
                 FrameDecoder {
@@ -288,11 +304,11 @@ pub(crate) fn split(
                 },
             ),
         },
-        FrameWriter {
+        writer: FrameWriter {
             stream: writer,
             buffer: BytesMut::new(),
             sent: 0,
             counters,
         },
-    )
+    }
 }

@@ -10,6 +10,9 @@
 //! | snapshot | one snapshot, which the leader sends; nobody can request one | [`snapshot`] |
 //! | application | forwarded proposals and other calls; separate connections for small and large ones | [`rpc`] |
 //!
+//! The sender normally opens these connections ([`dialer`]). While it cannot, it uses connections
+//! that the receiver has opened for it ([`reverse`]).
+//!
 //! [`Connector`] and [`Listener`] abstract the network. [`tcp`] implements plain TCP, the
 //! application adds TLS and Unix sockets, and tests use a simulated network.
 
@@ -22,9 +25,11 @@ pub(crate) mod leader_loss;
 mod negotiation;
 pub(crate) mod network;
 pub(crate) mod peers;
+mod reverse;
 pub(crate) mod rpc;
 pub(crate) mod server;
 pub(crate) mod snapshot;
+pub(crate) mod standby;
 pub(crate) mod tcp;
 
 use std::io;
@@ -48,9 +53,17 @@ pub trait Connector: Send + Sync + 'static {
     }
 }
 
-/// Protocol detection on an accepted connection. Resolves to the stream, positioned after
-/// [`PEER_MAGIC`], or to `None` if the client does not use the peer protocol.
-pub type Negotiation = BoxFuture<'static, io::Result<Option<BoxedStream>>>;
+/// Protocol detection on an accepted connection. Resolves to `None` if the client does not use the
+/// peer protocol.
+pub type Negotiation = BoxFuture<'static, io::Result<Option<InboundStream>>>;
+
+/// An accepted connection that has passed the listener's checks, and uses the peer protocol.
+pub struct InboundStream {
+    /// The stream, positioned after [`PEER_MAGIC`].
+    pub stream: BoxedStream,
+    /// Whether the stream uses TLS.
+    pub is_encrypted: bool,
+}
 
 /// Accepts peer connections.
 pub trait Listener: Send + 'static {

@@ -5,18 +5,20 @@ use std::io;
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 
+use super::InboundStream;
 use super::frame::MAGIC;
 use crate::peers::{BoxedStream, PeerHandler};
 
 /// Returns the stream if it starts with the peer protocol's magic bytes. Passes any other
-/// connection to `handler`.
+/// connection to `handler`. `is_encrypted` says whether `stream` uses TLS.
 ///
 /// # Errors
 /// An I/O error if reading fails. Drop the connection.
 pub async fn negotiate(
     mut stream: BoxedStream,
+    is_encrypted: bool,
     handler: &dyn PeerHandler,
-) -> io::Result<Option<BoxedStream>> {
+) -> io::Result<Option<InboundStream>> {
     let mut prefix = [0_u8; MAGIC.len()];
     let mut length = 0;
     while length < prefix.len() {
@@ -31,5 +33,8 @@ pub async fn negotiate(
             return Ok(None);
         }
     }
-    Ok(Some(stream))
+    Ok(Some(InboundStream {
+        stream,
+        is_encrypted,
+    }))
 }

@@ -14,7 +14,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::control::{self, method};
-use super::dialer::{Connection, Dialer};
+use super::dialer::Dialer;
+use super::frame::Connection;
 use super::rpc::RpcClient;
 use crate::counters::PeerCounters;
 use crate::error::{PeerError, ReadIndexError};

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::dialer::{Connection, Dialer};
-use super::frame::{FrameReader, FrameWriter, with_keepalive};
+use super::dialer::Dialer;
+use super::frame::{Connection, FrameReader, FrameWriter, with_keepalive};
 use crate::error::PeerError;
 use crate::peers::PeerHandler;
 

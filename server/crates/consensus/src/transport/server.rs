@@ -12,16 +12,15 @@ use tokio::sync::oneshot;
 
 use super::append::serve_appends;
 use super::control::{self, ControlService, method};
-use super::dialer::{Connection, Dialer};
-use super::frame::{FrameWriter, PROTOCOL_VERSION, split};
+use super::dialer::Dialer;
+use super::frame::{Connection, FrameWriter, PROTOCOL_VERSION, split};
 use super::leader_loss::LeaderLossDetector;
 use super::rpc::{CallHandler, serve_calls};
 use super::snapshot::SnapshotService;
-use super::{Listener, Negotiation};
+use super::{InboundStream, Listener, Negotiation};
 use crate::apply::RaftNode;
 use crate::invariants::Invariants;
 use crate::leadership::ContactTracker;
-use crate::peers::BoxedStream;
 use crate::recovery::RecoveryGate;
 
 /// How long a connection may take to identify itself.
@@ -72,22 +71,31 @@ impl PeerServer {
                     identified = server.negotiate(negotiation) => identified,
                     _ = evicted => None,
                 };
-                if let Some(identified) = identified {
-                    server.serve(identified).await;
+                if let Some((identified, is_encrypted)) = identified {
+                    server.serve(identified, is_encrypted).await;
                 }
             });
         }
     }
 
-    /// Detects the protocol and performs the handshake.
-    async fn negotiate(&self, negotiation: Negotiation) -> Option<IdentifiedConnection> {
+    /// Detects the protocol and performs the handshake. Also returns whether the connection uses
+    /// TLS.
+    async fn negotiate(&self, negotiation: Negotiation) -> Option<(IdentifiedConnection, bool)> {
         let negotiated = tokio::time::timeout(NEGOTIATION_TIMEOUT, negotiation).await;
-        self.handshake(negotiated.ok()?.ok()??).await
+        let InboundStream {
+            stream,
+            is_encrypted,
+        } = negotiated.ok()?.ok()??;
+        // Per-peer traffic counters are attached only after the `Hello` has identified the peer.
+        let identified = self.handshake(split(stream, Arc::default())).await?;
+        Some((identified, is_encrypted))
     }
 
-    async fn handshake(&self, stream: BoxedStream) -> Option<IdentifiedConnection> {
-        // Per-peer traffic counters are attached only after the `Hello` has identified the peer.
-        let (mut reader, mut writer) = split(stream, Arc::default());
+    async fn handshake(&self, connection: Connection) -> Option<IdentifiedConnection> {
+        let Connection {
+            mut reader,
+            mut writer,
+        } = connection;
         let hello = reader.read_hello(NEGOTIATION_TIMEOUT).await.ok()?;
         self.respond_to_hello(&hello, &mut writer).await?;
         let counters = self.dialer.counters.peer(hello.sender);
@@ -159,23 +167,53 @@ impl PeerServer {
         }
     }
 
-    async fn serve(self: Arc<Self>, identified: IdentifiedConnection) {
-        let IdentifiedConnection {
-            mut connection,
-            sender,
-            mut channel,
-        } = identified;
-
-        // A standby connection idles here until a second `Hello` assigns its channel.
-        if channel == peer::Channel::Unspecified
-            && let Ok(Some(hello)) = connection.reader.next::<peer::Hello>().await
-            && self
-                .respond_to_hello(&hello, &mut connection.writer)
-                .await
-                .is_some()
-        {
-            channel = hello.channel();
+    /// Serves a connection that a peer has opened.
+    async fn serve(self: Arc<Self>, identified: IdentifiedConnection, is_encrypted: bool) {
+        let sender = identified.sender;
+        match identified.channel {
+            peer::Channel::Unspecified => {
+                if let Some(assigned) = self.wait_for_channel(identified.connection, sender).await {
+                    self.serve_channel(assigned).await;
+                }
+            }
+            peer::Channel::Reverse => {
+                let connection = identified.connection;
+                self.dialer
+                    .accept_reverse(sender, connection, is_encrypted)
+                    .await;
+            }
+            _ => self.serve_channel(identified).await,
         }
+    }
+
+    /// Waits until `sender` assigns a channel to an idle connection, with another `Hello`. That is
+    /// either a standby connection that it has opened, or a reverse connection that this member has
+    /// opened to it. Returns `None` if the connection is rejected or closes.
+    pub(crate) async fn wait_for_channel(
+        &self,
+        mut connection: Connection,
+        sender: u64,
+    ) -> Option<IdentifiedConnection> {
+        let hello = connection.reader.next::<peer::Hello>().await.ok()??;
+        if hello.sender != sender {
+            return None;
+        }
+        self.respond_to_hello(&hello, &mut connection.writer)
+            .await?;
+        Some(IdentifiedConnection {
+            connection,
+            sender,
+            channel: hello.channel(),
+        })
+    }
+
+    /// Handles the requests on a connection until it closes.
+    pub(crate) async fn serve_channel(self: Arc<Self>, identified: IdentifiedConnection) {
+        let IdentifiedConnection {
+            connection,
+            sender,
+            channel,
+        } = identified;
 
         match channel {
             peer::Channel::Append => {
@@ -189,7 +227,8 @@ impl PeerServer {
             peer::Channel::Application => {
                 serve_calls(connection, self.application_handler(sender)).await;
             }
-            peer::Channel::Unspecified => {}
+            // Only the first `Hello` of a connection may name these.
+            peer::Channel::Unspecified | peer::Channel::Reverse => {}
         }
     }
 
@@ -253,7 +292,8 @@ fn to_call_result(result: Result<bytes::Bytes, impl ToString>) -> peer::call_res
     }
 }
 
-struct IdentifiedConnection {
+/// A connection whose `Hello` was accepted.
+pub(crate) struct IdentifiedConnection {
     connection: Connection,
     sender: u64,
     channel: peer::Channel,

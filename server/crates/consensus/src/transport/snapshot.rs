@@ -18,8 +18,7 @@ use openraft::storage::{Snapshot, SnapshotMeta};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tokio::sync::{Mutex, Notify};
 
-use super::dialer::Connection;
-use super::frame::FrameWriter;
+use super::frame::{Connection, FrameWriter};
 use super::peers::PeerLink;
 use crate::apply::RaftNode;
 use crate::counters::Counters;

@@ -80,7 +80,7 @@ impl Listener for SharedTcpListener {
             let handler = self.handler.clone();
             Ok(Box::pin(async move {
                 set_tcp_options(&stream)?;
-                negotiate(Box::new(stream), &*handler).await
+                negotiate(Box::new(stream), false, &*handler).await
             }) as Negotiation)
         })
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use metastore_consensus::{
-    BoxedStream, Connector, Consensus, ConsensusOptions, Listener, Negotiation, PEER_MAGIC,
-    PeerAddress, Recovery, bootstrap_cluster,
+    BoxedStream, Connector, Consensus, ConsensusOptions, InboundStream, Listener, Negotiation,
+    PEER_MAGIC, PeerAddress, Recovery, bootstrap_cluster,
 };
 use metastore_proto::peer::{Channel, Hello};
 use metastore_proto::{LogIndex, MemberId, Term};
@@ -198,7 +198,10 @@ impl Listener for PipeListener {
                 let mut magic = [0; PEER_MAGIC.len()];
                 stream.read_exact(&mut magic).await?;
                 assert_eq!(magic, PEER_MAGIC);
-                Ok(Some(Box::new(stream) as BoxedStream))
+                Ok(Some(InboundStream {
+                    stream: Box::new(stream),
+                    is_encrypted: false,
+                }))
             }) as Negotiation)
         })
     }

@@ -245,7 +245,7 @@ impl Listener for PeerListener {
                         None => return Ok(None),
                     },
                 };
-                negotiate(stream, &*handler).await
+                negotiate(stream, is_tls, &*handler).await
             }) as Negotiation)
         })
     }

@@ -206,6 +206,9 @@ metrics! {
             "Moving average of the time from an append or a heartbeat to its response, in seconds.").labels(&["To"]);
         _ = counter("metastore_peer_connections_rejected_total",
             "Rejected peer connections: wrong cluster, removed member or wrong address.");
+        _ = gauge("metastore_peer_dial_failing",
+            "1 if the last attempt to open a connection to another member failed. If that member is also active, it is reached only over connections that it opens: check its peer URL, the firewall and the peer certificates.")
+            .labels(&["To"]);
         _ = counter("metastore_peer_entries_sent_total", "Entries sent to another member.").labels(&["To"]);
         _ = gauge("metastore_peer_match_lag_entries",
             "Entries of this leader's log that another member has not acknowledged. Only on the leader.")
