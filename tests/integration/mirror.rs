@@ -425,6 +425,27 @@ async fn a_very_large_revision_is_mirrored() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn new_keys_are_limited_in_length_only_after_the_cutover() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let long_key = |number: u8| vec![number; 70_000];
+        let source = Member::start(Binary::Etcd).await;
+        source.client().put(long_key(1), "seeded").await.unwrap();
+        let cluster = start_mirror(&source).await;
+        let mirror = cluster.members[0].client();
+        mirror.put(long_key(2), "forwarded").await.unwrap();
+
+        retry_ctl(&cluster, &["cutover"]).await;
+        for number in [1, 2] {
+            mirror.put(long_key(number), "updated").await.unwrap();
+        }
+        let status = mirror.put(long_key(3), "").await.unwrap_err();
+        assert!(status.message().contains("--max-key-bytes"), "{status}");
+    })
+    .await;
+}
+
 /// A revision above the peer message limit would block Raft replication, so the mirror must not
 /// propose it.
 #[tokio::test(flavor = "multi_thread")]

@@ -32,6 +32,7 @@ mod large_deletions;
 mod leader_loss;
 mod leases;
 mod limits;
+mod long_keys;
 mod membership;
 mod peer_port;
 pub(crate) mod self_healing;

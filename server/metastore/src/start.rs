@@ -614,6 +614,7 @@ fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) ->
             cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         },
         receive_bytes_max,
+        key_bytes_max: config.max_key_bytes,
         warning_duration: config.warning_unary_request_duration,
         early_progress: config.enable_early_watch_progress,
         flags: route_flags(config),

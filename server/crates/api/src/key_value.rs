@@ -26,6 +26,7 @@ use prost::Message;
 use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
+use crate::key_length;
 use crate::throttle::{ReadKind, Resource, STREAM_BYTES, WriteCost};
 
 /// Keys in the first chunk of a stream; etcd's `initialStreamChunkLimit`.
@@ -117,15 +118,16 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
 /// Handles `KV.Put`.
 ///
 /// # Errors
-/// `InvalidArgument` for an empty key or an oversized request, `NotFound` for an unknown lease,
-/// `ResourceExhausted` above the quota, `PermissionDenied`, or `Unavailable`, after which the write
-/// may still be applied.
+/// `InvalidArgument` for an empty key, a new key that is too long or an oversized request,
+/// `NotFound` for an unknown lease, `ResourceExhausted` above the quota, `PermissionDenied`, or
+/// `Unavailable`, after which the write may still be applied.
 pub async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let keyspace = call.keyspace();
     keyspace
         .check_quota(quota::put_cost(&request), &call.credentials)
         .await?;
     validate::put(&request)?;
+    key_length::check_put(call, &request).await?;
     let key = traces::is_enabled().then(|| traces::text(&request.key));
     let attributes = || vec![KeyValue::new("key", key.unwrap_or_default())];
     let proposal = pin!(call.propose(WriteCost::of_put(&request), request));
@@ -170,6 +172,7 @@ pub async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status
         let handler = pin!(read_only_txn(call, request));
         traces::in_span("txn", attributes, handler).await?
     } else {
+        key_length::check_txn(call, &request).await?;
         let compare_key = request.compare.first().map(|compare| compare.key.clone());
         let proposal = pin!(call.propose(WriteCost::of_txn(&request), request));
         let response: TxnResponse = traces::in_span("txn", attributes, proposal).await?;

@@ -21,6 +21,7 @@ mod election;
 pub mod fuzzing;
 mod health;
 pub mod http_endpoints;
+mod key_length;
 mod key_value;
 mod large_response;
 mod lease;

@@ -16,6 +16,8 @@ use crate::throttle::{Throttle, ThrottleOptions};
 pub struct ServicesOptions {
     /// The largest message that a client may send, in bytes.
     pub receive_bytes_max: usize,
+    /// `--max-key-bytes`: the longest key that a client may create.
+    pub key_bytes_max: usize,
     /// `--warning-unary-request-duration`: a call that takes longer is logged.
     pub warning_duration: Duration,
     /// `--enable-early-watch-progress`.

@@ -207,6 +207,23 @@ impl Keyspace {
         }
     }
 
+    /// Like [`Keyspace::linearize`], for a check that precedes a write to this cluster's own log.
+    /// Returns false if the source cluster is authoritative. Like a write, it outlasts a change of
+    /// the leader.
+    ///
+    /// # Errors
+    /// `request timed out`. Safe to retry.
+    pub async fn linearize_unless_mirroring(&self) -> Result<bool, RequestError> {
+        while !self.is_mirroring() {
+            match self.replication.linearize().await {
+                Ok(()) => return Ok(!self.is_mirroring()),
+                Err(RequestError::Etcd(EtcdError::LeaderChanged)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+
     async fn linearize_mirror(&self) -> Result<(), RequestError> {
         self.wait_for_catch_up().await?;
         let source = self.source()?;

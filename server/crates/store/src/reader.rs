@@ -307,6 +307,33 @@ impl Reader {
         })
     }
 
+    /// Finds a key of more than `bytes_max` that `request` would create if it ran now, and returns
+    /// its length. Returns `None` if the read exceeds the budget, and `Some(None)` if there is no
+    /// such key.
+    ///
+    /// # Errors
+    /// [`ReadError::Engine`] if a read fails.
+    pub fn try_find_long_new_key(
+        &self,
+        request: &TxnRequest,
+        bytes_max: usize,
+        budget: &ReadBudget<'_>,
+    ) -> Result<Option<Option<usize>>, ReadError> {
+        let view = BudgetedView {
+            shared: &self.shared,
+            budget,
+        };
+        self.read_at(0, |current, _| {
+            let mut state = StateAt {
+                view: &view,
+                revision: current,
+                reads: 0,
+            };
+            let length = txn::find_long_new_key(&mut state, request, bytes_max);
+            none_if_over_budget(length.map_err(AttemptError::from))
+        })
+    }
+
     fn txn_at(
         &self,
         view: &impl View,

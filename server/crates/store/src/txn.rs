@@ -20,6 +20,7 @@ use metastore_revision_model::KeyRange;
 use crate::applier::{Applier, WriteTxn, branch, header};
 use crate::engine::{Direction, EngineError};
 use crate::response::{CommandResponse, CommandResult};
+use crate::validate;
 use crate::view::{LiveKey, NeededData, ScanError, View, scan_live};
 
 /// The branch that each transaction takes, in pre-order.
@@ -40,19 +41,44 @@ pub(crate) trait CompareState {
     ) -> Result<(), ScanError>;
 }
 
+fn compares_hold(state: &mut impl CompareState, txn: &TxnRequest) -> Result<bool, ScanError> {
+    for compare in &txn.compare {
+        if !evaluate_compare(state, compare)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the length of the first key of more than `bytes_max` that the chosen path would create.
+pub(crate) fn find_long_new_key(
+    state: &mut impl CompareState,
+    txn: &TxnRequest,
+    bytes_max: usize,
+) -> Result<Option<usize>, ScanError> {
+    for op in branch(txn, compares_hold(state, txn)?) {
+        let length = match &op.request {
+            Some(Request::RequestPut(put)) if validate::may_create_long_key(put, bytes_max) => {
+                let existing = state.get(&put.key, NeededData::Metadata)?;
+                existing.is_none().then_some(put.key.len())
+            }
+            Some(Request::RequestTxn(nested)) => find_long_new_key(state, nested, bytes_max)?,
+            _ => None,
+        };
+        if length.is_some() {
+            return Ok(length);
+        }
+    }
+    Ok(None)
+}
+
 /// Evaluates the compares along the chosen path, and records the path.
 pub(crate) fn choose_path(
     state: &mut impl CompareState,
     txn: &TxnRequest,
     path: &mut TxnPath,
 ) -> Result<(), ScanError> {
-    let mut succeeded = true;
-    for compare in &txn.compare {
-        if !evaluate_compare(state, compare)? {
-            succeeded = false;
-            break;
-        }
-    }
+    let succeeded = compares_hold(state, txn)?;
     path.push(succeeded);
     for op in branch(txn, succeeded) {
         if let Some(Request::RequestTxn(nested)) = &op.request {

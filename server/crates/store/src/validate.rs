@@ -124,6 +124,22 @@ pub fn is_serializable(request: &TxnRequest) -> bool {
     ranges(request).all(|range| range.is_some_and(|range| range.serializable))
 }
 
+/// Whether a put creates a key of more than `bytes_max` unless that key exists. With `ignore_value`
+/// or `ignore_lease`, it would fail instead.
+pub fn may_create_long_key(request: &PutRequest, bytes_max: usize) -> bool {
+    request.key.len() > bytes_max && !request.ignore_value && !request.ignore_lease
+}
+
+/// Whether [`may_create_long_key`] holds for a put in any branch, at any depth.
+pub fn txn_may_create_long_key(request: &TxnRequest, bytes_max: usize) -> bool {
+    let mut ops = request.success.iter().chain(&request.failure);
+    ops.any(|op| match &op.request {
+        Some(Request::RequestPut(put)) => may_create_long_key(put, bytes_max),
+        Some(Request::RequestTxn(nested)) => txn_may_create_long_key(nested, bytes_max),
+        _ => false,
+    })
+}
+
 fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
     let ops = request.success.iter().chain(&request.failure);
     ops.map(|op| match &op.request {

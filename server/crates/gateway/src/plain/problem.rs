@@ -59,7 +59,10 @@ impl Problem {
     pub fn is_rejection(&self) -> bool {
         matches!(
             self.status,
-            StatusCode::FORBIDDEN | StatusCode::PRECONDITION_FAILED | StatusCode::PAYLOAD_TOO_LARGE
+            StatusCode::BAD_REQUEST
+                | StatusCode::FORBIDDEN
+                | StatusCode::PRECONDITION_FAILED
+                | StatusCode::PAYLOAD_TOO_LARGE
         )
     }
 
