@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::access::{MutualTls, PASSWORD, call, enable_authentication, log_in, send};
 use crate::gateway::with_test_timeout;
-use crate::support::{delete, grant, put_txn, start_with_flags, wait_for_log};
+use crate::support::{delete, grant, put_txn, retry, start_with_flags, wait_for_log};
 
 const DROPPED: &str = "metastore_audit_lines_dropped_total";
 const VALUE: &str = "classified";
@@ -85,6 +85,17 @@ fn put(key: &'static str) -> tonic::body::Body {
         value: VALUE.into(),
         ..Default::default()
     })
+}
+
+fn deletion(key: &str, range_end: &str) -> pb::RequestOp {
+    let request = pb::DeleteRangeRequest {
+        key: key.to_owned().into(),
+        range_end: range_end.to_owned().into(),
+        prev_kv: false,
+    };
+    pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestDeleteRange(request)),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -418,7 +429,7 @@ async fn a_flood_of_denials_hides_neither_other_users_nor_cancelled_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn by_default_each_deletion_of_several_keys_is_logged_in_a_short_line() {
+async fn by_default_each_mass_deletion_is_logged_in_a_short_line() {
     with_test_timeout(async {
         let member = start_with_flags(Binary::MetaStore, &["--enable-http-api"]).await;
         let mut client = member.client();
@@ -481,16 +492,8 @@ async fn by_default_each_deletion_of_several_keys_is_logged_in_a_short_line() {
 
         // The last deletion does not fit into the line, and is still covered by it.
         let success = (0..50)
-            .map(long)
-            .chain(["z".to_owned()])
-            .map(|key| pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestDeleteRange(
-                    pb::DeleteRangeRequest {
-                        key: key.into(),
-                        ..Default::default()
-                    },
-                )),
-            });
+            .map(|number| deletion(&long(number), &format!("long/{number:02}~")))
+            .chain([deletion("z", "")]);
         let txn = pb::TxnRequest {
             success: success.collect(),
             ..Default::default()
@@ -506,6 +509,64 @@ async fn by_default_each_deletion_of_several_keys_is_logged_in_a_short_line() {
         );
         assert_eq!(keys.last().unwrap()["range_end"], "z\0");
         assert!(line.to_string().len() < 32 << 10);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_keys_that_are_deleted_by_name_are_not_logged() {
+    with_test_timeout(async {
+        let member = Member::start(Binary::MetaStore).await;
+        let mut client = member.client();
+        let mut log = AuditLog::skipping_earlier_lines(&member).await;
+
+        for (success, expected_lines) in [
+            (vec![deletion("a1", ""), deletion("a2", "")], 0),
+            (vec![deletion("a1", ""), deletion("b", "c")], 0),
+            (vec![deletion("a", "b"), deletion("b1", "")], 1),
+        ] {
+            let keys = ["a1", "a2", "b1"].map(str::to_owned).into_iter();
+            client.kv.txn(put_txn(keys, 0)).await.unwrap();
+            let txn = pb::TxnRequest {
+                success,
+                ..Default::default()
+            };
+            client.kv.txn(txn.clone()).await.unwrap();
+            assert_eq!(log.take().await.len(), expected_lines, "{txn:?}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_level_silences_only_an_audit_log_that_nobody_asked_for() {
+    with_test_timeout(async {
+        for (flags, expected_warnings, expected_lines) in [
+            (&[][..], 1, 0),
+            (&["--audit-level=admin"][..], 0, 1),
+            (&["--audit-level=none"][..], 0, 0),
+        ] {
+            // At this level, the log does not say when the member is ready.
+            let builder = MemberBuilder::new(Binary::MetaStore).flag("--log-level=error");
+            let mut member = builder.flags(flags).spawn();
+            let client = member.client();
+            for key in ["a1", "a2"] {
+                let timeout = Duration::from_secs(30);
+                retry("the member serves", timeout, || client.put(key, "")).await;
+            }
+            delete(&client, "a", "b").await;
+
+            // Stopping flushes the log.
+            member.terminate().await;
+            let log = member.log();
+            let warnings = log.matches("has turned off the audit log").count();
+            let lines = log.matches(r#""msg":"audit""#).count();
+            assert_eq!(
+                (warnings, lines),
+                (expected_warnings, expected_lines),
+                "{log}"
+            );
+        }
     })
     .await;
 }

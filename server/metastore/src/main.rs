@@ -57,6 +57,7 @@ fn main() -> ExitCode {
         notice.log();
     }
     config.log_effective();
+    config.warn_if_audit_log_is_silenced();
 
     let requested = config.memory_budget_bytes;
     let memory = MemoryBudget::from_option(requested);

@@ -237,7 +237,8 @@ impl Line {
             && !EtcdError::AuthNotEnabled.matches(status);
         let is_denial = matches!(code, Code::PermissionDenied | Code::Unauthenticated);
         let is_due = is_failed_login || is_denial || self.caller.services.logs(self.level);
-        if !is_due && (!self.may_delete_many || !has_failed && self.subject.deleted() <= 1) {
+        if !is_due && (!self.may_delete_many || !has_failed && self.subject.deleted_unnamed() <= 1)
+        {
             return;
         }
 

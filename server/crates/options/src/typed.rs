@@ -123,6 +123,7 @@ impl Config {
             "watch-progress-notify-interval" => {
                 format_go_duration(self.watch_progress_notify_interval)
             }
+            "audit-level" if self.audit_level.is_none() => "none".to_owned(),
             "client-threads" => self.client_threads.to_string(),
             _ => self.settings.value(name).to_string(),
         }
@@ -152,6 +153,21 @@ impl Config {
             .iter()
             .filter_map(|url| url.host.parse::<IpAddr>().ok())
             .find(|address| !address.is_loopback() && !address.is_unspecified())
+    }
+
+    /// Warns if `--log-level` has turned off the default audit log. That level does not hide this
+    /// warning.
+    pub fn warn_if_audit_log_is_silenced(&self) {
+        use metastore_telemetry::log;
+        if self.audit_level.is_none() && !self.is_set("audit-level") {
+            log::record_at_any_level(
+                log::Level::Warn,
+                log::here!(),
+                "--log-level has turned off the audit log: pass --audit-level=admin to keep it, or \
+                 --audit-level=none to omit this warning",
+                &[("log-level", self.log_level.as_str().into())],
+            );
+        }
     }
 
     /// Writes the effective configuration as one log line, with the flag names as keys.

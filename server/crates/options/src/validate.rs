@@ -65,6 +65,11 @@ pub(super) fn check(
     }
 
     let log = check_log(&options)?;
+    // Audit lines have the level `info`. Only those that were asked for override the log level.
+    if log.threshold > Level::Info && !settings.is_set("audit-level") {
+        options.audit_level = None;
+    }
+
     let default_host = resolve_advertised_urls(&mut options, &settings, has_config_file);
     check_urls(&options)?;
     check_bootstrap_options(&options, &settings)?;

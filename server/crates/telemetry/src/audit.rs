@@ -41,7 +41,8 @@ pub enum Client {
 /// `--audit-level`. Each level also logs what those before it do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuditLevel {
-    /// Administrative calls, deletions of more than one key, failed logins and denials.
+    /// Administrative calls, failed logins, denials, and range deletions and lease revocations that
+    /// remove several keys.
     Admin,
     /// Calls that change keys or leases, and successful logins.
     Writes,

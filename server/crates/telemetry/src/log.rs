@@ -201,6 +201,17 @@ pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)
     }
 }
 
+/// Like [`record`], but whatever the log level. Use it only to say what that level has turned off.
+pub fn record_at_any_level(level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
+    match SINK.get() {
+        Some(sink) => sink.push(
+            &sink.format(level, caller, message, fields),
+            LineQueue::push,
+        ),
+        None => record(level, caller, message, fields),
+    }
+}
+
 /// Like [`record`], but with the limits of the `tracing` macros. Use it for lines that a client can
 /// cause.
 pub fn record_event(level: Level, caller: &str, message: &str, fields: Vec<(&str, Value)>) {

@@ -327,9 +327,14 @@ impl Subject {
         ranges
     }
 
-    /// How many keys the call is known to have deleted.
-    pub(super) fn deleted(&self) -> i64 {
-        self.ranges().iter().filter_map(|range| range.deleted).sum()
+    /// How many keys the call is known to have deleted by a range or with a lease. A client that
+    /// names each key, as a file system does for every file, causes no mass deletion.
+    pub(super) fn deleted_unnamed(&self) -> i64 {
+        let ranges = self.ranges().into_iter();
+        ranges
+            .filter(|range| !range.range_end.is_empty() || range.lease != 0)
+            .filter_map(|range| range.deleted)
+            .sum()
     }
 
     pub(super) fn set_deleted(&mut self, deleted: i64) {
@@ -432,26 +437,24 @@ pub(super) fn level(request: &dyn Any) -> Option<AuditLevel> {
     is_read.then_some(AuditLevel::Reads)
 }
 
-/// Whether a request can delete more than one key.
+/// Whether a request can delete keys that it does not name: by a range, or with a lease.
 pub(super) fn may_delete_many(request: &dyn Any) -> bool {
-    /// The most keys that a request can delete, where 2 stands for any larger number.
-    fn range_bound(deletion: &DeleteRangeRequest) -> usize {
-        if deletion.range_end.is_empty() { 1 } else { 2 }
+    fn is_range(deletion: &DeleteRangeRequest) -> bool {
+        !deletion.range_end.is_empty()
     }
 
-    fn txn_bound(txn: &TxnRequest) -> usize {
-        let bound = |operation: &RequestOp| match &operation.request {
-            Some(RequestOperation::RequestDeleteRange(deletion)) => range_bound(deletion),
-            Some(RequestOperation::RequestTxn(txn)) => txn_bound(txn),
-            _ => 0,
-        };
-        let branch = |operations: &[RequestOp]| operations.iter().map(bound).sum::<usize>();
-        branch(&txn.success).max(branch(&txn.failure))
+    fn deletes_range(txn: &TxnRequest) -> bool {
+        let mut operations = txn.success.iter().chain(&txn.failure);
+        operations.any(|operation| match &operation.request {
+            Some(RequestOperation::RequestDeleteRange(deletion)) => is_range(deletion),
+            Some(RequestOperation::RequestTxn(txn)) => deletes_range(txn),
+            _ => false,
+        })
     }
 
     request.is::<LeaseRevokeRequest>()
-        || request.downcast_ref().is_some_and(|it| range_bound(it) > 1)
-        || request.downcast_ref().is_some_and(|it| txn_bound(it) > 1)
+        || request.downcast_ref().is_some_and(is_range)
+        || request.downcast_ref().is_some_and(deletes_range)
 }
 
 /// The revision in the header of a response.
