@@ -50,7 +50,7 @@ impl MemoryBudget {
         let machine_bytes = machine.totalram.saturating_mul(machine.mem_unit.into());
         // An autoscaler may have lowered the cgroup limit since the operator set
         // `--memory-budget-bytes`.
-        let limit = cgroup_limit(Path::new("/"));
+        let limit = cgroup_limit(Path::new("/"), machine_bytes);
         let bytes = Some(bytes.min(limit.unwrap_or(machine_bytes))).filter(|bytes| *bytes > 0);
         let budget = Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES));
 
@@ -105,36 +105,36 @@ impl MemoryBudget {
 }
 
 /// The lowest memory limit of this process's cgroup and its ancestors, if it is below the machine's
-/// memory.
-fn cgroup_limit(root: &Path) -> Option<u64> {
+/// memory. `memory.high` counts as a limit, because the kernel throttles a process that exceeds it.
+///
+/// Of `/proc`, this reads only `/proc/self`. systemd's `ProcSubset=pid` hides the rest.
+fn cgroup_limit(root: &Path, machine_bytes: u64) -> Option<u64> {
     let read = |path: &Path| fs::read_to_string(root.join(path)).ok();
-    let meminfo = read(Path::new("proc/meminfo"))?;
-    let total = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let total_kibibytes: u64 = total.split_whitespace().next()?.parse().ok()?;
     let lowest_limit = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (mount, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
-            "memory" => ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let (mount, files): (_, &[&str]) = match controllers {
+            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
+            "memory" => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
             _ => return None,
         };
+
         // In a container, the cgroup itself may be mounted at the root. The last ancestor ("")
         // covers that case.
-        let limit = |group| {
-            read(&Path::new(mount).join(group).join(file))?
-                .trim()
-                .parse()
-                .ok()
-        };
-        Path::new(group).ancestors().filter_map(limit).min()
+        let groups = Path::new(group).ancestors();
+        groups
+            .flat_map(|group| {
+                let directory = Path::new(mount).join(group);
+                files.iter().map(move |file| directory.join(file))
+            })
+            .filter_map(|path| read(&path)?.trim().parse::<u64>().ok())
+            .min()
     };
-    let limit: u64 = read(Path::new("proc/self/cgroup"))?
+
+    let limit = read(Path::new("proc/self/cgroup"))?
         .lines()
         .filter_map(lowest_limit)
         .min()?;
-    (limit / 1024 < total_kibibytes).then_some(limit)
+    (limit < machine_bytes).then_some(limit)
 }
 
 #[cfg(test)]
@@ -173,17 +173,21 @@ mod tests {
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
                 fs::write(path, format!("{text}\n")).unwrap();
             };
-            write("proc/meminfo", "MemTotal:        8000 kB");
+            // There is no `/proc/meminfo`, as under `ProcSubset=pid`.
             write("proc/self/cgroup", groups);
             for (path, text) in limits {
                 write(&format!("sys/fs/cgroup/{path}"), text);
             }
-            cgroup_limit(root.path())
+            cgroup_limit(root.path(), 8_000_000)
         };
         assert_eq!(limit("0::/", &[("memory.max", "5000")]), Some(5000));
         assert_eq!(limit("0::/", &[("memory.max", "max")]), None);
         let nested = [("a/memory.max", "4000"), ("a/b/memory.max", "5000")];
         assert_eq!(limit("0::/a/b", &nested), Some(4000));
+        let only_high = [("a/memory.max", "max"), ("a/memory.high", "2000")];
+        assert_eq!(limit("0::/a/b", &only_high), Some(2000));
+        let both = [("memory.max", "1000"), ("a/memory.high", "2000")];
+        assert_eq!(limit("0::/a", &both), Some(1000));
         let version_1 = "5:cpu:/other\n4:memory:/docker/id";
         assert_eq!(
             limit(version_1, &[("memory/memory.limit_in_bytes", "3000")]),
