@@ -1,10 +1,13 @@
 //! Startup with TLS settings. Invalid ones must fail with etcd's error text.
 
-use metastore_tests::MemberBuilder;
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::certificates::{TestCa, request};
+use metastore_tests::{Binary, MemberBuilder};
 
 use super::Certificates;
+
+/// A cipher suite that only etcd implements.
+const UNIMPLEMENTED_SUITE: &str = "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA";
 
 #[tokio::test]
 async fn invalid_tls_files_fail_startup_with_a_clear_error() {
@@ -165,9 +168,18 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
     let member = certificates
         .member()
         .flag("--tls-max-version=TLS1.2")
-        .flag("--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256")
+        .flag(format!(
+            "--cipher-suites={UNIMPLEMENTED_SUITE},TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
+        ))
         .start()
         .await;
+    if server_under_test() == Binary::MetaStore {
+        super::wait_for_log(
+            &member,
+            &["skipping TLS cipher suites", UNIMPLEMENTED_SUITE],
+        )
+        .await;
+    }
 
     let trusted = [certificates.issuer.pem()];
     let config_with = |suite| {
@@ -193,5 +205,18 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
     ] {
         let client = metastore_tests::Client::tls(&member.address(), config_with(suite));
         assert_eq!(client.put("a", "b").await.is_ok(), is_served, "{suite:?}");
+    }
+}
+
+#[tokio::test]
+async fn skipped_cipher_suites_do_not_hide_an_unusable_list() {
+    for (other_suite, error) in [
+        ("TLS_RSA_WITH_RC4_128_SHA", "none of the TLS cipher suites"),
+        ("TLS_NONE", "unexpected TLS cipher suite"),
+    ] {
+        let builder = MemberBuilder::new(Binary::MetaStore);
+        let flag = format!("--cipher-suites={UNIMPLEMENTED_SUITE},{other_suite}");
+        let (status, log) = builder.flag(flag).run_until_exit().await;
+        assert!(!status.success() && log.contains(error), "{log}");
     }
 }

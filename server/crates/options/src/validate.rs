@@ -3,7 +3,7 @@
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
-use metastore_network::tls::TlsVersion;
+use metastore_network::tls::{SKIPPED_CIPHER_SUITES_WARNING, TlsVersion, check_cipher_suite_names};
 use metastore_network::{ListenUrl, Scheme};
 use metastore_proto::{COMMAND_BYTES_MAX, parse_duration};
 use metastore_telemetry::log::{Format, Level, LogOptions, LogOutput};
@@ -80,7 +80,7 @@ pub(super) fn check(
     }
     let auto_compaction = check_auto_compaction(&options)?;
     check_features(&options, &settings, notices)?;
-    check_tls(&options)?;
+    check_tls(&options, notices)?;
     check_supported(&options, &settings, notices)?;
     check_mirror(&options)?;
     mirror::check_anonymous_access(&options, notices)?;
@@ -414,7 +414,7 @@ fn check_features(
     Ok(())
 }
 
-fn check_tls(options: &Options) -> Result<(), ConfigError> {
+fn check_tls(options: &Options, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     let (min, max) = (&options.tls_min_version, &options.tls_max_version);
     let version = |text: &str| TlsVersion::parse(text).map_err(ConfigError::invalid);
     let (min_version, max_version) = (version(min)?, version(max)?);
@@ -429,7 +429,13 @@ fn check_tls(options: &Options) -> Result<(), ConfigError> {
             "cipher suites cannot be configured when only TLS1.3 is enabled",
         ));
     }
-    metastore_network::tls::check_cipher_suite_names(suites).map_err(ConfigError::invalid)
+
+    let skipped = check_cipher_suite_names(suites).map_err(ConfigError::invalid)?;
+    if !skipped.is_empty() {
+        let warning = Notice::warn(SKIPPED_CIPHER_SUITES_WARNING);
+        notices.push(warning.with("cipher-suites", &skipped.join(",")));
+    }
+    Ok(())
 }
 
 /// Rejects unsupported options, and reports those that have no effect.

@@ -48,9 +48,9 @@ const SUPPORTED: &[(&str, SupportedCipherSuite)] = &[
     ),
 ];
 
-/// Suites that etcd accepts but we reject, because they lack forward secrecy or use CBC, 3DES or
-/// RC4.
-const WEAK: &[&str] = &[
+/// Suites that etcd accepts and rustls does not implement, because they lack forward secrecy or use
+/// CBC, 3DES or RC4. Many manifests list one beside the suites that clients really use.
+const SKIPPED: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -69,23 +69,30 @@ const WEAK: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-fn find(name: &str) -> Result<SupportedCipherSuite, TlsError> {
-    if let Some((_, suite)) = SUPPORTED.iter().find(|(known, _)| *known == name) {
-        return Ok(*suite);
-    }
-    if WEAK.contains(&name) {
-        return Err(TlsError::WeakCipherSuite(name.to_owned()));
-    }
-    Err(TlsError::UnknownCipherSuite(name.to_owned()))
+fn find(name: &str) -> Option<SupportedCipherSuite> {
+    let entry = SUPPORTED.iter().find(|(known, _)| *known == name);
+    entry.map(|(_, suite)| *suite)
 }
 
-/// Validates cipher suite names.
+/// Validates cipher suite names, and returns those that are skipped. Warn about them.
 ///
 /// # Errors
-/// [`TlsError::UnknownCipherSuite`] or [`TlsError::WeakCipherSuite`]. Remove the name from the
-/// list.
-pub fn check_names(names: &[String]) -> Result<(), TlsError> {
-    names.iter().try_for_each(|name| find(name).map(|_| ()))
+/// [`TlsError::UnknownCipherSuite`] for a name that etcd rejects too, or
+/// [`TlsError::NoCipherSuite`] if all names are skipped. Falling back to the default suites would
+/// enable some that the administrator has excluded.
+pub fn check_names(names: &[String]) -> Result<Vec<&str>, TlsError> {
+    let mut skipped = Vec::new();
+    for name in names.iter().filter(|name| find(name).is_none()) {
+        if !SKIPPED.contains(&name.as_str()) {
+            return Err(TlsError::UnknownCipherSuite(name.clone()));
+        }
+        skipped.push(name.as_str());
+    }
+
+    if !names.is_empty() && skipped.len() == names.len() {
+        return Err(TlsError::NoCipherSuite(names.join(",")));
+    }
+    Ok(skipped)
 }
 
 /// Returns the named suites, or all of them for an empty list.
@@ -93,13 +100,14 @@ pub(super) fn select(names: &[String]) -> Result<Vec<SupportedCipherSuite>, TlsE
     if names.is_empty() {
         return Ok(rustls::crypto::ring::ALL_CIPHER_SUITES.to_vec());
     }
+    check_names(names)?;
+
     let mut selected: Vec<_> = rustls::crypto::ring::ALL_CIPHER_SUITES
         .iter()
         .filter(|suite| suite.tls13().is_some())
         .copied()
         .collect();
-    for name in names {
-        let suite = find(name)?;
+    for suite in names.iter().filter_map(|name| find(name)) {
         if !selected.contains(&suite) {
             selected.push(suite);
         }
@@ -110,21 +118,6 @@ pub(super) fn select(names: &[String]) -> Result<Vec<SupportedCipherSuite>, TlsE
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unknown_and_weak_suites_are_rejected() {
-        let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(
-            check_names(&names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"])),
-            Ok(())
-        );
-        assert_eq!(
-            check_names(&names(&["a"])).unwrap_err().to_string(),
-            "unexpected TLS cipher suite \"a\""
-        );
-        let weak = check_names(&names(&["TLS_RSA_WITH_AES_128_CBC_SHA"]));
-        assert!(weak.is_err_and(|error| error.to_string().contains("remove it")));
-    }
 
     #[test]
     fn configured_suites_only_restrict_tls_1_2() {

@@ -51,14 +51,17 @@ pub enum TlsError {
     #[error("unexpected TLS cipher suite {0:?}")]
     UnknownCipherSuite(String),
     #[error(
-        "TLS cipher suite {0:?} is not supported, because it is not secure: remove it from --cipher-suites"
+        "none of the TLS cipher suites {0:?} is implemented: add one with ECDHE, and with GCM or CHACHA20"
     )]
-    WeakCipherSuite(String),
+    NoCipherSuite(String),
     #[error(transparent)]
     Rustls(#[from] rustls::Error),
     #[error("{0}")]
     Settings(String),
 }
+
+/// The warning about the names that [`check_cipher_suite_names`] returns.
+pub const SKIPPED_CIPHER_SUITES_WARNING: &str = "skipping TLS cipher suites that are not implemented: clients need one of the others, or TLS 1.3";
 
 /// The first byte of a TLS handshake. No other protocol that we serve starts with it.
 pub const HANDSHAKE_RECORD_TYPE: u8 = 0x16;

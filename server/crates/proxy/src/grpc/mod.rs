@@ -108,6 +108,7 @@ fn start(options: Options) -> anyhow::Result<()> {
         log_options.threshold = Level::Debug;
     }
     log::init(&log_options)?;
+    options.warn_about_cipher_suites();
     if options.enable_pprof {
         profiles::start();
     }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use clap::ArgAction::Set;
-use metastore_network::tls::{TlsSettings, TlsVersion, check_cipher_suite_names};
+use metastore_network::tls::{
+    SKIPPED_CIPHER_SUITES_WARNING, TlsSettings, TlsVersion, check_cipher_suite_names,
+};
 use metastore_proto::parse_duration;
 
 #[derive(clap::Args)]
@@ -181,6 +183,19 @@ impl Options {
         }
         check_cipher_suite_names(&self.cipher_suites())?;
         Ok(())
+    }
+
+    /// Warns about the cipher suites that are skipped. Call it once logging has started.
+    pub fn warn_about_cipher_suites(&self) {
+        let names = self.cipher_suites();
+        if let Ok(skipped) = check_cipher_suite_names(&names)
+            && !skipped.is_empty()
+        {
+            tracing::warn!(
+                "cipher-suites" = skipped.join(","),
+                "{SKIPPED_CIPHER_SUITES_WARNING}"
+            );
+        }
     }
 
     fn cipher_suites(&self) -> Vec<String> {
