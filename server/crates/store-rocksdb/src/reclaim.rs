@@ -47,6 +47,9 @@ const BACKPRESSURE_BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 /// rows.
 const BACKOFF: Duration = Duration::from_secs(30);
 
+/// RocksDB's error if it has changed an option, but could not write the OPTIONS file.
+const OPTIONS_NOT_PERSISTED: &str = "Unable to persist options";
+
 /// The number of tombstones and old versions that this thread's iterators have skipped. RocksDB
 /// also counts each visited row as one skipped entry.
 pub(crate) fn skipped_entries() -> u64 {
@@ -424,8 +427,12 @@ impl State {
             "disable_auto_compactions",
             if fits { "false" } else { "true" },
         );
-        // On a full disk, the option takes effect, and only the unused OPTIONS file is not written.
-        let _ = self.db.set_options_cf(family, &[option]);
+        match self.db.set_options_cf(family, &[option]) {
+            Ok(()) => {}
+            // On a full disk, the option takes effect, and only the unused OPTIONS file is missing.
+            Err(error) if error.as_ref().contains(OPTIONS_NOT_PERSISTED) => {}
+            Err(error) => return Err(error),
+        }
         *is_allowed = fits;
         Ok(())
     }
@@ -630,6 +637,44 @@ mod tests {
         );
     }
 
+    /// A reclaimer whose thread has stopped, because that would see the real disk.
+    fn without_thread(db: Arc<DB>, directory: &Path) -> Reclaimer {
+        let mut reclaimer = Reclaimer::start(db, directory, 1 << 20).unwrap();
+        reclaimer.state.closed.store(true, Ordering::Relaxed);
+        reclaimer.state.notify();
+        reclaimer.thread.take().unwrap().join().unwrap();
+        reclaimer
+    }
+
+    #[test]
+    fn merges_count_as_allowed_only_if_the_option_has_taken_effect() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("primary");
+        let mut options = rocksdb::Options::default();
+        options.create_if_missing(true);
+        options.create_missing_column_families(true);
+        let families = [Table::DeletedKeys.name()];
+        let primary = DB::open_cf(&options, &path, families).unwrap();
+
+        // A secondary instance rejects every change of its options.
+        let secondary_path = directory.path().join("secondary");
+        let secondary = DB::open_cf_as_secondary(&options, &path, &secondary_path, families);
+        let reclaimer = without_thread(Arc::new(secondary.unwrap()), &path);
+        let mut is_allowed = false;
+        let result = reclaimer
+            .state
+            .allow_merges_that_fit(&mut is_allowed, 1 << 30);
+        assert!(result.is_err() && !is_allowed);
+
+        // Without its directory, as on a full disk, RocksDB cannot write the OPTIONS file.
+        let reclaimer = without_thread(Arc::new(primary), &path);
+        std::fs::remove_dir_all(&path).unwrap();
+        let result = reclaimer
+            .state
+            .allow_merges_that_fit(&mut is_allowed, 1 << 30);
+        assert!(result.is_ok() && is_allowed, "{result:?}");
+    }
+
     #[test]
     fn deleted_keys_are_not_merged_on_a_full_disk() {
         let directory = tempfile::tempdir().unwrap();
@@ -650,12 +695,7 @@ mod tests {
             db.live_files().unwrap().len()
         };
 
-        // Stop the thread, which would see the real disk.
-        let mut reclaimer = Reclaimer::start(Arc::clone(&db), directory.path(), 1 << 20).unwrap();
-        reclaimer.state.closed.store(true, Ordering::Relaxed);
-        reclaimer.state.notify();
-        reclaimer.thread.take().unwrap().join().unwrap();
-
+        let reclaimer = without_thread(Arc::clone(&db), directory.path());
         let (state, mut is_allowed) = (&reclaimer.state, true);
         add_file(0);
         state.allow_merges_that_fit(&mut is_allowed, 0).unwrap();
