@@ -1,10 +1,14 @@
 //! Resetting a lost root password.
 
+use metastore_grpc::in_process::one_message;
+use metastore_grpc::rpc;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::etcdserverpb::auth_client::AuthClient;
 use metastore_tests::with_test_timeout;
 
 use super::*;
+use crate::access::{call, enable_authentication, log_in};
+use crate::support::{restart_with_flag, start_with_flags};
 
 fn auth_client(member: &Member) -> AuthClient<tonic::transport::Channel> {
     AuthClient::new(member.client().channel.clone())
@@ -83,6 +87,44 @@ async fn the_root_password_can_be_reset_with_a_flag() {
             .await;
         assert!(!status.success());
         assert!(member.log().contains("--root-password-file"));
+    })
+    .await;
+}
+
+/// Verifying a password against a hash of cost 31 takes more than a day.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hash_with_an_excessive_cost_blocks_neither_other_logins_nor_the_reset() {
+    with_test_timeout(Duration::from_secs(60), async {
+        let mut member = start_with_flags(Binary::MetaStore, &[FAST_BCRYPT]).await;
+        let client = member.client();
+        enable_authentication(&client).await;
+
+        // The base64 form of `$2a$31$Xajj…`.
+        let hash =
+            "JDJhJDMxJFhhampRdk5odnZSdDVHU2VGazF4RmV5cVJyc3hraEJrVWlRZWcwZHQud1UxcUQ0YUZEY2dh";
+        let change = one_message(&pb::AuthUserChangePasswordRequest {
+            name: "root".into(),
+            hashed_password: hash.into(),
+            ..Default::default()
+        });
+        let token = log_in(&client, "root").await;
+        call(&client, &rpc::USER_CHANGE_PASSWORD, Some(&token), change)
+            .await
+            .unwrap();
+
+        // The member verifies one password per core at a time.
+        let cores = std::thread::available_parallelism().unwrap().get();
+        let logins = futures::future::join_all((0..cores).map(|_| can_log_in(&member, "guess")));
+        let abandoned = tokio::time::timeout(Duration::from_millis(500), logins).await;
+        assert!(abandoned.is_err());
+        log_in(&client, "nobody").await;
+
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("password");
+        std::fs::write(&file, "another").unwrap();
+        let flag = format!("--root-password-file={}", file.display());
+        restart_with_flag(&mut member, &flag).await;
+        assert!(can_log_in(&member, "another").await);
     })
     .await;
 }

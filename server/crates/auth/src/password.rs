@@ -7,11 +7,12 @@ use metastore_proto::RequestError;
 const COST_MIN: u64 = 4;
 const COST_MAX: u64 = 31;
 const COST_DEFAULT: u32 = 10;
+const USUAL_COST_MAX: u32 = 14;
 /// bcrypt only uses this many bytes. Go rejects a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
 
 /// `--bcrypt-cost`: raising it by one doubles the time to hash a password.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BcryptCost(u32);
 
 impl BcryptCost {
@@ -30,6 +31,24 @@ impl BcryptCost {
                 Self(COST_DEFAULT)
             }
         }
+    }
+
+    /// The cost of verifying a password against a stored hash. A malformed hash is rejected at
+    /// once, so it has the lowest cost.
+    pub fn of_hash(hash: &[u8]) -> Self {
+        let parts = std::str::from_utf8(hash)
+            .ok()
+            .and_then(|hash| hash.parse::<bcrypt::HashParts>().ok());
+        let cost = parts
+            .map(|parts| parts.get_cost())
+            .filter(|cost| (COST_MIN..=COST_MAX).contains(&u64::from(*cost)));
+        Self(cost.unwrap_or(COST_MIN as u32))
+    }
+
+    /// Whether this cost is far above the usual ones. Cost 14 takes about a second, and cost 31
+    /// more than a day.
+    pub const fn is_excessive(self) -> bool {
+        self.0 > USUAL_COST_MAX
     }
 }
 

@@ -8,6 +8,7 @@ mod requests;
 
 pub use credentials::Credentials;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ use metastore_proto::internal::{Command, UserTable};
 use metastore_store::engine::{EngineError, Table};
 use metastore_store::{Applier, ReadError, Reader};
 use metastore_tokens::TokenProvider;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// Users, roles and tokens of one member.
@@ -35,6 +37,9 @@ pub struct AuthManager {
     /// Allows one password hash per core at a time, so that logins cannot exhaust the blocking
     /// pool that reads need.
     bcrypt_permits: Arc<Semaphore>,
+    /// Allows one more hash at a time for each excessive cost. root can store a hash of any cost,
+    /// and anybody can try to log in as its user. That must not hold up the other logins.
+    excessive_bcrypt_permits: Mutex<BTreeMap<BcryptCost, Arc<Semaphore>>>,
     /// The last log index at startup. Entries up to this index issue no simple tokens when they
     /// are applied. Otherwise, replaying the log would revive the tokens that the restart
     /// invalidated.
@@ -63,6 +68,7 @@ impl AuthManager {
             tokens,
             bcrypt_cost: BcryptCost::new(bcrypt_cost),
             bcrypt_permits: Arc::new(Semaphore::new(cores)),
+            excessive_bcrypt_permits: Mutex::default(),
             startup_index,
             started: Instant::now(),
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use metastore_auth::password::BcryptCost;
 use metastore_auth::{AuthState, Identity, ROOT, password};
 use metastore_proto::authpb::UserAddOptions;
 use metastore_proto::error_text::{EtcdError, NO_PASSWORD_USER};
@@ -13,6 +14,7 @@ use metastore_proto::internal::{AuthenticateCommand, UserAddCommand, UserChangeP
 use metastore_proto::{LogIndex, RequestError};
 use metastore_tokens::{TokenProvider, fingerprint};
 use rand::distr::{Alphabetic, SampleString};
+use tokio::sync::Semaphore;
 
 use super::{AuthApplied, AuthManager, Credentials, Identification, simple_token};
 use crate::{CommandOutput, Keyspace};
@@ -23,12 +25,27 @@ const TOKEN_PREFIX_LENGTH: usize = 16;
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 
 impl AuthManager {
+    /// Whether a hash of this cost takes far longer than those that this member creates.
+    fn is_excessive(&self, cost: BcryptCost) -> bool {
+        cost.is_excessive() && cost > self.bcrypt_cost
+    }
+
+    fn permits_for(&self, cost: BcryptCost) -> Arc<Semaphore> {
+        if !self.is_excessive(cost) {
+            return Arc::clone(&self.bcrypt_permits);
+        }
+        let mut by_cost = self.excessive_bcrypt_permits.lock();
+        let permits = by_cost.entry(cost);
+        Arc::clone(permits.or_insert_with(|| Arc::new(Semaphore::new(1))))
+    }
+
     /// Hashes or checks a password on the blocking pool.
     async fn run_bcrypt<T: Send + 'static>(
         &self,
+        cost: BcryptCost,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
-        let permit = Arc::clone(&self.bcrypt_permits).acquire_owned().await;
+        let permit = self.permits_for(cost).acquire_owned().await;
         let permit = permit.map_err(|_| EtcdError::Stopped)?;
         let task = tokio::task::spawn_blocking(move || {
             // Hashing continues if the client disconnects, so hold the permit until it finishes.
@@ -40,8 +57,15 @@ impl AuthManager {
 
     async fn hash(&self, password: String) -> Result<Bytes, RequestError> {
         let (cost, salt) = (self.bcrypt_cost, rand::random());
-        self.run_bcrypt(move || password::hash(&password, cost, salt))
+        self.run_bcrypt(cost, move || password::hash(&password, cost, salt))
             .await?
+    }
+
+    async fn verify(&self, password: &str, hash: &Bytes) -> Result<bool, RequestError> {
+        let cost = BcryptCost::of_hash(hash);
+        let (password, hash) = (password.to_owned(), hash.clone());
+        self.run_bcrypt(cost, move || password::verify(&password, &hash))
+            .await
     }
 
     /// Verifies a password and returns the auth revision at which it was valid.
@@ -56,10 +80,7 @@ impl AuthManager {
                 Err(RequestError::Unknown(NO_PASSWORD_USER.to_owned()))
             }
             Some(user) => {
-                let hash = user.record.password.clone();
-                let password = password.to_owned();
-                let is_valid = self.run_bcrypt(move || password::verify(&password, &hash));
-                if is_valid.await? {
+                if self.verify(password, &user.record.password).await? {
                     Ok(state.revision)
                 } else {
                     tracing::info!("user-name" = name, "invalid password");
@@ -328,13 +349,15 @@ impl Keyspace {
         let Some(root) = root.filter(|_| state.enabled && !self.is_mirroring()) else {
             return Ok(false);
         };
-        let (hash, candidate) = (root.record.password.clone(), new_password.to_owned());
-        let is_valid = self
-            .auth()
-            .run_bcrypt(move || password::verify(&candidate, &hash));
-        if is_valid.await? {
+
+        // Verifying an excessive hash could take days, so it is replaced without that.
+        let hash = &root.record.password;
+        if !self.auth().is_excessive(BcryptCost::of_hash(hash))
+            && self.auth().verify(new_password, hash).await?
+        {
             return Ok(false);
         }
+
         let credentials = Credentials::CommonName(ROOT.into());
         self.change_password(ROOT.to_owned(), new_password.to_owned(), "", &credentials)
             .await?;
@@ -370,7 +393,7 @@ mod tests {
         let receiver = Arc::new(parking_lot::Mutex::new(receiver));
         for _ in 0..permits + 5 {
             let (started_hashes, receiver) = (Arc::clone(&started_hashes), Arc::clone(&receiver));
-            let login = auth.run_bcrypt(move || {
+            let login = auth.run_bcrypt(BcryptCost::default(), move || {
                 started_hashes.fetch_add(1, Ordering::Relaxed);
                 // Blocks until the test ends.
                 let _ = receiver.lock().recv();
