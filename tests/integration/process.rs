@@ -36,6 +36,7 @@ mod long_keys;
 mod membership;
 mod peer_port;
 pub(crate) mod self_healing;
+mod settings;
 mod shared_connection;
 mod tcp_gateway;
 mod watch_progress;

@@ -34,6 +34,10 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between attempts to join a cluster that has no quorum.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new member retries to resolve its own peer URL, as in etcd's
+/// `ServerConfig.advertiseMatchesCluster`.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Size limit for a peer's response. Far more than any member list needs.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
@@ -132,9 +136,23 @@ async fn configured_members(config: &Config) -> Result<(InitialCluster, &str), B
             let discovered = dns::find(config, domain).await?;
             config.check_cluster(&discovered).map_err(invalid)?
         }
-        None => config.initial_cluster().map_err(invalid)?,
+        None => {
+            wait_for_own_host_name(config).await;
+            config.initial_cluster().map_err(invalid)?
+        }
     };
     Ok((cluster, &config.initial_cluster_token))
+}
+
+/// The DNS record of a new Pod or container can appear a few seconds after its process has started.
+async fn wait_for_own_host_name(config: &Config) {
+    let started = Instant::now();
+    while let Some(error) = config.unresolved_peer_url()
+        && started.elapsed() < RESOLVE_TIMEOUT
+    {
+        tracing::warn!(%error, "failed to resolve this member's peer URL; retrying");
+        tokio::time::sleep(RESOLVE_RETRY_INTERVAL).await;
+    }
 }
 
 fn seed_members(cluster: &InitialCluster, token: &str) -> Vec<SeedMember> {

@@ -11,7 +11,7 @@ use metastore_server::exit::{exit, exit_with_error};
 use metastore_server::memory_budget::MemoryBudget;
 use metastore_server::run_error::RunError;
 use metastore_server::start;
-use metastore_telemetry::log;
+use metastore_telemetry::log::{self, LogOptions, LogOutput};
 use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit, setrlimit, umask};
 
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         }
     };
 
-    if let Err(error) = log::init(&config.log) {
+    if let Err(error) = start_logging(&config.log) {
         eprintln!("cannot start logging: {error}");
         return ExitCode::FAILURE;
     }
@@ -90,6 +90,23 @@ fn main() -> ExitCode {
         }
         Err(error) => exit_with_error(&error.to_string()),
     }
+}
+
+/// etcd opens a rotated log file only when it writes to it, so it starts even if that fails.
+fn start_logging(options: &LogOptions) -> io::Result<()> {
+    let error = match log::init(options) {
+        Err(error) if options.rotation.is_some() => error,
+        result => return result,
+    };
+
+    let mut fallback = options.clone();
+    fallback
+        .outputs
+        .retain(|output| *output == LogOutput::Stdout);
+    fallback.outputs.push(LogOutput::Stderr);
+    log::init(&fallback)?;
+    tracing::error!(%error, "cannot open the log file; logging to standard error instead");
+    Ok(())
 }
 
 /// Re-executes the same command line. The process id stays the same, so this needs no supervisor

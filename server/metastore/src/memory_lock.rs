@@ -4,29 +4,30 @@ use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
-use crate::run_error::RunError;
-
 const MEMLOCK_HINT: &str = "raise the memlock limit (`ulimit -l unlimited`, LimitMEMLOCK=infinity for systemd, the capability \
     IPC_LOCK for containers), or remove --memory-mlock";
 
 /// Locks all current and future pages. They are locked on first use, so reserved address space
 /// costs no memory.
 ///
-/// # Errors
-/// [`RunError::Fatal`] if the process may not lock unlimited memory. No finite limit is enough: the
-/// first allocation above it would abort the process.
-pub fn lock() -> Result<(), RunError> {
+/// This needs the right to lock unlimited memory, because the first allocation above a finite limit
+/// would abort the process. etcd starts if its database fits into the limit, so the member then
+/// runs without the lock.
+pub fn lock_or_warn() {
     let limit = getrlimit(Resource::Memlock).current;
     let has_ipc_lock =
         capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
-    if let (Some(limit), false) = (limit, has_ipc_lock) {
-        return Err(RunError::Fatal(format!(
-            "cannot lock the memory: this process may lock only {limit} bytes; {MEMLOCK_HINT}"
-        )));
+    let result = match limit.filter(|_| !has_ipc_lock) {
+        Some(limit) => Err(format!("this process may lock only {limit} bytes")),
+        None => mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
+            .map_err(|error| error.to_string()),
+    };
+
+    match result {
+        Ok(()) => tracing::info!("locked the memory of this process"),
+        Err(error) => tracing::warn!(
+            error,
+            "cannot lock the memory, so it may be swapped out: {MEMLOCK_HINT}"
+        ),
     }
-    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT).map_err(
-        |error| RunError::Fatal(format!("cannot lock the memory: {error}; {MEMLOCK_HINT}")),
-    )?;
-    tracing::info!("locked the memory of this process");
-    Ok(())
 }

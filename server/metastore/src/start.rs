@@ -266,15 +266,16 @@ fn prepare_process(config: &Config) -> Result<Signals, RunError> {
             METRICS.call_duration.with_label_values(labels)
         });
     }
-    if let Some(options) = &config.traces {
-        traces::start(options)
-            .map_err(|error| RunError::Fatal(format!("cannot send traces: {error}")))?;
+    if let Some(options) = &config.traces
+        && let Err(error) = traces::start(options)
+    {
+        tracing::warn!(%error, "cannot send traces: check --distributed-tracing-address");
     }
     if config.enable_pprof {
         profiles::start();
     }
     if config.memory_mlock {
-        memory_lock::lock()?;
+        memory_lock::lock_or_warn();
     }
     Ok(Signals {
         terminate: signal(SignalKind::terminate())?,

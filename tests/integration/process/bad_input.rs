@@ -400,10 +400,8 @@ async fn a_low_soft_limit_of_open_files_is_raised() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_mlock_locks_memory_or_fails_startup() {
+async fn memory_mlock_locks_memory_or_warns() {
     with_test_timeout(async {
-        let binary = Binary::MetaStore.path();
-        let dir = tempfile::tempdir().unwrap();
         // Run without CAP_IPC_LOCK and with a tiny memlock limit.
         let drop_capability = "setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock --";
         let prefix = if has_lock_capability() {
@@ -411,39 +409,38 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
         } else {
             ""
         };
-        let output = Command::new("bash")
-            .args(["-c", &format!("ulimit -l 64; exec {prefix} \"$@\""), "bash"])
-            .arg(&binary)
-            .arg("--memory-mlock")
-            .arg(format!("--data-dir={}", dir.path().display()))
-            .output()
-            .unwrap();
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        if stderr.contains("setpriv:") {
-            skip(&format!("one case needs to drop a capability: {stderr}"));
+        let restricted = || {
+            let mut command = Command::new("bash");
+            command.args(["-c", &format!("ulimit -l 64; exec {prefix} \"$@\""), "bash"]);
+            command
+        };
+
+        if restricted().arg("true").status().unwrap().success() {
+            let builder = MemberBuilder::new(Binary::MetaStore).flag("--memory-mlock");
+            let mut command = restricted();
+            command.arg(Binary::MetaStore.path());
+            command
+                .args(builder.command_line())
+                .arg("--log-outputs=stdout");
+            let member = crate::support::RunningCommand::start(&mut command);
+
+            let mut lines = std::iter::repeat_with(|| member.next_line());
+            let warning = lines.find(|line| line.contains("may lock only 65536 bytes"));
+            assert!(warning.unwrap().contains("ulimit -l unlimited"));
+            lines.find(|line| line.contains("ready to serve client requests"));
         } else {
-            assert_eq!(output.status.code(), Some(1), "{stderr}");
-            assert!(
-                stderr.contains("this process may lock only 65536 bytes"),
-                "{stderr}"
-            );
-            assert!(stderr.contains("ulimit -l unlimited"), "{stderr}");
+            skip("one case needs to drop a capability");
         }
 
         let member = MemberBuilder::new(Binary::MetaStore).start().await;
         assert_eq!(memory_bytes(&member, "VmLck:"), 0);
-        let mut member = MemberBuilder::new(Binary::MetaStore)
-            .flag("--memory-mlock")
-            .spawn();
         if !may_lock_memory() {
-            let timeout = Duration::from_secs(10);
-            let status = member
-                .wait_for_exit("the member lacks permission to lock its memory", timeout)
-                .await;
-            assert_eq!(status.code(), Some(1));
             return skip("the last case needs root or `ulimit -l unlimited`");
         }
-        member.ready().await;
+        let member = MemberBuilder::new(Binary::MetaStore)
+            .flag("--memory-mlock")
+            .start()
+            .await;
         member.client().put("a", "1").await.unwrap();
         let locked = memory_bytes(&member, "VmLck:");
         assert!(locked > 1 << 20, "{locked} bytes");

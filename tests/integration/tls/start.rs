@@ -1,7 +1,7 @@
 //! Startup with TLS settings. Invalid ones must fail with etcd's error text.
 
 use metastore_tests::binaries::server_under_test;
-use metastore_tests::certificates::{TestCa, request};
+use metastore_tests::certificates::{TestCa, client_config, request};
 use metastore_tests::{Binary, MemberBuilder};
 
 use super::Certificates;
@@ -219,4 +219,29 @@ async fn skipped_cipher_suites_do_not_hide_an_unusable_list() {
         let (status, log) = builder.flag(flag).run_until_exit().await;
         assert!(!status.success() && log.contains(error), "{log}");
     }
+}
+
+#[tokio::test]
+async fn an_empty_ca_file_trusts_nobody_until_it_is_filled() {
+    let certificates = Certificates::new();
+    let path = certificates.path().join("late-ca.pem");
+    std::fs::write(&path, "").unwrap();
+    let builder = certificates.member().binary(Binary::MetaStore);
+    let flag = format!("--trusted-ca-file={}", path.display());
+    let member = builder.flag(flag).start().await;
+
+    let pair = certificates.client("client");
+    let put = async || {
+        let config = client_config(&[certificates.issuer.pem()], Some(&pair));
+        let client = metastore_tests::Client::tls(&member.address(), config);
+        client.put("a", "b").await
+    };
+    put().await.unwrap_err();
+
+    std::fs::write(&path, certificates.issuer.pem()).unwrap();
+    put().await.unwrap();
+
+    // A file that is being replaced must not lock clients out.
+    std::fs::write(&path, "").unwrap();
+    put().await.unwrap();
 }

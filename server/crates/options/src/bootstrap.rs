@@ -83,8 +83,16 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member's entry is missing
-    /// or wrong. Fatal.
+    /// or wrong, or the members would have to come from v2 discovery. Fatal.
     pub fn initial_cluster(&self) -> Result<InitialCluster, ConfigError> {
+        // With the default `--initial-cluster`, each member would form a cluster of its own.
+        if let Some((name, missing)) = self.settings.unsupported().next()
+            && !self.is_set("initial-cluster")
+        {
+            return Err(ConfigError::invalid(format!(
+                "--{name} is not supported yet: {missing} (docs/limitations.md)"
+            )));
+        }
         self.check_cluster(&self.initial_cluster_text)
     }
 
@@ -112,6 +120,19 @@ impl Config {
             )));
         }
         Ok(cluster)
+    }
+
+    /// Returns the reason if [`Config::initial_cluster`] needs to resolve a host name, and cannot.
+    #[must_use]
+    pub fn unresolved_peer_url(&self) -> Option<AddressMismatch> {
+        let cluster = InitialCluster::parse(&self.initial_cluster_text).ok()?;
+        let local_urls = cluster
+            .members
+            .get(&self.name)
+            .filter(|_| self.initial_cluster_state == ClusterState::New)?;
+        check_same_addresses(&self.initial_advertise_peer_urls, local_urls)
+            .err()
+            .filter(|reason| matches!(reason, AddressMismatch::Unresolved(..)))
     }
 
     fn check_advertised(&self, local_urls: &[ListenUrl]) -> Result<(), ConfigError> {

@@ -30,15 +30,32 @@ pub fn apply(
         }
 
         match key {
-            Some(SettingKey::Option(option)) if from_flags.is_set(option.name) => {
-                return Err(ConfigError::Conflict {
-                    variable: variable.clone(),
-                });
-            }
             Some(key) => {
-                settings.set_text(key, value).map_err(|error| {
-                    ConfigError::invalid(format!("invalid value {value:?} for {variable}: {error}"))
-                })?;
+                let result = match key {
+                    SettingKey::Option(option) if from_flags.is_set(option.name) => {
+                        Err(ConfigError::Conflict {
+                            variable: variable.clone(),
+                        })
+                    }
+                    _ => settings.set_text(key, value).map_err(|error| {
+                        let message = format!("invalid value {value:?} for {variable}: {error}");
+                        ConfigError::invalid(message)
+                    }),
+                };
+                match result {
+                    Ok(()) => {}
+                    // etcd 3.7 does not know these variables, so they cannot keep it from starting.
+                    Err(error) if variable.starts_with("ETCD_EXPERIMENTAL_") => {
+                        notices.push(
+                            Notice::warn("ignoring an obsolete environment variable")
+                                .with("environment-variable", variable)
+                                .with("error", &error.to_string()),
+                        );
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                }
+
                 let is_secret = matches!(key, SettingKey::Option(option) if option.is_secret());
                 notices.push(
                     Notice::info("recognized and used environment variable")

@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 
 use super::feature_gates::FeatureGates;
 use super::options::{
-    FEATURE_GATES_OPTION, GATE_FLAG_ALIASES, OPTIONS, OptionSpec, find, is_legacy,
+    FEATURE_GATES_OPTION, GATE_FLAG_ALIASES, OPTIONS, OptionSpec, Status, find, is_legacy,
 };
 use super::settings::{SettingKey, Settings};
 use super::value::{Kind, Value};
@@ -110,15 +110,15 @@ fn apply(
         return Ok(());
     }
 
-    match setting_key(path) {
+    let key = setting_key(path);
+    let result = match key {
         // Legacy options are ignored, whatever the type of their value.
         Some(SettingKey::Option(option)) if is_legacy(option) => Ok(()),
-        Some(SettingKey::Option(option)) => {
-            if let Some(value) = parse_value(option, json)? {
+        Some(SettingKey::Option(option)) => parse_value(option, json).map(|value| {
+            if let Some(value) = value {
                 settings.set_value(option, value);
             }
-            Ok(())
-        }
+        }),
         Some(SettingKey::Gate(gate)) => match json {
             Json::Bool(on) => settings
                 .set_text(SettingKey::Gate(gate), &on.to_string())
@@ -129,6 +129,18 @@ fn apply(
             notices.push(Notice::warn("unknown key in the configuration file").with("key", path));
             Ok(())
         }
+    };
+
+    // etcd 3.7 reads neither the `experimental-` keys nor some of those that have no effect here.
+    let is_dispensable = path.to_ascii_lowercase().starts_with("experimental-")
+        || matches!(key, Some(SettingKey::Option(option)) if matches!(option.status, Status::Ignored(_)));
+    match result {
+        Err(error) if is_dispensable => {
+            let warning = Notice::warn("ignoring an invalid value in the configuration file");
+            notices.push(warning.with("key", path).with("error", &error.to_string()));
+            Ok(())
+        }
+        result => result,
     }
 }
 

@@ -79,7 +79,8 @@ key in the configuration file.
 * Obsolete flags from older etcd versions are accepted and ignored.
 
 *Effect* shows whether an option is supported. **yes**: it works. **none**: it is ignored. **rejected**: a value
-other than the default prevents startup, because silently running without the feature would be unsafe.
+other than the default prevents the first start, unless `--initial-cluster` names the members. Otherwise it is
+ignored with a warning.
 ",
     );
     for group in Group::ALL {

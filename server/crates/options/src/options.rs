@@ -75,7 +75,8 @@ pub enum Status {
     Supported,
     /// Accepted but has no effect, for the given reason.
     Ignored(&'static str),
-    /// A non-default value is rejected, because silently ignoring it would be unsafe.
+    /// A way to bootstrap that is missing. A member that would depend on it refuses to start, and
+    /// any other ignores the option with a warning.
     Unsupported(&'static str),
 }
 
@@ -371,7 +372,7 @@ options! {
     _ = O::new(G::Member, "backend-batch-interval", K::Duration, "0s", "Maximum time before a commit.").ignored(NO_BBOLT);
     _ = O::new(G::Member, "backend-batch-limit", K::Signed, "0", "Maximum operations before a commit.").ignored(NO_BBOLT);
     max_txn_ops: usize = O::new(G::Member, "max-txn-ops", K::Unsigned, "128", "Maximum operations in one transaction.").unit("operations");
-    max_request_bytes: usize = O::new(G::Member, "max-request-bytes", K::Unsigned, "1572864", "Maximum size of a client request; at most 255 MiB.").unit("bytes");
+    max_request_bytes: usize = O::new(G::Member, "max-request-bytes", K::Unsigned, "1572864", "Maximum size of a client request. More than 255 MiB counts as 255 MiB.").unit("bytes");
     max_concurrent_streams: u32 [|streams: u32| if streams == 0 { u32::MAX } else { streams }] = O::new(G::Member, "max-concurrent-streams", K::Unsigned32, "4294967295", "Maximum open streams per connection. The JSON gateway counts as one connection; excess requests wait.")
         .unit("streams")
         .when_empty("0 = no limit");

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use metastore_proto::parse_boolean;
 
 use super::feature_gates::FeatureGates;
-use super::options::{FEATURE_GATES_OPTION, GATE_FLAG_ALIASES, OPTIONS, OptionSpec, Options, find};
+use super::options::{
+    FEATURE_GATES_OPTION, GATE_FLAG_ALIASES, OPTIONS, OptionSpec, Options, Status, find,
+};
 use super::value::{Kind, Value, ValueError};
 
 /// The values of `--v2-deprecation`.
@@ -109,6 +111,17 @@ impl Settings {
         OPTIONS
             .iter()
             .filter_map(|option| Some((option, self.values.get(option.name)?)))
+    }
+
+    /// The unsupported options that differ from their default, each with the feature that it needs.
+    pub(super) fn unsupported(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        self.explicitly_set()
+            .filter_map(|(option, value)| match option.status {
+                Status::Unsupported(missing) if *value != option.default_value() => {
+                    Some((option.name, missing))
+                }
+                _ => None,
+            })
     }
 
     /// The value of an option in `OPTIONS`.

@@ -407,10 +407,6 @@ fn invalid_settings_are_rejected_with_etcd_messages() {
             "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
         ),
         (
-            &["--max-request-bytes=300000000"],
-            "--max-request-bytes[300000000] is too large, and should be at most 267386880",
-        ),
-        (
             &["--auto-compaction-mode=daily"],
             "unknown auto-compaction-mode \"daily\"",
         ),
@@ -479,9 +475,16 @@ fn invalid_settings_are_rejected_with_etcd_messages() {
 }
 
 #[test]
+fn a_request_limit_above_the_maximum_is_lowered() {
+    let (config, _) = parse_ok(&["--max-request-bytes=300000000"], &[]);
+    assert_eq!(config.max_request_bytes, 255 << 20);
+}
+
+#[test]
 fn unsupported_options_are_rejected_clearly() {
+    let (config, _) = parse_ok(&["--discovery=http://127.0.0.1:1"], &[]);
     assert_eq!(
-        parse_err(&["--discovery=http://127.0.0.1:1"], &[]).to_string(),
+        config.initial_cluster().unwrap_err().to_string(),
         "--discovery is not supported yet: v2 discovery (docs/limitations.md)"
     );
     // Default values are accepted.

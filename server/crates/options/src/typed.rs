@@ -41,7 +41,7 @@ pub struct Config {
     pub traces: Option<TraceOptions>,
     /// Logging.
     pub log: LogOptions,
-    settings: Settings,
+    pub(super) settings: Settings,
 }
 
 impl Deref for Config {
@@ -124,6 +124,7 @@ impl Config {
                 format_go_duration(self.watch_progress_notify_interval)
             }
             "audit-level" if self.audit_level.is_none() => "none".to_owned(),
+            "max-request-bytes" => self.max_request_bytes.to_string(),
             "client-threads" => self.client_threads.to_string(),
             _ => self.settings.value(name).to_string(),
         }

@@ -9,7 +9,7 @@ use metastore_proto::{COMMAND_BYTES_MAX, parse_duration};
 use metastore_telemetry::log::{Format, Level, LogOptions, LogOutput};
 use metastore_telemetry::log_rotation::RotationOptions;
 
-use super::options::{Options, Status, option_default};
+use super::options::{Options, option_default};
 use super::settings::Settings;
 use super::typed::{AutoCompaction, Config};
 use super::{ConfigError, Notice, mirror};
@@ -58,6 +58,11 @@ pub(super) fn check(
         options.snapshot_count = None;
     }
 
+    // As in etcd's `configYAML.configFromFile`. The flag has no such default.
+    if has_config_file && options.self_signed_cert_validity_years == 0 {
+        options.self_signed_cert_validity_years = 1;
+    }
+
     if !has_config_file && options.discovery_fallback == "proxy" {
         return Err(ConfigError::invalid(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
@@ -74,14 +79,14 @@ pub(super) fn check(
     check_urls(&options)?;
     check_bootstrap_options(&options, &settings)?;
     check_timeouts(&options)?;
-    check_request_size(&options)?;
+    limit_request_size(&mut options, notices);
     if options.advertise_client_urls.is_empty() {
         return Err(ConfigError::NoAdvertiseClientUrls);
     }
     let auto_compaction = check_auto_compaction(&options)?;
     check_features(&options, &settings, notices)?;
     check_tls(&options, notices)?;
-    check_supported(&options, &settings, notices)?;
+    report_options_without_effect(&options, &settings, notices);
     check_mirror(&options)?;
     mirror::check_anonymous_access(&options, notices)?;
     warn_about_sizes(&options, notices);
@@ -156,6 +161,10 @@ fn check_rotation(
         .iter()
         .filter(|output| matches!(output, LogOutput::File(_)))
         .count();
+    // etcd's `setupLogRotation` takes the journal for a file, and then rotates nothing.
+    if options.log_outputs == ["systemd/journal"] {
+        return Ok(None);
+    }
     if file_count > 1 || (file_count == 0 && outputs.len() == 1) {
         return Err(ConfigError::invalid(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined",
@@ -321,14 +330,17 @@ fn check_timeouts(options: &Options) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn check_request_size(options: &Options) -> Result<(), ConfigError> {
-    let max_bytes = options.max_request_bytes;
-    if max_bytes > COMMAND_BYTES_MAX {
-        return Err(ConfigError::invalid(format!(
-            "--max-request-bytes[{max_bytes}] is too large, and should be at most {COMMAND_BYTES_MAX}"
-        )));
+/// A larger request would not fit into a message between members. Manifests set such a value to
+/// mean "no limit".
+fn limit_request_size(options: &mut Options, notices: &mut Vec<Notice>) {
+    if options.max_request_bytes > COMMAND_BYTES_MAX {
+        notices.push(
+            Notice::warn("lowered --max-request-bytes to the largest supported value")
+                .with("requested", &options.max_request_bytes.to_string())
+                .with("max-request-bytes", &COMMAND_BYTES_MAX.to_string()),
+        );
+        options.max_request_bytes = COMMAND_BYTES_MAX;
     }
-    Ok(())
 }
 
 fn check_auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigError> {
@@ -438,21 +450,16 @@ fn check_tls(options: &Options, notices: &mut Vec<Notice>) -> Result<(), ConfigE
     Ok(())
 }
 
-/// Rejects unsupported options, and reports those that have no effect.
-fn check_supported(
+fn report_options_without_effect(
     options: &Options,
     settings: &Settings,
     notices: &mut Vec<Notice>,
-) -> Result<(), ConfigError> {
-    for (option, value) in settings.explicitly_set() {
-        if let Status::Unsupported(missing) = option.status
-            && *value != option.default_value()
-        {
-            return Err(ConfigError::invalid(format!(
-                "--{} is not supported yet: {missing} (docs/limitations.md)",
-                option.name
-            )));
-        }
+) {
+    // `Config::initial_cluster` refuses to bootstrap without them.
+    for (name, missing) in settings.unsupported() {
+        notices.push(Notice::warn(format!(
+            "ignoring --{name}: {missing} is not supported"
+        )));
     }
 
     let deprecated = DEPRECATED.iter().filter(|(name, _)| settings.is_set(name));
@@ -470,7 +477,6 @@ fn check_supported(
             "--log-outputs=systemd/journal writes to standard error, which systemd forwards to the journal",
         ));
     }
-    Ok(())
 }
 
 fn check_mirror(options: &Options) -> Result<(), ConfigError> {

@@ -88,7 +88,8 @@ impl LogOutput {
         match text {
             "default" | "stderr" | "systemd/journal" => Self::Stderr,
             "stdout" => Self::Stdout,
-            path => Self::File(PathBuf::from(path)),
+            // zap also takes a file as a URL.
+            path => Self::File(PathBuf::from(path.strip_prefix("file://").unwrap_or(path))),
         }
     }
 }

@@ -15,6 +15,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use parking_lot::Mutex;
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
 use super::timestamp::timestamp;
 
@@ -62,10 +63,19 @@ impl RotationOptions {
     /// [`RotationError::Malformed`] for bad JSON, or [`RotationError::Invalid`] for a wrong type.
     /// Fix the option.
     pub fn parse(text: &str) -> Result<Self, RotationError> {
-        serde_json::from_str(text).map_err(|error| match error.classify() {
+        let to_error = |error: serde_json::Error| match error.classify() {
             serde_json::error::Category::Data => RotationError::Invalid(error),
             _ => RotationError::Malformed(error),
-        })
+        };
+        let fields: Map<String, Value> = serde_json::from_str(text).map_err(to_error)?;
+
+        // Go's JSON decoder ignores the case of keys, and skips `null`. lumberjack takes a negative
+        // age or count for no limit.
+        let fields = fields
+            .into_iter()
+            .filter(|(_, value)| !value.is_null() && value.as_i64().is_none_or(|it| it >= 0))
+            .map(|(key, value)| (key.to_ascii_lowercase(), value));
+        serde_json::from_value(Value::Object(fields.collect())).map_err(to_error)
     }
 
     fn max_size_bytes(&self) -> u64 {

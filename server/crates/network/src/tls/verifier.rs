@@ -3,7 +3,9 @@
 use std::cell::Cell;
 use std::fmt;
 use std::io;
+use std::path::Path;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use metastore_certificates::{
     Certificate, TrustStore, Usage, VerifyError, schemes, verify_tls12, verify_tls13,
@@ -68,6 +70,25 @@ enum AllowedNames {
     HostNames(Vec<String>),
 }
 
+/// As in etcd's `NewCertPool`, a file without PEM data trusts nobody. That holds only at first: if
+/// the file becomes empty later, it is probably being replaced, and the old CAs stay in use.
+fn watch_ca_file(path: &Path) -> Result<WatchedFiles<TrustStore>, TlsError> {
+    let is_first_read = AtomicBool::new(true);
+    let name = path.display().to_string();
+
+    WatchedFiles::open(vec![path.to_owned()], move |contents: &[Vec<u8>]| {
+        let has_pem = String::from_utf8_lossy(&contents[0]).contains("-----BEGIN");
+        if is_first_read.swap(false, Ordering::Relaxed) && !has_pem {
+            tracing::warn!(
+                file = name,
+                "the CA file contains no certificates; every certificate is rejected until it does"
+            );
+            return Ok(TrustStore::default());
+        }
+        Ok(TrustStore::from_pem(&contents[0])?)
+    })
+}
+
 impl Verifier {
     /// Loads the CAs.
     ///
@@ -78,8 +99,7 @@ impl Verifier {
         let roots = if settings.skips_verification {
             Roots::None
         } else if let Some(path) = &settings.trusted_ca_file {
-            let parse = |contents: &[Vec<u8>]| Ok(TrustStore::from_pem(&contents[0])?);
-            let ca_file = WatchedFiles::open(vec![path.clone()], parse);
+            let ca_file = watch_ca_file(path);
             Roots::File(ca_file.map_err(|error| match error {
                 TlsError::Unreadable(_) if !path.is_dir() => error,
                 _ => TlsError::Settings(format!("{}: {error}", path.display())),
