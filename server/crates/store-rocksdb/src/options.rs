@@ -44,6 +44,12 @@ const BLOCK_BYTES: usize = 4 * KIBIBYTE;
 /// default that happens only if the block is nearly full, so reading a small value would decompress
 /// the large one after it. The `rocksdb` crate has no setter for this option.
 const SEPARATE_LARGE_ROWS: &str = "block_based_table_factory={block_size_deviation=99}";
+/// The size of an index partition in the tables whose row keys contain the client's key. It exceeds
+/// the default of `--max-key-bytes`, so that a partition has room for more than one such key.
+const KEY_INDEX_PARTITION_BYTES: usize = 80 * KIBIBYTE;
+/// In those indexes, only one in this many entries is stored in full. The others omit the prefix
+/// that they share with the previous entry.
+const KEY_INDEX_RESTART_INTERVAL: i32 = 16;
 /// A file is marked for compaction if this many of [`DELETION_WINDOW_ROWS`] consecutive rows are
 /// tombstones. MVCC compaction leaves long runs of tombstones, which scans have to skip one by one.
 ///
@@ -188,7 +194,7 @@ impl RocksDbSettings {
     }
 
     fn latest(&self) -> Options {
-        let mut blocks = self.block_options();
+        let mut blocks = self.block_options_for_keys();
         // Ribbon filters use a third less memory but more CPU to build. That suits the bottommost
         // level, which holds 90% of the keys and is rewritten least.
         blocks.set_hybrid_ribbon_filter(FILTER_BITS_PER_KEY, LAST_LEVEL);
@@ -256,9 +262,19 @@ impl RocksDbSettings {
     }
 
     fn auxiliary_table(&self) -> Options {
-        let mut blocks = self.block_options();
+        let mut blocks = self.block_options_for_keys();
         blocks.set_bloom_filter(FILTER_BITS_PER_KEY, false);
         self.cf_options(&blocks)
+    }
+
+    /// A long key fills a block, and is that block's index entry if it differs from the next key
+    /// only at its end. By default it also fills an index partition, for which a compaction holds
+    /// several copies of the key until the file is complete.
+    fn block_options_for_keys(&self) -> BlockBasedOptions {
+        let mut blocks = self.block_options();
+        blocks.set_metadata_block_size(KEY_INDEX_PARTITION_BYTES);
+        blocks.set_index_block_restart_interval(KEY_INDEX_RESTART_INTERVAL);
+        blocks
     }
 
     fn block_options(&self) -> BlockBasedOptions {

@@ -895,6 +895,26 @@ fn the_history_of_a_long_key_has_a_small_index() {
     }
 }
 
+/// Keys that differ only at their end cannot be shortened in an index.
+#[test]
+fn long_keys_with_a_common_prefix_have_a_small_index() {
+    const KEY_BYTES: usize = 64 << 10;
+    let directory = tempfile::tempdir().unwrap();
+    let engine = rocksdb(directory.path());
+    let mut store = Store::open(engine.clone());
+    store.put_all(&"k".repeat(KEY_BYTES), 0..50, b"");
+    engine.flush().unwrap();
+
+    let options = rocksdb::Options::default();
+    let database =
+        rocksdb::DB::open_cf_for_read_only(&options, directory.path(), ["latest"], false);
+    let database = database.unwrap();
+    let family = database.cf_handle("latest").unwrap();
+    let bytes = database.property_int_value_cf(&family, ESTIMATE_TABLE_READERS_MEM);
+    let bytes = bytes.unwrap().unwrap() as usize;
+    assert!((1..5 * KEY_BYTES).contains(&bytes), "{bytes}");
+}
+
 /// RocksDB holds the first and last key of each file in memory.
 #[test]
 fn repeated_deletions_of_a_key_leave_few_files() {
