@@ -32,6 +32,8 @@ var (
 
 	capacityClients = flag.String("capacity", "", "find the largest steady loads, with the client libraries in this directory; use tests/bench/capacity.sh")
 
+	longKeyBytes = flag.Int("long-keys", 0, "find the fewest keys of this many bytes (at least 1024) that kill a member; requires -memory-limit")
+
 	only   = flag.String("only", "", "regular expression for the workloads to run")
 	rounds = flag.Int("rounds", 3, "runs of each workload; the table shows the median")
 	scale  = flag.Float64("scale", 1, "factor for the size of each workload")
@@ -95,6 +97,10 @@ func main() {
 		runEndurance()
 	case *capacityClients != "":
 		compareCapacity(servers, namePattern)
+	case *longKeyBytes != 0 && (*longKeyBytes < 1024 || *memoryLimit <= 0):
+		log.Fatal("-long-keys must be at least 1024, and requires -memory-limit")
+	case *longKeyBytes != 0:
+		compareLongKeys(servers, namePattern)
 	case *nodes > 0:
 		compareLargeCluster(servers)
 	case *samplesDir != "" && !*degraded:
