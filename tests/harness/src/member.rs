@@ -75,6 +75,7 @@ pub struct MemberBuilder {
     advertised_peer: Option<String>,
     /// Latency added to each fsync.
     sync_delay: Option<Duration>,
+    read_delay: Option<Duration>,
     /// The names and peer URLs of all initial members; empty for a single-member cluster.
     initial_cluster: Vec<(String, String)>,
     is_joining: bool,
@@ -105,6 +106,7 @@ impl MemberBuilder {
             peer_port: free_port(),
             advertised_peer: None,
             sync_delay: None,
+            read_delay: None,
             initial_cluster: Vec::new(),
             is_joining: false,
             uses_discovery: false,
@@ -169,6 +171,13 @@ impl MemberBuilder {
     /// Adds latency to each fsync, using strace.
     pub fn sync_delay(mut self, delay: Duration) -> Self {
         self.sync_delay = Some(delay);
+        self
+    }
+
+    /// Delays each read of a block from the member's files, even from the page cache, so that a
+    /// small store takes as long to read as a large one. Needs strace.
+    pub fn read_delay(mut self, delay: Duration) -> Self {
+        self.read_delay = Some(delay);
         self
     }
 
@@ -309,12 +318,21 @@ impl MemberBuilder {
         arguments
     }
 
-    /// Returns the server command, wrapped in strace if syncs are delayed.
+    /// Returns the server command, wrapped in strace if syncs or reads are delayed.
     fn command(&self) -> Command {
         let binary = self.executable_path();
-        let Some(delay) = self.sync_delay else {
+        let delays = [
+            ("fsync,fdatasync", self.sync_delay),
+            ("pread64", self.read_delay),
+        ];
+        let (calls, delays): (Vec<_>, Vec<_>) = delays
+            .into_iter()
+            .filter_map(|(calls, delay)| Some((calls, delay?.as_micros())))
+            .unzip();
+        if calls.is_empty() {
             return Command::new(binary);
-        };
+        }
+
         let mut command = Command::new(binaries::strace());
         command
             // Run the tracer as a grandchild, so that our child process is the member itself.
@@ -324,12 +342,12 @@ impl MemberBuilder {
                 "--seccomp-bpf",
                 "--quiet=all",
             ])
-            .args(["--output=/dev/null", "--trace=fsync,fdatasync"])
-            .arg(format!(
-                "--inject=fsync,fdatasync:delay_exit={}",
-                delay.as_micros()
-            ))
-            .arg(binary);
+            .arg("--output=/dev/null")
+            .arg(format!("--trace={}", calls.join(",")));
+        for (calls, delay) in calls.iter().zip(delays) {
+            command.arg(format!("--inject={calls}:delay_exit={delay}"));
+        }
+        command.arg(binary);
         command
     }
 

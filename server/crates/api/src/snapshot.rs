@@ -5,7 +5,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -27,6 +27,10 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// Messages are handed to the connection in batches, to save thread wakeups. The channel holds only
 /// one batch, so a slow client slows down the export.
 const BATCH_MESSAGES: usize = 8;
+/// While the export measures the file, the client gets a progress message this often, so that its
+/// idle timeout does not expire. More often would be worse: Go's `bufio.Reader` gives up after 100
+/// reads without data.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping
 /// the stream cancels the export.
@@ -72,6 +76,7 @@ struct Sender {
     total_bytes: u64,
     sent_bytes: u64,
     started: Instant,
+    next_progress_at: Instant,
     storage_version: String,
     permit: Permit,
 }
@@ -86,8 +91,19 @@ impl Sender {
             total_bytes: 0,
             sent_bytes: 0,
             started: Instant::now(),
+            next_progress_at: Instant::now() + PROGRESS_INTERVAL,
             storage_version,
             permit,
+        }
+    }
+
+    /// A message without data. `remaining_bytes` must not be 0, at which some clients stop reading.
+    fn progress_message(&self, remaining_bytes: u64) -> SnapshotResponse {
+        SnapshotResponse {
+            header: None,
+            remaining_bytes: remaining_bytes.max(1),
+            blob: Bytes::new(),
+            version: self.storage_version.clone(),
         }
     }
 
@@ -160,6 +176,21 @@ impl Sender {
 }
 
 impl FileReceiver for Sender {
+    fn measuring(&mut self, bytes_min: u64) -> io::Result<()> {
+        if self.messages.is_closed() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+
+        let now = Instant::now();
+        if now >= self.next_progress_at {
+            self.next_progress_at = now + PROGRESS_INTERVAL;
+            // If the channel is full, the client still has a message to read.
+            let message = self.progress_message(bytes_min);
+            let _ = self.messages.try_send(vec![Ok(message)]);
+        }
+        Ok(())
+    }
+
     fn begin(&mut self, file_bytes: u64) -> io::Result<()> {
         self.total_bytes = file_bytes;
         tracing::info!(

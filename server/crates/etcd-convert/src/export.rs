@@ -54,7 +54,16 @@ impl ExportError {
 
 /// Receives an exported file.
 pub trait FileReceiver {
-    /// Called first, with the size of the file.
+    /// Called for each record of the first pass, which reads the whole store without producing any
+    /// bytes. The file will have at least `bytes_min` bytes.
+    ///
+    /// # Errors
+    /// Any error aborts the export. Return [`io::ErrorKind::BrokenPipe`] if the consumer is gone.
+    fn measuring(&mut self, _bytes_min: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Called after the first pass, with the size of the file.
     ///
     /// # Errors
     /// Any error aborts the export. Return [`io::ErrorKind::BrokenPipe`] if the consumer is gone.
@@ -84,12 +93,19 @@ pub fn export(engine: &SharedEngine, receiver: &mut dyn FileReceiver) -> Result<
 
 fn export_view(view: &dyn ReadView, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
     let small_buckets = SmallBuckets::read(view)?;
-    let layout = write(BoltBuilder::measure(), &small_buckets, view)?;
+
+    let mut bytes_min = 0;
+    let layout = write(BoltBuilder::measure(), &small_buckets, view, &mut |bytes| {
+        bytes_min += bytes as u64;
+        receiver.measuring(bytes_min)
+    })?;
     receiver
         .begin(layout.file_bytes())
         .map_err(BuildError::Sink)?;
+
     let mut sink = |pages: &[u8]| receiver.bytes(pages);
-    write(BoltBuilder::write(layout, &mut sink)?, &small_buckets, view)?;
+    let builder = BoltBuilder::write(layout, &mut sink)?;
+    write(builder, &small_buckets, view, &mut |_| Ok(()))?;
     Ok(())
 }
 
@@ -232,10 +248,12 @@ impl SmallBuckets {
     }
 }
 
+/// Runs one pass. `on_record` receives the size of each history record.
 fn write<S: PageSink>(
     mut builder: BoltBuilder<S>,
     small_buckets: &SmallBuckets,
     view: &dyn ReadView,
+    on_record: &mut dyn FnMut(usize) -> io::Result<()>,
 ) -> Result<Layout, ExportError> {
     for (name, rows) in &small_buckets.rows {
         builder.bucket(name)?;
@@ -244,7 +262,7 @@ fn write<S: PageSink>(
         }
     }
     write_leases(&mut builder, view)?;
-    write_history(&mut builder, view)?;
+    write_history(&mut builder, view, on_record)?;
     Ok(builder.finish()?)
 }
 
@@ -270,11 +288,15 @@ fn write_leases<S: PageSink>(
 fn write_history<S: PageSink>(
     builder: &mut BoltBuilder<S>,
     view: &dyn ReadView,
+    on_record: &mut dyn FnMut(usize) -> io::Result<()>,
 ) -> Result<(), ExportError> {
     builder.bucket("key")?;
     let mut result = Ok(());
     scan_history(view, &mut |revision, tombstone, record| {
-        result = builder.row(&revision.to_key(tombstone), &record.key_value.0);
+        let (key, value) = (revision.to_key(tombstone), &record.key_value.0);
+        result = on_record(key.len() + value.len())
+            .map_err(BuildError::Sink)
+            .and_then(|()| builder.row(&key, value));
         break_if(result.is_err())
     })?;
     Ok(result?)

@@ -1,0 +1,102 @@
+//! Operations whose work grows with the store. The stores here are small, but each read of a block
+//! is delayed, so that reading all of one takes as long as it would with many gigabytes.
+
+#![allow(missing_docs, clippy::unwrap_used)]
+
+use std::process::Command;
+use std::time::Duration;
+
+use metastore_proto::etcdserverpb as pb;
+use metastore_tests::binaries::tool;
+use metastore_tests::{Binary, Client, Member, MemberBuilder};
+
+use crate::support::wait_for_log;
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// The delay of each read from a file.
+const READ_DELAY: Duration = Duration::from_millis(50);
+/// A value of this size fills a block, so each one takes a read of its own.
+const VALUE_BYTES: usize = 64 << 10;
+
+async fn with_test_timeout(test: impl Future<Output = ()>) {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, test).await;
+}
+
+/// Writes enough values that a pass over them takes `read_time`. Returns the last revision.
+async fn fill(client: &Client, read_time: Duration) -> i64 {
+    let mut revision = 0;
+    for number in 0..read_time.as_millis() / READ_DELAY.as_millis() {
+        let put = client.put(format!("key-{number}"), vec![7_u8; VALUE_BYTES]);
+        revision = put.await.unwrap();
+    }
+    revision
+}
+
+/// Moves a member's data from its memtables to its files.
+async fn flush(member: &Member) {
+    let request = pb::DefragmentRequest::default();
+    let mut maintenance = member.client().maintenance;
+    maintenance.defragment(request).await.unwrap();
+}
+
+/// Starts a member that needs at least `read_time` for a pass over its store.
+async fn slow_member(read_time: Duration) -> Member {
+    let builder = MemberBuilder::new(Binary::MetaStore).read_delay(READ_DELAY);
+    let member = builder.start().await;
+    fill(&member.client(), read_time).await;
+    flush(&member).await;
+    member
+}
+
+async fn start_snapshot(member: &Member) -> tonic::Streaming<pb::SnapshotResponse> {
+    let mut maintenance = member.client().maintenance;
+    let response = maintenance.snapshot(pb::SnapshotRequest {}).await;
+    response.unwrap().into_inner()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn a_snapshot_reports_progress_while_it_measures_the_store() {
+    with_test_timeout(async {
+        let member = slow_member(Duration::from_secs(12)).await;
+
+        // etcd's client downloads a snapshot at the same time.
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("snapshot.db");
+        let mut save = Command::new(tool("etcdctl"));
+        save.arg(format!("--endpoints={}", member.endpoint()));
+        save.args(["--dial-timeout=30s", "--command-timeout=240s"]);
+        save.args(["snapshot", "save"]).arg(&file);
+        let save = tokio::task::spawn_blocking(move || save.output().unwrap());
+
+        let mut stream = start_snapshot(&member).await;
+        let progress = stream.message().await.unwrap().unwrap();
+        assert_eq!(progress.blob.len(), 0);
+        assert_eq!(progress.version, "3.7.0");
+
+        let save = save.await.unwrap();
+        assert!(save.status.success(), "{save:?}");
+        assert!((1..file.metadata().unwrap().len()).contains(&progress.remaining_bytes));
+
+        // A restore verifies the checksum.
+        let mut restore = Command::new(tool("etcdutl"));
+        restore.args(["snapshot", "restore"]).arg(&file);
+        let restore = restore.current_dir(directory.path()).output().unwrap();
+        assert!(restore.status.success(), "{restore:?}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn a_snapshot_stops_measuring_when_its_client_has_gone() {
+    with_test_timeout(async {
+        let member = slow_member(Duration::from_secs(12)).await;
+        drop(start_snapshot(&member).await);
+
+        wait_for_log(&member, &["the client disconnected before the"]).await;
+        let has_measured = member.log().contains("sending database snapshot to client");
+        assert!(!has_measured);
+    })
+    .await;
+}
