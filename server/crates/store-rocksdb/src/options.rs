@@ -76,6 +76,11 @@ const RATE_REFILL_MICROSECONDS: i64 = 10_000;
 const INFO_LOG_FILE_BYTES: usize = 4 * MEBIBYTE;
 const INFO_LOG_FILES: usize = 4;
 
+/// By default, releasing a RocksDB snapshot rewrites every bottommost file that has not been
+/// rewritten yet. A hash or an export would then rewrite most of the history, and stop the member
+/// if a file is damaged. This delay never ends. [`crate::reclaim`] removes the garbage instead.
+const NO_REWRITE_AFTER_A_VIEW: &str = "bottommost_file_compaction_delay=4294967295";
+
 const KIBIBYTE: usize = 1024;
 const MEBIBYTE: usize = 1024 * KIBIBYTE;
 
@@ -178,9 +183,9 @@ impl RocksDbOptions {
 impl RocksDbSettings {
     pub(crate) fn column_families(&self) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
         let mut families = vec![
-            ColumnFamilyDescriptor::new(DEFAULT, self.auxiliary_table()),
-            ColumnFamilyDescriptor::new(LATEST, compact_tombstones_early(self.latest())),
-            ColumnFamilyDescriptor::new(REVISIONS, self.revisions()?),
+            (DEFAULT, self.auxiliary_table()),
+            (LATEST, compact_tombstones_early(self.latest())),
+            (REVISIONS, self.revisions()?),
         ];
         families.extend(Table::ALL.map(|table| {
             let options = match table {
@@ -188,9 +193,16 @@ impl RocksDbSettings {
                 Table::DeletedKeys => compact_tombstones_early(self.deleted_keys()),
                 _ => compact_tombstones_early(self.auxiliary_table()),
             };
-            ColumnFamilyDescriptor::new(table.name(), options)
+            (table.name(), options)
         }));
-        Ok(families)
+
+        families
+            .into_iter()
+            .map(|(name, mut options)| {
+                let options = options.get_options_from_string(NO_REWRITE_AFTER_A_VIEW)?;
+                Ok(ColumnFamilyDescriptor::new(name, options))
+            })
+            .collect()
     }
 
     fn latest(&self) -> Options {

@@ -453,6 +453,30 @@ fn a_compaction_reads_recently_superseded_records_once() {
 }
 
 #[test]
+fn closing_a_view_rewrites_no_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = rocksdb(directory.path());
+    let mut store = Store::open(engine.clone());
+    store.put_all("key", 0..10, b"flushed");
+    engine.flush().unwrap();
+    store.put_all("later", 0..10, b"not flushed");
+
+    let sst_files = || {
+        let entries = std::fs::read_dir(directory.path()).unwrap();
+        let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        paths.retain(|path| path.extension().is_some_and(|extension| extension == "sst"));
+        paths.sort();
+        paths
+    };
+    let before = sst_files();
+
+    // A compaction would begin at once, in the background.
+    engine.with_view(&mut |_| Ok(())).unwrap();
+    std::thread::sleep(Duration::from_millis(500));
+    assert_eq!(sst_files(), before);
+}
+
+#[test]
 fn hash_kv_scans_an_uncompacted_history_once() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..100, b"value");
