@@ -10,7 +10,7 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Client, Member, MemberBuilder};
 
-use crate::support::wait_for_log;
+use crate::support::{compact, wait_for_log};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay of each read from a file.
@@ -97,6 +97,82 @@ async fn a_snapshot_stops_measuring_when_its_client_has_gone() {
         wait_for_log(&member, &["the client disconnected before the"]).await;
         let has_measured = member.log().contains("sending database snapshot to client");
         assert!(!has_measured);
+    })
+    .await;
+}
+
+/// Overwrites or deletes one of the first keys. Returns a recent revision to compact at.
+async fn write(client: &Client, round: usize) -> i64 {
+    let key = format!("key-{}", round % 7);
+    if round.is_multiple_of(3) {
+        let request = pb::DeleteRangeRequest {
+            key: key.into(),
+            ..pb::DeleteRangeRequest::default()
+        };
+        client.kv.clone().delete_range(request).await.unwrap();
+    } else {
+        client.put(key, round.to_string()).await.unwrap();
+    }
+
+    client.put("round", round.to_string()).await.unwrap() - 3
+}
+
+/// Does not wait until the compacted records have been deleted.
+async fn write_and_compact(client: &Client, round: usize) {
+    let request = pb::CompactionRequest {
+        revision: write(client, round).await,
+        physical: false,
+    };
+    client.kv.clone().compact(request).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn hashes_equal_etcds_while_compactions_run() {
+    const READ_TIME: Duration = Duration::from_secs(2);
+    with_test_timeout(async {
+        let (member, etcd) = tokio::join!(slow_member(READ_TIME), Member::start(Binary::Etcd));
+        let (ours, theirs) = (member.client(), etcd.client());
+        let revision = fill(&theirs, READ_TIME).await;
+        for client in [&ours, &theirs] {
+            compact(client, revision - 10).await;
+        }
+
+        // Compactions continue until the last hash has returned.
+        let hashes = tokio::spawn({
+            let ours = ours.clone();
+            async move {
+                let mut hashes = Vec::new();
+                for _ in 0..4 {
+                    hashes.push(ours.hash_kv(0).await.unwrap());
+                }
+                hashes
+            }
+        });
+        let mut rounds = 0;
+        while !hashes.is_finished() {
+            write_and_compact(&ours, rounds).await;
+            rounds += 1;
+            tokio::time::sleep(READ_DELAY).await;
+        }
+        let mut hashes = hashes.await.unwrap();
+
+        // Take etcd through the same states. A hash may have begun between any two requests of a
+        // round, so it is compared just before the next compaction, when etcd has its revision.
+        let mut compact_revision = revision - 10;
+        for round in 0..=rounds {
+            let next_compact_revision = write(&theirs, round).await;
+            for hash in hashes.extract_if(.., |hash| hash.compact_revision == compact_revision) {
+                let expected = theirs.hash_kv(hash.hash_revision).await.unwrap();
+                assert_eq!(
+                    (hash.hash, hash.compact_revision),
+                    (expected.hash, expected.compact_revision)
+                );
+            }
+            compact_revision = next_compact_revision;
+            compact(&theirs, compact_revision).await;
+        }
+        assert_eq!(hashes, [], "these hashes were not compared");
     })
     .await;
 }

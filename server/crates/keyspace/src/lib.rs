@@ -40,6 +40,7 @@ use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{self, METRICS};
 use metastore_telemetry::recent::event;
 use metastore_watch::Hub;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::alarms::Alarms;
@@ -292,14 +293,21 @@ impl Keyspace {
         self.replication.submit(command, pending, started).await
     }
 
-    /// Hashes this member's keys at `revision`, or at the current revision for 0.
+    /// Hashes this member's keys at `revision`, or at the current revision for 0. Dropping the
+    /// future stops the work.
     ///
     /// # Errors
     /// `Compacted` or `FutureRev` if the revision is not readable, or a storage error.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
         let reader = self.reader();
-        let work = tokio::task::spawn_blocking(move || reader.hash_kv(revision));
-        Ok(work.await.map_err(|_| EtcdError::Stopped)??)
+        let (sender, receiver) = oneshot::channel();
+        tokio::task::spawn_blocking(move || {
+            let hash = reader.hash_kv_until(revision, &|| sender.is_closed());
+
+            // This only fails if the hash has been cancelled.
+            let _ = sender.send(hash);
+        });
+        Ok(receiver.await.map_err(|_| EtcdError::Stopped)??)
     }
 
     /// Converts a hash into the response for clients and peers.

@@ -187,19 +187,27 @@ impl Member {
     /// hash took.
     async fn check_self(&self, hash_time: &mut Duration) -> Result<SelfCheck, RequestError> {
         self.replication.catch_up_with_leader().await?;
-        let started = tokio::time::Instant::now();
-        let local = self.keyspace.hash_kv(0).await?;
-        *hash_time = started.elapsed();
-        // Read the index after hashing, so that a peer that has applied this index also has the
-        // hashed revision.
+        let revision = self.keyspace.reader().revision();
+        // Read the index after the revision, so that a peer that has applied this index also has
+        // the revision.
         let applied_index = self.applied_index().saturating_sub(1);
+
+        // Hashes are only comparable at the same compact revision. So all members begin together:
+        // on a large store, there would always be a compaction before the first hash has finished.
+        let local = async {
+            let started = tokio::time::Instant::now();
+            let local = self.keyspace.hash_kv(revision).await;
+            *hash_time = started.elapsed();
+            local
+        };
         let voters = self.replication.consensus.voters();
         let others = voters
             .iter()
             .filter(|id| **id != self.replication.member_id);
-        let hashes =
-            others.map(|id| self.peer_hash(*id, local.hash_revision, applied_index, NO_TIMEOUT));
-        let hashes = futures::future::join_all(hashes).await;
+        let hashes = others.map(|id| self.peer_hash(*id, revision, applied_index, NO_TIMEOUT));
+        let (local, hashes) = tokio::join!(local, futures::future::join_all(hashes));
+        let local = local?;
+
         self.replication.catch_up_with_leader().await?;
         Ok(evaluate_self_check(
             &local,

@@ -262,21 +262,25 @@ impl Mirror {
         endpoint: &str,
     ) -> Result<(), ComparisonError> {
         let endpoint = Some(endpoint);
-        let local = self.keyspace.hash_kv(revision).await;
-        let local = local.map_err(|error| comparison_error(&error))?;
-        let request = HashKvRequest {
-            revision: local.hash_revision,
+        let revision = match revision {
+            0 => self.keyspace.reader().revision(),
+            revision => revision,
         };
 
         // Make the source member catch up with a linearizable read, because it cannot hash a
         // revision that it lacks.
         let caught_up = self.source.header_at(endpoint).await;
         caught_up.map_err(|error| comparison_error(&error))?;
-        let remote: HashKvResponse = self
+
+        // Both hashes begin together. On a large store, there would always be a compaction before
+        // the first one has finished.
+        let request = HashKvRequest { revision };
+        let remote = self
             .source
-            .invoke_at(endpoint, NO_TIMEOUT, &rpc::HASH_KV, &request)
-            .await
-            .map_err(|error| comparison_error(&error))?;
+            .invoke_at(endpoint, NO_TIMEOUT, &rpc::HASH_KV, &request);
+        let (local, remote) = tokio::join!(self.keyspace.hash_kv(revision), remote);
+        let local = local.map_err(|error| comparison_error(&error))?;
+        let remote: HashKvResponse = remote.map_err(|error| comparison_error(&error))?;
 
         if remote.compact_revision != local.compact_revision {
             return Err(comparison_error(

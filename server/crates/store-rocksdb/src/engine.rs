@@ -354,6 +354,28 @@ impl RocksDbEngine {
         Ok(end)
     }
 
+    /// Visits the history records in `from..=to`, ascending.
+    fn scan_history(
+        &self,
+        mode: ScanMode<'_>,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        // The upper bound is exclusive, so use the last key's successor.
+        let mut upper = revision_key(to).to_vec();
+        upper.push(0);
+        self.scan(
+            mode,
+            REVISIONS,
+            revision_key(from).to_vec(),
+            Some(upper),
+            Direction::Forward,
+            &mut |key, stored| visit_revision(key, stored, visit),
+        )
+        .map(drop)
+    }
+
     fn scan_latest_in(
         &self,
         mode: ScanMode<'_>,
@@ -557,18 +579,7 @@ impl Engine for RocksDbEngine {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
-        // The upper bound is exclusive, so use the last key's successor.
-        let mut upper = revision_key(to).to_vec();
-        upper.push(0);
-        self.scan(
-            ScanMode::Latest,
-            REVISIONS,
-            revision_key(from).to_vec(),
-            Some(upper),
-            Direction::Forward,
-            &mut |key, stored| visit_revision(key, stored, visit),
-        )
-        .map(drop)
+        self.scan_history(ScanMode::Latest, from, to, visit)
     }
 
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -756,17 +767,14 @@ struct RocksDbView<'a> {
 }
 
 impl ReadView for RocksDbView<'_> {
-    fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError> {
-        self.engine
-            .scan(
-                ScanMode::Snapshot(&self.snapshot),
-                REVISIONS,
-                Vec::new(),
-                None,
-                Direction::Forward,
-                &mut |key, stored| visit_revision(key, stored, visit),
-            )
-            .map(drop)
+    fn scan_revisions_in(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        let mode = ScanMode::Snapshot(&self.snapshot);
+        self.engine.scan_history(mode, from, to, visit)
     }
 
     fn scan_rows(

@@ -4,6 +4,7 @@
 
 mod store;
 
+use std::cell::RefCell;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ use metastore_proto::{LeaseId, Term};
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 use metastore_store::ReadBudget;
 use metastore_store::engine::{
-    Direction, Engine, EngineError, EngineSize, LatestVisitor, RevisionVisitor, Row, RowParts,
-    RowVisitor, Table, ViewVisitor, WriteBatch,
+    Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView, RevisionVisitor, Row,
+    RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
 };
 use metastore_store::export::scan_history;
 use metastore_store::{MemoryEngine, SharedEngine};
@@ -139,7 +140,12 @@ impl Engine for CountingEngine {
     }
 
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<()> {
-        self.inner.with_view(read)
+        self.inner.with_view(&mut |inner| {
+            read(&CountingView {
+                engine: self,
+                inner,
+            })
+        })
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
@@ -164,6 +170,31 @@ impl Engine for CountingEngine {
 
     fn is_persistent(&self) -> bool {
         self.inner.is_persistent()
+    }
+}
+
+/// Counts the records that a view of a [`CountingEngine`] returns.
+struct CountingView<'a> {
+    engine: &'a CountingEngine,
+    inner: &'a dyn ReadView,
+}
+
+impl ReadView for CountingView<'_> {
+    fn scan_revisions_in(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<()> {
+        self.inner
+            .scan_revisions_in(from, to, &mut |revision, tombstone, record| {
+                self.engine.count_record(&record);
+                visit(revision, tombstone, record)
+            })
+    }
+
+    fn scan_rows(&self, table: Table, prefix: &[u8], visit: &mut RowVisitor<'_>) -> Result<()> {
+        self.inner.scan_rows(table, prefix, visit)
     }
 }
 
@@ -482,6 +513,35 @@ fn hash_kv_scans_an_uncompacted_history_once() {
         store.put_all("key", 0..100, b"value");
         let (_, cost) = engine.measure(|| store.reader.hash_kv(0).unwrap());
         assert_eq!(cost.rows, 100);
+    });
+}
+
+#[test]
+fn hash_kv_is_not_affected_by_compactions_while_it_reads() {
+    on_both_engines(|_, mut store| {
+        store.put_all("key", 0..60, b"first");
+        store.put_all("key", 0..20, b"second");
+        // This compaction's garbage has not been collected when the hash begins.
+        store.apply([Request::Compaction(CompactionRequest {
+            revision: store.reader.revision() - 10,
+            physical: false,
+        })]);
+        store.put_all("key", 30..40, b"third");
+
+        let reader = store.reader.clone();
+        let expected = reader.hash_kv(0).unwrap();
+
+        // When the hash has read its first record, all records are replaced and deleted.
+        let store = RefCell::new(Some(store));
+        let replace_history = || {
+            if let Some(mut store) = store.take() {
+                store.put_all("key", 0..60, b"later");
+                store.compact_at(reader.revision());
+            }
+            false
+        };
+        assert_eq!(reader.hash_kv_until(0, &replace_history).unwrap(), expected);
+        assert!(reader.compact_revision() > expected.revision);
     });
 }
 

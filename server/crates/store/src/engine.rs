@@ -237,11 +237,21 @@ pub(crate) fn try_for_each_revision(
     result
 }
 
-/// A consistent point-in-time view that later writes do not affect. Used for exports.
+/// A consistent point-in-time view that later writes do not affect. Used for exports and hashes.
 pub trait ReadView {
     /// Visits all records, ascending. [`crate::export::scan_history`] leaves out the uncommitted
     /// ones.
-    fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError>;
+    fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError> {
+        self.scan_revisions_in(Revision::NONE, Revision::new(i64::MAX, i64::MAX), visit)
+    }
+
+    /// Visits the records in `from..=to`, ascending.
+    fn scan_revisions_in(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<(), EngineError>;
 
     /// Visits the rows of an auxiliary table with this key prefix, ascending. A view may omit the
     /// history index.
@@ -353,6 +363,12 @@ pub trait Engine: Send + Sync + 'static {
     /// Calls `read` with a consistent view between two batches. Writers are not blocked, but the
     /// rows that they delete are retained until `read` returns.
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError>;
+
+    /// Like [`Engine::with_view`], but the view may omit all auxiliary tables except
+    /// [`Table::Meta`]. That is cheaper for an engine that has to copy them.
+    fn with_history_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError> {
+        self.with_view(read)
+    }
 
     /// Applies a batch atomically. It need not be durable when this returns.
     fn write(&self, batch: WriteBatch) -> Result<(), EngineError>;

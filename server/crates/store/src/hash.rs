@@ -12,13 +12,13 @@
 //! So a tombstone at or below C never counts, and the hash does not depend on the garbage
 //! collector's progress.
 
-use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use metastore_revision_model::{Revision, RevisionRecord};
 
 use crate::encoding;
-use crate::engine::{Engine, EngineError, Table, try_for_each_revision};
+use crate::engine::{EngineError, ReadView, Table, break_if};
+use crate::revision_set::{RevisionList, RevisionSet};
 
 const BUCKET_NAME: &[u8] = b"key";
 
@@ -32,10 +32,10 @@ pub(crate) enum HashPurpose {
     Compaction,
 }
 
-/// The records to hash.
+/// The records to hash. Writes and garbage collection do not change the view.
 #[derive(Clone, Copy)]
 pub(crate) struct History<'a> {
-    pub engine: &'a dyn Engine,
+    pub view: &'a dyn ReadView,
     pub is_cancelled: &'a dyn Fn() -> bool,
 }
 
@@ -46,17 +46,23 @@ impl History<'_> {
         to: Revision,
         mut visit: impl FnMut(Revision, bool, RevisionRecord) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        try_for_each_revision(self.engine, from, to, |at, tombstone, record| {
-            if (self.is_cancelled)() {
-                return Err(EngineError::Storage("hashing was cancelled".to_owned()));
-            }
-            visit(at, tombstone, record)
-        })
+        let mut result = Ok(());
+        self.view
+            .scan_revisions_in(from, to, &mut |at, tombstone, record| {
+                result = if (self.is_cancelled)() {
+                    Err(EngineError::Storage("hashing was cancelled".to_owned()))
+                } else {
+                    visit(at, tombstone, record)
+                };
+                break_if(result.is_err())
+            })?;
+        result
     }
 }
 
 /// Computes HashKV at `revision`. `finished_revision` is the revision of the last physically
-/// finished compaction. The caller must check afterwards that the compact revision has not changed.
+/// finished compaction. The view must have all records that a compaction at `compact_revision`
+/// retains.
 pub(crate) fn hash_at(
     history: History<'_>,
     revision: i64,
@@ -77,13 +83,13 @@ pub(crate) fn hash_at(
         || (purpose == HashPurpose::Compaction && superseded.ends_with_tombstone);
     let to = Revision::new(compact_revision.max(0), i64::MAX);
     history.for_each(Revision::NONE, to, |at, tombstone, record| {
-        if tombstone || superseded.at_compaction.contains(&at) {
+        if tombstone || superseded.at_compaction.contains(at) {
             return Ok(());
         }
         if !any_live {
             append(&mut unfiltered_hash, at, false, &record);
         }
-        if !superseded.at_revision.contains(&at) {
+        if !superseded.at_revision.contains(at) {
             append(&mut filtered_hash, at, false, &record);
             any_live = true;
         }
@@ -115,7 +121,7 @@ pub(crate) fn hash_all(history: History<'_>, revision: i64) -> Result<u32, Engin
     })?;
     for table in [Table::Lease, Table::Auth, Table::Members, Table::Alarms] {
         hash = crc32c::crc32c_append(hash, table.name().as_bytes());
-        history.engine.scan_rows(table, b"", &mut |key, value| {
+        history.view.scan_rows(table, b"", &mut |key, value| {
             hash = crc32c::crc32c_append(hash, key);
             hash = crc32c::crc32c_append(hash, value);
             ControlFlow::Continue(())
@@ -128,9 +134,9 @@ pub(crate) fn hash_all(history: History<'_>, revision: i64) -> Result<u32, Engin
 #[derive(Default)]
 struct SupersededRecords {
     /// Superseded at or below the compact revision, but possibly not garbage-collected yet.
-    at_compaction: HashSet<Revision>,
+    at_compaction: RevisionSet,
     /// Superseded after the compact revision.
-    at_revision: HashSet<Revision>,
+    at_revision: RevisionSet,
     /// Keys written after the compact revision that count as live at the hashed revision.
     live_after_compaction: i64,
     /// The hashed revision deleted a key.
@@ -149,12 +155,15 @@ fn find_superseded(
         return Ok(records);
     }
 
+    let (mut at_compaction, mut at_revision) = <(RevisionList, RevisionList)>::default();
     let from = Revision::new(finished_revision.max(0), 0);
     let to = Revision::new(revision, i64::MAX);
     history.for_each(from, to, |at, tombstone, record| {
         let previous = record.previous;
         if at.main <= compact_revision {
-            records.at_compaction.insert(previous);
+            if !previous.is_none() {
+                at_compaction.push(previous);
+            }
             return Ok(());
         }
 
@@ -171,14 +180,62 @@ fn find_superseded(
             // The record before a creation is a tombstone, which was not live.
             records.live_after_compaction -= i64::from(!created);
         } else if !previous.is_none() {
-            records.at_revision.insert(previous);
+            at_revision.push(previous);
         }
         Ok(())
     })?;
+
+    records.at_compaction = at_compaction.into_set();
+    records.at_revision = at_revision.into_set();
     Ok(records)
 }
 
 fn append(hash: &mut u32, at: Revision, tombstone: bool, record: &RevisionRecord) {
     *hash = crc32c::crc32c_append(*hash, at.to_key(tombstone).as_bytes());
     *hash = crc32c::crc32c_append(*hash, &record.key_value.0);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use metastore_proto::Term;
+    use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
+    use metastore_proto::internal::Command;
+    use metastore_proto::internal::command::Request;
+
+    use crate::{Applier, MemoryEngine, StoreOptions, open};
+
+    fn execute(applier: &mut Applier, request: Request) {
+        let command = Command {
+            request: Some(request),
+            ..Command::default()
+        };
+        let _ = applier
+            .execute(&command, Term(1))
+            .expect("the engine works");
+    }
+
+    #[test]
+    fn a_batch_that_is_written_but_not_published_is_not_hashed() {
+        let engine = Arc::new(MemoryEngine::new());
+        let (mut applier, reader) = open(engine, StoreOptions::default()).expect("an empty store");
+        let put = Request::Put(PutRequest {
+            key: "key".into(),
+            ..PutRequest::default()
+        });
+        execute(&mut applier, put.clone());
+        applier.commit().expect("the engine works");
+        let expected = reader.hash_kv(0).expect("the engine works");
+
+        execute(&mut applier, put);
+        let compaction = CompactionRequest {
+            revision: 3,
+            physical: false,
+        };
+        execute(&mut applier, Request::Compaction(compaction));
+        applier.write().expect("the engine works");
+
+        assert_eq!(reader.hash_kv(0).expect("the engine works"), expected);
+    }
 }

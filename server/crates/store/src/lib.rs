@@ -48,6 +48,7 @@ mod reader;
 #[cfg(feature = "reference-model")]
 pub mod reference_model;
 mod response;
+mod revision_set;
 mod shared;
 mod snapshot_file;
 mod spill;

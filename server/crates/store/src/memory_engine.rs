@@ -87,7 +87,8 @@ impl MemoryEngine {
         Ok(rows.tables[table as usize].get(key).cloned())
     }
 
-    fn view(&self) -> MemoryView<'_> {
+    /// Opens a view of the history, and of the auxiliary tables for which `is_needed` is true.
+    fn view(&self, is_needed: fn(Table) -> bool) -> MemoryView<'_> {
         let mut rows = self.rows.write();
         rows.last_view += 1;
         let sequence = rows.last_view;
@@ -102,7 +103,7 @@ impl MemoryEngine {
             // The history index is too large to clone under the lock. Loading a snapshot rebuilds
             // it.
             tables: Table::ALL.map(|table| {
-                if table.is_history_index() {
+                if table.is_history_index() || !is_needed(table) {
                     BTreeMap::new()
                 } else {
                     rows.tables[table as usize].clone()
@@ -317,7 +318,11 @@ impl Engine for MemoryEngine {
     }
 
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError> {
-        read(&self.view())
+        read(&self.view(|_| true))
+    }
+
+    fn with_history_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError> {
+        read(&self.view(|table| table == Table::Meta))
     }
 
     fn checkpoint(
@@ -326,7 +331,7 @@ impl Engine for MemoryEngine {
         table: Table,
         key: &[u8],
     ) -> Result<Option<Bytes>, EngineError> {
-        let view = self.view();
+        let view = self.view(|_| true);
         snapshot_file::write(into, &view.tables, |from, chunk| {
             self.rows
                 .read()
@@ -353,9 +358,17 @@ impl Engine for MemoryEngine {
 }
 
 impl ReadView for MemoryView<'_> {
-    fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError> {
-        self.engine
-            .scan_history(self.sequence, Bound::Unbounded, self.newest, visit);
+    fn scan_revisions_in(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        let to = to.min(self.newest);
+        if from <= to {
+            self.engine
+                .scan_history(self.sequence, Bound::Included(from), to, visit);
+        }
         Ok(())
     }
 

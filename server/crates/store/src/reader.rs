@@ -21,7 +21,8 @@ use crate::budget::{ReadBudget, SHORT_ROWS};
 use crate::compaction;
 use crate::counters::StoreCounterValues;
 use crate::encoding::{self, KeyValueRef};
-use crate::engine::{EngineError, SharedEngine, Table};
+use crate::engine::{EngineError, ReadView, SharedEngine, Table};
+use crate::export::StoreRevisions;
 use crate::hash;
 use crate::lease_rows::{self, LeaseRecord};
 use crate::range;
@@ -478,7 +479,8 @@ impl Reader {
             .store(enabled, Ordering::Relaxed);
     }
 
-    /// Computes HashKV at `revision`, or at the current revision for 0.
+    /// Computes HashKV at `revision`, or at the current revision for 0. The result describes the
+    /// store as it was when the call began: later writes and compactions do not affect it.
     ///
     /// # Errors
     /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or
@@ -496,38 +498,63 @@ impl Reader {
         revision: i64,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<HashKv, ReadError> {
-        for _ in 0..ATTEMPTS_MAX {
-            let finished_revision = self.finished_compact_revision();
-            let compact_revision = self.compact_revision();
-            let current = self.revision();
+        self.read_history(|view| {
+            let StoreRevisions {
+                revision: current,
+                compact_revision,
+                finished_compact_revision,
+            } = self.published_revisions(view)?;
             resolve_revision(revision, current, compact_revision)?;
             // As in etcd's `hashByRev`, only 0 means the current revision. A negative one hashes
             // nothing.
             let hash_revision = if revision == 0 { current } else { revision };
 
-            let history = hash::History {
-                engine: &*self.shared.engine,
-                is_cancelled,
-            };
-            let purpose = hash::HashPurpose::HashKv;
             let hash = hash::hash_at(
-                history,
+                hash::History { view, is_cancelled },
                 hash_revision,
                 compact_revision,
-                finished_revision,
-                purpose,
+                finished_compact_revision,
+                hash::HashPurpose::HashKv,
             )?;
+            Ok(HashKv {
+                hash,
+                revision: current,
+                compact_revision,
+                hash_revision,
+            })
+        })
+    }
 
-            if self.compact_revision() == compact_revision {
-                return Ok(HashKv {
-                    hash,
-                    revision: current,
-                    compact_revision,
-                    hash_revision,
-                });
-            }
-        }
-        Err(retries_exhausted().into())
+    /// Calls `read` with a consistent view of the history.
+    fn read_history<T, E: From<EngineError>>(
+        &self,
+        mut read: impl FnMut(&dyn ReadView) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut result = None;
+        self.shared.engine.with_history_view(&mut |view| {
+            result = Some(read(view));
+            Ok(())
+        })?;
+        result.expect("an engine that opens a view passes it to the visitor")
+    }
+
+    /// The latest revisions that a view contains and that readers can see.
+    ///
+    /// The apply thread writes a batch before it publishes the batch's revisions, so the view may
+    /// be one batch ahead. A hash must not report that batch, or a peer would be asked for a
+    /// revision that it need not have yet. The view still has the history for the older compact
+    /// revision, because garbage is only collected up to the published one.
+    fn published_revisions(&self, view: &dyn ReadView) -> Result<StoreRevisions, EngineError> {
+        let stored = StoreRevisions::from_view(view)?;
+
+        // The compact revision is published last. Reading it first keeps it at or below `revision`.
+        let compact_revision = stored.compact_revision.min(self.compact_revision());
+        let revision = stored.revision.min(self.revision());
+        Ok(StoreRevisions {
+            revision,
+            compact_revision,
+            ..stored
+        })
     }
 
     /// The hash that etcd computes while compacting from `previous` (-1 for the first compaction)
@@ -538,11 +565,13 @@ impl Reader {
     pub fn compaction_hash(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
         let finished_revision = self.finished_compact_revision();
         let purpose = hash::HashPurpose::Compaction;
-        let history = hash::History {
-            engine: &*self.shared.engine,
-            is_cancelled: &|| false,
-        };
-        hash::hash_at(history, revision, previous, finished_revision, purpose)
+        self.read_history(|view| {
+            let history = hash::History {
+                view,
+                is_cancelled: &|| false,
+            };
+            hash::hash_at(history, revision, previous, finished_revision, purpose)
+        })
     }
 
     /// Hashes everything that clients can change. Stable across restarts.
@@ -558,11 +587,13 @@ impl Reader {
     /// # Errors
     /// As for [`Reader::hash`]. Ignore the error that follows a cancellation.
     pub fn hash_until(&self, is_cancelled: &dyn Fn() -> bool) -> Result<u32, EngineError> {
-        let history = hash::History {
-            engine: &*self.shared.engine,
-            is_cancelled,
-        };
-        hash::hash_all(history, self.revision())
+        let mut result = 0;
+        self.shared.engine.with_view(&mut |view| {
+            let revision = self.published_revisions(view)?.revision;
+            result = hash::hash_all(hash::History { view, is_cancelled }, revision)?;
+            Ok(())
+        })?;
+        Ok(result)
     }
 
     /// Looks up a lease.
