@@ -13,6 +13,7 @@ use metastore_object_stores::artifact;
 use metastore_operator_api::{BackupStore, names};
 use metastore_operator_core::{BackupOrigin, BackupReport, Manifest, VerifyReport};
 use metastore_operator_resources::BACKUP_VOLUME_DIR;
+use metastore_proto::etcdserverpb::SnapshotResponse;
 use object_store::ObjectStore;
 
 use serde::Deserialize;
@@ -147,11 +148,10 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let store = open_store(&settings.store)?;
     let file = settings.scratch_directory.join("snapshot.db");
 
-    // A compaction or a write between the snapshot and the hash can make them incomparable. The
+    // A compaction or a write just after a snapshot has begun can make the hashes incomparable. The
     // last complete snapshot is kept in any case, and its verification says what is wrong with it.
     let mut created_at = Timestamp::now();
-    let mut snapshot = take_snapshot(settings, &file).await?;
-    let mut live = live_hash(settings, snapshot).await;
+    let (mut snapshot, mut live) = take_snapshot(settings, &file).await?;
     for _ in 1..SNAPSHOT_ATTEMPTS {
         if live.as_ref().is_ok_and(|live| *live == snapshot) {
             break;
@@ -162,8 +162,7 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         match take_snapshot(settings, &next_file).await {
             Ok(next) => {
                 std::fs::rename(&next_file, &file)?;
-                (created_at, snapshot) = (now, next);
-                live = live_hash(settings, snapshot).await;
+                (created_at, (snapshot, live)) = (now, next);
             }
             Err(error) => {
                 tracing::warn!(%error, "keeping the earlier snapshot");
@@ -203,9 +202,13 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     Ok(manifest.report)
 }
 
-/// Downloads a snapshot, checks its structure, and returns its hash.
-async fn take_snapshot(settings: &AgentSettings, file: &Path) -> anyhow::Result<KvHash> {
-    download_snapshot(&connect(settings).await?, file, SNAPSHOT_IDLE_TIMEOUT).await?;
+/// Downloads a snapshot and checks its structure. Returns its hash, and the member's.
+async fn take_snapshot(
+    settings: &AgentSettings,
+    file: &Path,
+) -> anyhow::Result<(KvHash, anyhow::Result<KvHash>)> {
+    let client = connect(settings).await?;
+    let early_hash = download_snapshot(&client, file, SNAPSHOT_IDLE_TIMEOUT).await?;
 
     let read = async {
         run_metastoreutl(&["snapshot", "status", path_str(file)?]).await?;
@@ -213,14 +216,23 @@ async fn take_snapshot(settings: &AgentSettings, file: &Path) -> anyhow::Result<
         anyhow::Ok(serde_json::from_str::<HashKv>(&output)?)
     };
     let hash = read.await.context("failed to read the snapshot")?;
-    Ok(KvHash {
+    let snapshot = KvHash {
         hash: hash.hash,
         revision: hash.hash_revision,
         compact_revision: hash.compact_revision,
-    })
+    };
+
+    let is_comparable = |live: &KvHash| {
+        (live.revision, live.compact_revision) == (snapshot.revision, snapshot.compact_revision)
+    };
+    let live = match early_hash.filter(is_comparable) {
+        Some(live) => Ok(live),
+        None => live_hash(settings, snapshot).await,
+    };
+    Ok((snapshot, live))
 }
 
-/// Returns the member's hash at the revision of the snapshot.
+/// Returns the member's hash at the revision of a snapshot that has already been downloaded.
 async fn live_hash(settings: &AgentSettings, snapshot: KvHash) -> anyhow::Result<KvHash> {
     // Log in again, because the token may have expired during the download.
     let client = connect(settings).await?;
@@ -281,6 +293,9 @@ pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError
 /// Streams a snapshot to a file. The server appends a checksum, which `metastoreutl` verifies
 /// later.
 ///
+/// Returns the member's hash at the snapshot's revision, if the member reports both. The hash is
+/// requested when the download begins, because a large download outlasts the next compaction.
+///
 /// # Errors
 /// Fails if the stream stalls, breaks or is empty, or if the file cannot be written. Discard the
 /// file and retry.
@@ -288,22 +303,45 @@ pub async fn download_snapshot(
     client: &MemberClient,
     path: &Path,
     idle_timeout: Duration,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<KvHash>> {
     let mut stream = with_idle_timeout(idle_timeout, client.snapshot()).await??;
-    let mut file = tokio::fs::File::create(path).await?;
-    let mut is_empty = true;
-    while let Some(chunk) = with_idle_timeout(idle_timeout, stream.message())
-        .await?
-        .context("the snapshot stream was interrupted")?
-    {
-        is_empty &= chunk.blob.is_empty();
-        file.write_all(&chunk.blob).await?;
-    }
-    file.sync_all().await?;
-    if is_empty {
-        bail!("the snapshot is empty");
-    }
-    Ok(())
+    let mut chunk = next_chunk(&mut stream, idle_timeout).await?;
+    let header = chunk.as_ref().and_then(|chunk| chunk.header.as_ref());
+    let revision = header.map(|header| header.revision);
+
+    let hash = async {
+        let Some(revision) = revision else {
+            return anyhow::Ok(None);
+        };
+        let hash = client.hash_kv(revision).await;
+        let hash = hash.inspect_err(|error| tracing::info!(%error, "cannot get the hash yet"));
+        Ok(hash.ok())
+    };
+    let download = async {
+        let mut file = tokio::fs::File::create(path).await?;
+        let mut is_empty = true;
+        while let Some(SnapshotResponse { blob, .. }) = chunk.take() {
+            is_empty &= blob.is_empty();
+            file.write_all(&blob).await?;
+            chunk = next_chunk(&mut stream, idle_timeout).await?;
+        }
+        file.sync_all().await?;
+        if is_empty {
+            bail!("the snapshot is empty");
+        }
+        Ok(())
+    };
+
+    let (hash, ()) = futures::future::try_join(hash, download).await?;
+    Ok(hash)
+}
+
+async fn next_chunk(
+    stream: &mut tonic::Streaming<SnapshotResponse>,
+    idle_timeout: Duration,
+) -> anyhow::Result<Option<SnapshotResponse>> {
+    let chunk = with_idle_timeout(idle_timeout, stream.message()).await?;
+    chunk.context("the snapshot stream was interrupted")
 }
 
 async fn with_idle_timeout<T>(

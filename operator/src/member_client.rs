@@ -21,10 +21,10 @@ use metastore_proto::etcdserverpb::cluster_client::ClusterClient;
 use metastore_proto::etcdserverpb::kv_client::KvClient;
 use metastore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use metastore_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use metastore_proto::mirror_stage;
 use metastore_proto::storage_status::{CORRUPT, REPAIRING};
 use metastore_proto::v1::mirror_client::MirrorClient;
 use metastore_proto::v1::{CutoverRequest, MirrorStatusRequest};
+use metastore_proto::{SNAPSHOT_REVISION_KEY, mirror_stage};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tonic::metadata::MetadataValue;
@@ -140,7 +140,7 @@ impl TlsFiles {
 /// A hash of all keys. Two hashes are comparable only at the same revision and the same compact
 /// revision.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct KvHash {
+pub struct KvHash {
     pub(crate) hash: u32,
     pub(crate) revision: i64,
     pub(crate) compact_revision: i64,
@@ -482,10 +482,15 @@ impl MemberClient {
         })
     }
 
+    /// Starts a snapshot. Unless the member is etcd, the first message has the revision in its
+    /// header.
     pub(crate) async fn snapshot(
         &self,
     ) -> Result<tonic::Streaming<pb::SnapshotResponse>, CallError> {
-        let request = self.request_with_token(pb::SnapshotRequest {});
+        let mut request = self.request_with_token(pb::SnapshotRequest {});
+        let metadata = request.metadata_mut();
+        metadata.insert(SNAPSHOT_REVISION_KEY, MetadataValue::from_static("true"));
+
         let mut client = self.maintenance().max_decoding_message_size(usize::MAX);
         Ok(client.snapshot(request).await?.into_inner())
     }

@@ -43,6 +43,11 @@ pub const COMMAND_BYTES_MAX: usize = 255 << 20;
 /// in batches. The value is irrelevant. etcd ignores the key.
 pub const WATCH_BATCH_EVENTS_KEY: &str = "metastore-batch-events";
 
+/// A gRPC metadata key for snapshot requests. It makes the member begin with a message that has no
+/// data, and has the snapshot's revision in its header. The value is irrelevant. etcd ignores the
+/// key.
+pub const SNAPSHOT_REVISION_KEY: &str = "metastore-snapshot-revision";
+
 /// `mvccpb`: events.
 #[allow(missing_docs, clippy::all)]
 pub mod mvccpb {

@@ -272,8 +272,8 @@ async fn backup_store_alone_shows_the_state_of_a_backup() {
     );
 }
 
-/// The settings of a backup. The shell command `meanwhile` runs between the first snapshot and its
-/// hash.
+/// The settings of a backup. The shell command `meanwhile` runs after the first snapshot has been
+/// downloaded.
 fn backup_settings(dir: &Path, member: &Member, meanwhile: &str) -> Value {
     let (utility, marker) = (dir.join("utility"), dir.join("has-run"));
     let _ = std::fs::remove_file(&marker);
@@ -337,17 +337,18 @@ async fn backups_of_a_quiet_cluster_are_verified() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_is_verified_despite_a_change_between_the_snapshot_and_the_hash() {
+async fn backup_is_verified_despite_a_change_after_the_snapshot() {
     let member = Member::start(server_under_test()).await;
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
 
-    // A second snapshot has the write, too.
+    // The hash is requested when the download begins, so a later compaction does no harm. Only the
+    // snapshot at the compact revision is hashed afterwards. A second snapshot has the write, too.
     for (meanwhile, revision) in [
         ("ctl put first 1", 1),
         ("ctl compact --physical 2", 2),
         ("ctl put after-compaction 1", 3),
-        ("ctl put later 1; ctl compact --physical 4", 4),
+        ("ctl put later 1; ctl compact --physical 4", 3),
     ] {
         let actual = verified_backup(dir, &member, meanwhile).await;
         assert_eq!(actual, revision, "{meanwhile}");
@@ -373,6 +374,8 @@ async fn backup_is_verified_if_its_token_expires_during_the_download() {
 async fn snapshot_is_uploaded_if_the_cluster_becomes_unusable_before_its_hash() {
     let member = MemberBuilder::new(server_under_test()).flag("--bcrypt-cost=4");
     let member = member.start().await;
+    // A snapshot at the compact revision can only be compared with a hash from after its download.
+    compact(&member, member.client().put("key", "value").await.unwrap()).await;
     let admin = MemberClient::new(&member.endpoint(), "localhost", None).unwrap();
     admin.enable_auth("root", "secret").await.unwrap();
 
@@ -383,7 +386,7 @@ async fn snapshot_is_uploaded_if_the_cluster_becomes_unusable_before_its_hash() 
     let report = run_agent(dir, "backup", settings).await.unwrap();
 
     let report: BackupReport = serde_json::from_str(&report).unwrap();
-    assert_eq!((report.revision, report.hash_kv), (1, None));
+    assert_eq!((report.revision, report.hash_kv), (2, None));
     assert!(dir.join(report.artifact).exists());
 }
 

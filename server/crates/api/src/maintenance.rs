@@ -15,7 +15,7 @@ use metastore_proto::etcdserverpb::{
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use metastore_proto::v1::{ScrubRequest, ScrubResponse};
-use metastore_proto::{MemberId, RequestError};
+use metastore_proto::{MemberId, RequestError, SNAPSHOT_REVISION_KEY};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;
@@ -135,7 +135,9 @@ pub async fn snapshot(
         .member_list
         .current()
         .snapshot_storage_version();
-    Ok(snapshot_stream(engine, version, permit).boxed())
+    let wants_revision = call.headers.contains_key(SNAPSHOT_REVISION_KEY);
+    let header = wants_revision.then(|| call.keyspace().header());
+    Ok(snapshot_stream(engine, version, header, permit).boxed())
 }
 
 pub async fn move_leader(

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use metastore_etcd_convert::export::{FileReceiver, export};
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::etcdserverpb::SnapshotResponse;
+use metastore_proto::etcdserverpb::{ResponseHeader, SnapshotResponse};
 use metastore_proto::human_bytes;
 use metastore_store::engine::SharedEngine;
 use metastore_telemetry::metrics::METRICS;
@@ -34,9 +34,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping
 /// the stream cancels the export.
+///
+/// If there is a `header`, the stream begins with a message that has this header, with the
+/// snapshot's revision.
 pub fn snapshot_stream(
     engine: SharedEngine,
     storage_version: String,
+    header: Option<ResponseHeader>,
     permit: Permit,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (messages, stream) = mpsc::channel(1);
@@ -45,7 +49,7 @@ pub fn snapshot_stream(
 
     // A slow client blocks the export, so the export must not run on a runtime thread.
     tokio::task::spawn_blocking(move || {
-        let mut sender = Sender::new(messages, storage_version, permit);
+        let mut sender = Sender::new(messages, storage_version, header, permit);
         match export(&engine, &mut sender) {
             Ok(()) => is_complete.store(sender.finish(), Ordering::Release),
             Err(error) if error.is_disconnected() => {
@@ -78,11 +82,18 @@ struct Sender {
     started: Instant,
     next_progress_at: Instant,
     storage_version: String,
+    /// The header of the first message, until it has been sent.
+    header: Option<ResponseHeader>,
     permit: Permit,
 }
 
 impl Sender {
-    fn new(messages: mpsc::Sender<Batch>, storage_version: String, permit: Permit) -> Self {
+    fn new(
+        messages: mpsc::Sender<Batch>,
+        storage_version: String,
+        header: Option<ResponseHeader>,
+        permit: Permit,
+    ) -> Self {
         Self {
             messages,
             batch: Batch::new(),
@@ -93,6 +104,7 @@ impl Sender {
             started: Instant::now(),
             next_progress_at: Instant::now() + PROGRESS_INTERVAL,
             storage_version,
+            header,
             permit,
         }
     }
@@ -176,6 +188,17 @@ impl Sender {
 }
 
 impl FileReceiver for Sender {
+    fn opened(&mut self, revision: i64) {
+        if let Some(header) = self.header.take() {
+            let message = SnapshotResponse {
+                header: Some(ResponseHeader { revision, ..header }),
+                ..self.progress_message(1)
+            };
+            // The channel is still empty, so this only fails if the client has gone.
+            let _ = self.messages.try_send(vec![Ok(message)]);
+        }
+    }
+
     fn measuring(&mut self, bytes_min: u64) -> io::Result<()> {
         if self.messages.is_closed() {
             return Err(io::ErrorKind::BrokenPipe.into());

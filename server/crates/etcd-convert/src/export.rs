@@ -54,6 +54,9 @@ impl ExportError {
 
 /// Receives an exported file.
 pub trait FileReceiver {
+    /// Called first, with the revision of the exported state.
+    fn opened(&mut self, _revision: i64) {}
+
     /// Called for each record of the first pass, which reads the whole store without producing any
     /// bytes. The file will have at least `bytes_min` bytes.
     ///
@@ -92,6 +95,7 @@ pub fn export(engine: &SharedEngine, receiver: &mut dyn FileReceiver) -> Result<
 }
 
 fn export_view(view: &dyn ReadView, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
+    receiver.opened(StoreRevisions::from_view(view)?.revision);
     let small_buckets = SmallBuckets::read(view)?;
 
     let mut bytes_min = 0;
