@@ -1,11 +1,10 @@
 //! The `hashkv` command.
 
-use std::collections::HashMap;
 use std::path::Path;
 
 use metastore_etcd_convert::format::BoltFile;
+use metastore_etcd_convert::format::key_groups::{KeyGroups, Record};
 use metastore_proto::KeyValue;
-use metastore_revision_model::Revision;
 use prost::Message;
 
 use super::data_directory::OpenDirectory;
@@ -71,19 +70,47 @@ fn from_directory(
     })
 }
 
-/// A key's latest record (revision, tombstone flag) as of the compact revision and as of the hashed
-/// revision.
+/// A key's latest record as of the compact revision and as of the hashed revision.
 #[derive(Clone, Copy, Default)]
 struct LatestRecords {
-    at_compaction: Option<(Revision, bool)>,
-    at_revision: Option<(Revision, bool)>,
+    at_compaction: Option<Record>,
+    at_revision: Option<Record>,
 }
 
-/// Computes the same hash as a member (`server/crates/store/src/hash.rs`). Holds all keys in
-/// memory.
+/// Returns whether the hash includes each of the first `compacted_count` records, which are those
+/// up to the compact revision.
+fn find_retained(keys: KeyGroups, compacted_count: usize) -> std::io::Result<Vec<bool>> {
+    let mut live_at_compaction = vec![false; compacted_count];
+    let mut live_at_revision = vec![false; compacted_count];
+    let mut has_live_keys = false;
+
+    let update = |latest: &mut LatestRecords, record: Record| {
+        if record.number < compacted_count {
+            latest.at_compaction = Some(record);
+        }
+        latest.at_revision = Some(record);
+    };
+    keys.fold(update, |latest| {
+        let is_live = |record: &Record| !record.is_tombstone;
+        has_live_keys |= latest.at_revision.as_ref().is_some_and(is_live);
+        if let Some(record) = latest.at_compaction.filter(is_live) {
+            live_at_compaction[record.number] = true;
+            live_at_revision[record.number] = latest.at_revision == Some(record);
+        }
+    })?;
+
+    Ok(if has_live_keys {
+        live_at_revision
+    } else {
+        live_at_compaction
+    })
+}
+
+/// Computes the same hash as a member (`server/crates/store/src/hash.rs`).
 pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHash, Failure> {
     let compact_revision = compact_revision(file)?;
-    let mut latest: HashMap<Vec<u8>, LatestRecords> = HashMap::new();
+    let mut keys = KeyGroups::for_snapshot(file.path());
+    let mut compacted_count = 0;
     let mut current_revision = compact_revision.max(1);
     scan(file, &mut |rev, tombstone, value| {
         current_revision = current_revision.max(rev.main);
@@ -91,11 +118,10 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
             return Ok(());
         }
         let pair = KeyValue::decode(value)?;
-        let latest = latest.entry(pair.key.to_vec()).or_default();
+        keys.push(&pair.key, tombstone, pair.lease);
         if rev.main <= compact_revision {
-            latest.at_compaction = Some((rev, tombstone));
+            compacted_count = keys.record_count();
         }
-        latest.at_revision = Some((rev, tombstone));
         Ok(())
     })?;
 
@@ -112,9 +138,7 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         0 => current_revision,
         requested_revision => requested_revision,
     };
-    let has_live_keys = latest
-        .values()
-        .any(|latest| latest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
+    let mut retained = find_retained(keys, compacted_count)?.into_iter();
 
     // As in etcd's `newKVHasher`, the bucket name is hashed first.
     let mut hash = crc32c::crc32c(BUCKET.as_bytes());
@@ -122,17 +146,9 @@ pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHa
         if rev.main > revision {
             return Ok(());
         }
-        if rev.main <= compact_revision {
-            let key = KeyValue::decode(value)?.key;
-            let latest = latest.get(&key[..]).copied().unwrap_or_default();
-            let retained = if has_live_keys {
-                latest.at_revision
-            } else {
-                latest.at_compaction
-            };
-            if retained != Some((rev, false)) {
-                return Ok(());
-            }
+        // The compacted records come first, and the hash includes all later ones.
+        if retained.next() == Some(false) {
+            return Ok(());
         }
         hash = crc32c::crc32c_append(hash, &rev.to_key(tombstone));
         hash = crc32c::crc32c_append(hash, value);

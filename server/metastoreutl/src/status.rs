@@ -1,9 +1,9 @@
 //! `snapshot status`.
 
-use std::collections::HashSet;
 use std::path::Path;
 
 use metastore_etcd_convert::format::BoltFile;
+use metastore_etcd_convert::format::key_groups::KeyGroups;
 use metastore_proto::{KeyValue, human_bytes};
 use metastore_revision_model::Revision;
 use prost::Message;
@@ -63,7 +63,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
         ..SnapshotStatus::default()
     };
 
-    let mut live_keys = HashSet::new();
+    let mut keys = KeyGroups::for_snapshot(path);
     for (name, bucket) in file.buckets() {
         status.hash = crc32c::crc32c_append(status.hash, name);
         let is_history = name == b"key";
@@ -71,21 +71,21 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
             status.hash = crc32c::crc32c_append(status.hash, key);
             status.hash = crc32c::crc32c_append(status.hash, value);
             if is_history {
-                status.revision = update_live_keys(&mut live_keys, key, value)?;
+                status.revision = add_record(&mut keys, key, value)?;
             }
             Ok(())
         })?;
     }
 
-    status.total_keys = live_keys.len();
+    keys.fold(
+        |is_live: &mut bool, record| *is_live = !record.is_tombstone,
+        |is_live| status.total_keys += usize::from(is_live),
+    )?;
     Ok(status)
 }
 
-fn update_live_keys(
-    live_keys: &mut HashSet<Vec<u8>>,
-    key: &[u8],
-    value: &[u8],
-) -> Result<i64, Failure> {
+/// Returns the main revision of the record.
+fn add_record(keys: &mut KeyGroups, key: &[u8], value: &[u8]) -> Result<i64, Failure> {
     let Some((revision, tombstone)) = Revision::from_key(key) else {
         return Err(Failure::error(format!(
             "cannot parse revision key: {key:02x?}"
@@ -96,10 +96,6 @@ fn update_live_keys(
             "cannot unmarshal value, key: {key:02x?} err: {error}"
         ))
     })?;
-    if tombstone {
-        live_keys.remove(&pair.key[..])
-    } else {
-        live_keys.insert(pair.key.to_vec())
-    };
+    keys.push(&pair.key, tombstone, pair.lease);
     Ok(revision.main)
 }

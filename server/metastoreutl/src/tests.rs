@@ -24,7 +24,7 @@ use metastore_store::{Applier, MemoryEngine, Reader, StoreOptions};
 use proptest::prelude::*;
 
 use super::data_directory::OpenDirectory;
-use super::verify;
+use super::{hash_kv, status, verify};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -277,6 +277,27 @@ proptest! {
             let imported = OpenDirectory::open(&data_dir, None).expect("an intact directory").reader;
             prop_assert_eq!(fingerprint(&imported), expected.clone());
             prop_assert_eq!(imported.revision(), reader.revision());
+        }
+    }
+
+    #[test]
+    fn a_snapshot_has_the_hashes_and_key_count_of_its_store(steps in prop::collection::vec(step(), 1..80)) {
+        let engine = Arc::new(MemoryEngine::new());
+        let (mut applier, reader) =
+            metastore_store::open(engine.clone(), StoreOptions::default()).expect("an empty engine");
+        for step in &steps {
+            run(&mut applier, &reader, step);
+        }
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let file = export_to_file(engine, directory.path());
+
+        let key_count = status::read(&file).expect("an intact file").total_keys;
+        prop_assert_eq!(key_count as i64, reader.key_count().expect("no engine error"));
+
+        let database = BoltFile::open(&file).expect("an intact file");
+        for revision in reader.compact_revision().max(0)..=reader.revision() {
+            let actual = hash_kv::from_file(&database, revision).expect("an intact file");
+            prop_assert_eq!(actual.hash, reader.hash_kv(revision).expect("readable").hash);
         }
     }
 }

@@ -18,6 +18,7 @@ mod bolt_page;
 pub mod digest;
 mod error;
 pub mod etcd_log;
+pub mod key_groups;
 #[cfg(test)]
 mod tests;
 
