@@ -57,7 +57,7 @@ pub fn lease_ttl_min(config: &Config) -> i64 {
     metastore_lease::minimum_ttl_seconds(config.heartbeat_interval, config.election_timeout)
 }
 
-/// The Raft log may use 1/16 of its file system's capacity, or 1/4 while a follower is lagging.
+/// The Raft log may use 1/16 of its file system's capacity, unless a follower is catching up.
 const LOG_VOLUME_DIVISOR: u64 = 16;
 
 /// Builds the Raft options.

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::apply::{AppliedTerm, AppliedWatermark, FatalReporter, RaftNode};
 use crate::backpressure::ProposalLimiter;
+use crate::catch_up_limit::StorageSpace;
 use crate::completion::{self, Mailbox};
 use crate::counters::{CounterValues, Counters};
 use crate::entry_log::EntryLog;
@@ -208,6 +209,12 @@ impl Consensus {
                 threads: Mutex::new(threads),
             }),
         }
+    }
+
+    /// Reports the store's size and the free disk space, which decide how much of the log is kept
+    /// for a follower that is catching up. Call it regularly.
+    pub fn report_storage_space(&self, space: StorageSpace) {
+        *self.inner.leadership.storage_space.lock() = space;
     }
 
     /// Requests a new snapshot, because the current snapshot may keep obsolete storage files on

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::apply::AppliedWatermark;
+use crate::catch_up_limit::StorageSpace;
 use crate::raft_types::{LogId, RaftVote, StoredMembership, TypeConfig, position};
 use crate::state_machine::LogPosition;
 use crate::status::{ConsensusStatus, PeerProgress};
@@ -122,6 +123,8 @@ pub(crate) struct Leadership {
     transfer_term: AtomicU64,
     /// Whether to build a snapshot regardless of the number of entries since the last one.
     pub(crate) snapshot_requested: AtomicBool,
+    /// What the member has last reported.
+    pub(crate) storage_space: Mutex<StorageSpace>,
 }
 
 /// The part of the status that hot paths need.
@@ -154,6 +157,7 @@ impl Leadership {
             leader_state: Mutex::new(LeaderState::default()),
             transfer_term: AtomicU64::new(0),
             snapshot_requested: AtomicBool::new(false),
+            storage_space: Mutex::new(StorageSpace::UNKNOWN),
         }
     }
 

@@ -20,6 +20,7 @@
 
 mod apply;
 mod backpressure;
+mod catch_up_limit;
 mod commit_stall;
 pub mod completion;
 mod consensus;
@@ -46,6 +47,7 @@ pub mod testing;
 mod transport;
 
 pub use apply::AppliedTerm;
+pub use catch_up_limit::StorageSpace;
 pub use consensus::Consensus;
 pub use counters::{CounterValues, PeerCounterValues, SnapshotTransferStats};
 pub use entry_log::EntryLog;

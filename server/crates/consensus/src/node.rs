@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::apply::{AppliedWatermark, FatalReporter, RaftNode, StateMachineAdapter};
+use crate::catch_up_limit::CATCH_UP_LOG_BYTES_FACTOR;
 use crate::commit_stall::{CommitStallDetector, step_down};
 use crate::counters::Counters;
 use crate::entry_log::EntryLog;
@@ -53,9 +54,6 @@ const FAILED_ELECTIONS_MAX: u64 = 4;
 const PURGE_BATCH_MAX: u64 = 1000;
 /// Effectively infinite: followers get a snapshot only if the entries they need were purged.
 const LAG_THRESHOLD: u64 = 1 << 40;
-/// The log may grow to this multiple of [`ConsensusOptions::log_bytes_max`] while a follower is
-/// catching up.
-const CATCH_UP_LOG_BYTES_FACTOR: u64 = 4;
 /// Maximum entries per append message. The log reader limits the bytes.
 const APPEND_ENTRIES_MAX: u64 = 1024;
 /// openraft's snapshot timeout, as a last resort. The transport detects stalled transfers.
@@ -789,8 +787,10 @@ impl PeriodicWork {
         // A new snapshot purges the log, but a follower receiving the previous snapshot needs the
         // entries after it. If the store is corrupt, the previous snapshot and the log may
         // also be the only intact copy of the data.
-        let must_defer = (self.counters.is_sending_snapshot() || self.recovery.is_store_corrupt())
-            && !self.log_exceeds_catch_up_limit();
+        let must_defer = (self.counters.is_sending_snapshot()
+            && !self.log_exceeds_catch_up_limit())
+            || (self.recovery.is_store_corrupt()
+                && !self.log_exceeds(CATCH_UP_LOG_BYTES_FACTOR * self.options.log_bytes_max));
         if is_due && !must_defer && !self.building_snapshot.load(Ordering::Acquire) {
             self.applied_bytes_at_last_snapshot
                 .store(bytes, Ordering::Relaxed);
@@ -824,7 +824,11 @@ impl PeriodicWork {
 
     /// Whether the log exceeds even the larger limit that applies while a follower is catching up.
     fn log_exceeds_catch_up_limit(&self) -> bool {
-        let bytes_max = CATCH_UP_LOG_BYTES_FACTOR * self.options.log_bytes_max;
+        let space = *self.leadership.storage_space.lock();
+        self.log_exceeds(space.catch_up_log_bytes_max(self.options.log_bytes_max))
+    }
+
+    fn log_exceeds(&self, bytes_max: u64) -> bool {
         let purged = self.log.state().purged.map(|purged| purged.index);
         self.log.purge_index_for_size(bytes_max) > purged
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use metastore_consensus::StorageSpace;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::recent::event;
 use tokio::task::spawn_blocking;
@@ -36,9 +37,21 @@ pub(crate) async fn monitor_log_files(member: Arc<Member>) {
     }
 }
 
-async fn check_log_files(member: &Member) {
-    let replication = Arc::clone(&member.replication);
-    let check = spawn_blocking(move || replication.consensus.abandon_lost_segments());
+/// Also reports how much room the log has.
+async fn check_log_files(member: &Arc<Member>) {
+    let check = spawn_blocking({
+        let member = Arc::clone(member);
+        move || {
+            let consensus = &member.replication.consensus;
+            if let Some(disk) = member.disk_space() {
+                consensus.report_storage_space(StorageSpace {
+                    store_bytes: member.keyspace.reader().logical_bytes(),
+                    free_bytes: disk.free,
+                });
+            }
+            consensus.abandon_lost_segments()
+        }
+    });
     let Ok(Some(path)) = check.await else {
         return;
     };

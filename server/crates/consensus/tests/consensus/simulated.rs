@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use metastore_consensus::state_machine::StateMachine as _;
 use metastore_consensus::{
     BoxedStream, Connector, Consensus, ConsensusOptions, InboundStream, Listener, Negotiation,
-    PEER_MAGIC, PeerAddress, Recovery, bootstrap_cluster,
+    PEER_MAGIC, PeerAddress, Recovery, StorageSpace, bootstrap_cluster,
 };
 use metastore_proto::peer::{Channel, Hello};
 use metastore_proto::{LogIndex, MemberId, Term};
@@ -917,6 +918,57 @@ async fn the_log_stays_bounded_if_a_follower_never_catches_up() {
         peak_bytes < 6 * LOG_BYTES_MAX,
         "{peak_bytes} bytes; random_seed = {seed}"
     );
+}
+
+/// Sends a snapshot to a follower so slowly that the leader logs ten times its usual limit in the
+/// meantime. Returns how many snapshots the follower needs to catch up.
+async fn snapshots_to_catch_up(free_bytes: u64, seed: u64) -> u64 {
+    let options = ConsensusOptions {
+        log_bytes_max: 256 << 10,
+        ..default_options()
+    };
+    let (cluster, leader) = start_with_leader(options, seed).await;
+    let (consensus, follower) = (&cluster.members[&leader], leader % 3 + 1);
+    let write = async |count| {
+        for _ in 0..count {
+            consensus.propose(vec![7; 50_000].into()).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+
+    // The follower misses entries that are then purged.
+    *cluster.pipes.inbound_blocked.lock() = Some(follower);
+    write(40).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    consensus.report_storage_space(StorageSpace {
+        store_bytes: 2 << 20,
+        free_bytes,
+    });
+
+    cluster.pipes.limit_bandwidth(follower, 100_000);
+    *cluster.pipes.inbound_blocked.lock() = None;
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    write(50).await;
+    let received = || cluster.members[&follower].counters().snapshots_received;
+    assert_eq!(received(), 0, "random_seed = {seed}");
+
+    cluster.pipes.limit_bandwidth(follower, 10_000_000);
+    wait_until("the follower catches up", || {
+        let applied = |member| cluster.state_machines[&member].applied().position;
+        applied(follower) == applied(leader)
+    })
+    .await;
+    received()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_is_kept_during_a_long_snapshot_transfer_if_the_disk_has_room() {
+    let seed = metastore_mutations::seed();
+    let with_room = snapshots_to_catch_up(1 << 30, seed).await;
+    assert_eq!(with_room, 1, "random_seed = {seed}");
+
+    let without_room = snapshots_to_catch_up(1 << 20, seed).await;
+    assert!(without_room > 1, "random_seed = {seed}");
 }
 
 #[tokio::test(start_paused = true)]
