@@ -10,7 +10,7 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Client, Member, MemberBuilder};
 
-use crate::support::{compact, wait_for_log};
+use crate::support::{compact, peers, start_members, wait_for_log};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay of each read from a file.
@@ -173,6 +173,60 @@ async fn hashes_equal_etcds_while_compactions_run() {
             compact(&theirs, compact_revision).await;
         }
         assert_eq!(hashes, [], "these hashes were not compared");
+    })
+    .await;
+}
+
+/// What a member logs after a successful self-check of a large store.
+const SELF_CHECK_PASSED: &str = "a quorum has this member's hash";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn the_self_check_passes_during_compactions_and_is_not_repeated_after_a_restart() {
+    with_test_timeout(async {
+        // The self-check is off until the store has been filled.
+        let builders = ["m0", "m1", "m2"].map(|name| {
+            let builder = MemberBuilder::new(Binary::MetaStore).name(name);
+            builder
+                .read_delay(READ_DELAY)
+                .flag("--corrupt-check-time=1h")
+        });
+        let cluster = peers(&builders);
+        let builders = builders.map(|builder| builder.initial_cluster(cluster.clone()));
+        let mut members = start_members(builders).await;
+        let revision = fill(&members[0].client(), Duration::from_secs(3)).await;
+        compact(&members[0].client(), revision).await;
+        for member in &mut members {
+            member.client().get("key-0").await.unwrap();
+            flush(member).await;
+            member.terminate().await;
+            member.add_flag("--corrupt-check-time=0");
+            member.restart().await;
+        }
+
+        // Several compactions happen during each hash. A check is only repeated if one of them
+        // falls between the starts of its hashes, but then not for over a minute.
+        let client = members[0].client();
+        let has_passed = |member: &Member| member.log().contains(SELF_CHECK_PASSED);
+        let mut round = 0;
+        while !members.iter().any(has_passed) {
+            write_and_compact(&client, round).await;
+            round += 1;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        for member in &members {
+            assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
+            assert!(!member.log().contains("diverged"));
+            assert!(!member.log().contains("detected storage corruption"));
+        }
+
+        // A check at startup would finish after 5 s plus twice the reading time.
+        let member = members.iter_mut().find(|member| has_passed(member));
+        let member = member.unwrap();
+        member.terminate().await;
+        member.restart().await;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert!(!has_passed(member));
     })
     .await;
 }

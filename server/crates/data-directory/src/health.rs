@@ -89,6 +89,18 @@ pub(crate) struct HealthRecord {
     /// Start times of the latest repairs, in Unix seconds.
     pub recent_repairs: Vec<u64>,
     pub totals: HealthStats,
+    /// The last comparison of hashes, if it succeeded and was too costly to repeat at each start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub self_check: Option<PassedSelfCheck>,
+}
+
+/// When a member last found that a quorum has its hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PassedSelfCheck {
+    /// When the check finished, in Unix seconds.
+    pub finished_at: u64,
+    /// The delay before the next check, in seconds.
+    pub delay_seconds: u64,
 }
 
 /// Values for metrics. They are persisted because a repair restarts the process.
@@ -477,6 +489,16 @@ impl Health {
     /// Records the time of a scrub that found no damage.
     pub fn record_clean_scrub(&self) {
         self.update_best_effort(|record| record.totals.scrubbed_at = now());
+    }
+
+    /// The self-check that was last recorded, possibly by an earlier process.
+    pub fn self_check(&self) -> Option<PassedSelfCheck> {
+        self.record.lock().self_check
+    }
+
+    /// Records a self-check, or forgets the last one. Blocks on disk I/O if that is a change.
+    pub fn record_self_check(&self, check: Option<PassedSelfCheck>) {
+        self.update_best_effort(|record| record.self_check = check);
     }
 
     /// Whether a scrub was requested since the last call.

@@ -17,6 +17,7 @@ pub mod compaction;
 pub mod lease;
 
 pub mod mirror;
+mod pacer;
 mod proposals;
 pub mod quota;
 mod read_latency;
@@ -51,6 +52,8 @@ use self::compaction::Compaction;
 use self::lease::LeaseManager;
 
 use self::mirror::MirrorTracker;
+pub use self::pacer::HashPace;
+use self::pacer::Pacer;
 pub use self::proposals::Proposal;
 use self::read_latency::ReadLatency;
 use self::space::QuotaUsage;
@@ -299,13 +302,30 @@ impl Keyspace {
     /// # Errors
     /// `Compacted` or `FutureRev` if the revision is not readable, or a storage error.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
+        Ok(self.paced_hash_kv(revision, HashPace::Full).await?.0)
+    }
+
+    /// Like [`Keyspace::hash_kv`], at the given pace. Also returns how long the hash took, without
+    /// its pauses.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRev` if the revision is not readable, or a storage error.
+    pub async fn paced_hash_kv(
+        &self,
+        revision: i64,
+        pace: HashPace,
+    ) -> Result<(HashKv, Duration), RequestError> {
         let reader = self.reader();
         let (sender, receiver) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
-            let hash = reader.hash_kv_until(revision, &|| sender.is_closed());
+            let pacer = Pacer::start(pace);
+            let hash = reader.hash_kv_until(revision, &|| {
+                pacer.pause_if_due();
+                sender.is_closed()
+            });
 
             // This only fails if the hash has been cancelled.
-            let _ = sender.send(hash);
+            let _ = sender.send(hash.map(|hash| (hash, pacer.work_time())));
         });
         Ok(receiver.await.map_err(|_| EtcdError::Stopped)??)
     }

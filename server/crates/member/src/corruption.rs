@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_consensus::StorageHealth;
-use metastore_data_directory::health::CorruptionKind;
+use metastore_data_directory::health::{self, CorruptionKind, PassedSelfCheck};
+use metastore_keyspace::HashPace;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{AlarmType, HashKvResponse};
 use metastore_proto::peer::PeerHashKvRequest;
@@ -42,6 +43,9 @@ const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A self-check reads all keys on every member, so the interval is at least this multiple of the
 /// hashing time.
 const SELF_CHECK_DELAY_FACTOR: u32 = 500;
+/// If hashing takes longer than this, a restart does not bring the next self-check forward.
+/// Otherwise a rolling restart of three members would read a large store nine times.
+const COSTLY_HASH_TIME: Duration = Duration::from_secs(2);
 
 struct PeerHash {
     member: MemberId,
@@ -57,7 +61,9 @@ impl Member {
             .keys()
             .filter(|member| **member != self.replication.member_id)
             .map(|member| async move {
-                let hash = self.peer_hash(*member, revision, 0, timeout).await;
+                let hash = self
+                    .peer_hash(*member, revision, 0, HashPace::Full, timeout)
+                    .await;
                 if let Err(error) = &hash {
                     tracing::warn!(
                         "local-member-id" = format!("{:x}", self.replication.member_id),
@@ -80,6 +86,7 @@ impl Member {
         member: MemberId,
         revision: i64,
         applied_index: u64,
+        pace: HashPace,
         timeout: Duration,
     ) -> Result<HashKv, RequestError> {
         let request = PeerHashKvRequest {
@@ -87,7 +94,10 @@ impl Member {
             applied_index,
         };
         let body = request.encode_to_vec().into();
-        let call = PeerCall::HashKv as u32;
+        let call = match pace {
+            HashPace::Full => PeerCall::HashKv,
+            HashPace::Background => PeerCall::BackgroundHashKv,
+        } as u32;
         let consensus = &self.replication.consensus;
         let response = consensus.call_peer(member, call, body, timeout).await;
         let response = response.map_err(|error| RequestError::Unknown(error.to_string()))?;
@@ -184,8 +194,12 @@ impl Member {
     }
 
     /// Compares this member's hash with each other voter's. Sets `hash_time` to how long the local
-    /// hash took.
-    async fn check_self(&self, hash_time: &mut Duration) -> Result<SelfCheck, RequestError> {
+    /// hash took, without its pauses.
+    async fn check_self(
+        &self,
+        pace: HashPace,
+        hash_time: &mut Duration,
+    ) -> Result<SelfCheck, RequestError> {
         self.replication.catch_up_with_leader().await?;
         let revision = self.keyspace.reader().revision();
         // Read the index after the revision, so that a peer that has applied this index also has
@@ -194,19 +208,20 @@ impl Member {
 
         // Hashes are only comparable at the same compact revision. So all members begin together:
         // on a large store, there would always be a compaction before the first hash has finished.
-        let local = async {
-            let started = tokio::time::Instant::now();
-            let local = self.keyspace.hash_kv(revision).await;
-            *hash_time = started.elapsed();
-            local
-        };
+        let started = tokio::time::Instant::now();
+        let local = self.keyspace.paced_hash_kv(revision, pace);
         let voters = self.replication.consensus.voters();
         let others = voters
             .iter()
             .filter(|id| **id != self.replication.member_id);
-        let hashes = others.map(|id| self.peer_hash(*id, revision, applied_index, NO_TIMEOUT));
+        let hashes =
+            others.map(|id| self.peer_hash(*id, revision, applied_index, pace, NO_TIMEOUT));
         let (local, hashes) = tokio::join!(local, futures::future::join_all(hashes));
-        let local = local?;
+
+        // Even if the local hash has failed, the peers have done their work. The retry must wait.
+        *hash_time = started.elapsed();
+        let (local, work_time) = local?;
+        *hash_time = work_time;
 
         self.replication.catch_up_with_leader().await?;
         Ok(evaluate_self_check(
@@ -432,13 +447,24 @@ fn evaluate_self_check(
     }
 }
 
+/// The delay before a process's first self-check. `now` is in Unix seconds.
+fn first_self_check_delay(last: Option<PassedSelfCheck>, now: u64) -> Duration {
+    // A clock that was set back must not postpone the check.
+    let seconds_left = last.map_or(0, |last| {
+        let age = now.abs_diff(last.finished_at);
+        last.delay_seconds.saturating_sub(age)
+    });
+    SELF_CHECK_DELAY.max(Duration::from_secs(seconds_left))
+}
+
 /// Runs the self-check, unless one of etcd's periodic checks is enabled.
 pub async fn check_self_periodically(member: Arc<Member>) {
     if !member.options.self_check_enabled || !member.options.use_os_threads {
         return;
     }
 
-    let (mut delay, mut checked_index, mut saw_mismatch) = (SELF_CHECK_DELAY, 0, false);
+    let mut delay = first_self_check_delay(member.health.self_check(), health::now());
+    let (mut checked_index, mut saw_mismatch) = (0, false);
     while member.replication.sleep(delay).await {
         let index = member.applied_index();
         let voters = member.replication.consensus.voters();
@@ -447,12 +473,33 @@ pub async fn check_self_periodically(member: Arc<Member>) {
             continue;
         }
 
-        let mut hash_time = Duration::ZERO;
-        let outcome = member.check_self(&mut hash_time).await;
-        let long_delay = SELF_CHECK_INTERVAL.max(SELF_CHECK_DELAY_FACTOR * hash_time);
+        // After a mismatch, a repair is waiting for the second check.
         let is_repeated = std::mem::take(&mut saw_mismatch);
+        let pace = if is_repeated {
+            HashPace::Full
+        } else {
+            HashPace::Background
+        };
+        let mut hash_time = Duration::ZERO;
+        let outcome = member.check_self(pace, &mut hash_time).await;
+
+        // The hash's pauses, which are as long as its work, count towards the interval.
+        let long_delay = SELF_CHECK_INTERVAL.max((SELF_CHECK_DELAY_FACTOR - 1) * hash_time);
+        let is_equal = matches!(outcome, Ok(SelfCheck::Equal));
+        let passed = (is_equal && hash_time > COSTLY_HASH_TIME).then(|| PassedSelfCheck {
+            finished_at: health::now(),
+            delay_seconds: long_delay.as_secs(),
+        });
+        if passed != member.health.self_check() {
+            let health = Arc::clone(&member.health);
+            let _ = tokio::task::spawn_blocking(move || health.record_self_check(passed)).await;
+        }
+
         delay = match outcome {
             Ok(SelfCheck::Equal) => {
+                if passed.is_some() {
+                    tracing::info!(?hash_time, next_in = ?long_delay, "a quorum has this member's hash");
+                }
                 checked_index = index;
                 long_delay
             }
@@ -521,6 +568,19 @@ pub async fn monitor_compact_hash(member: Arc<Member>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restart_keeps_the_schedule_of_a_costly_self_check() {
+        let last = Some(PassedSelfCheck {
+            finished_at: 10_000,
+            delay_seconds: 1000,
+        });
+        let delay = |last, now| first_self_check_delay(last, now).as_secs();
+        assert_eq!(delay(None, 10_000), 5);
+        assert_eq!(delay(last, 10_300), 700);
+        assert_eq!(delay(last, 20_000), 5, "the check is overdue");
+        assert_eq!(delay(last, 0), 5, "the clock was set back");
+    }
 
     fn hash(hash: u32, compact_revision: i64) -> HashKv {
         HashKv {

@@ -27,6 +27,8 @@ pub enum PeerCall {
     /// Hashes the keys at a revision. Takes a `PeerHashKvRequest`; returns a `HashKvResponse` in a
     /// [`PeerResponse`].
     HashKv = 15,
+    /// Like [`PeerCall::HashKv`], but pauses between reads, because nothing is waiting for it.
+    BackgroundHashKv = 34,
     /// Returns the etcd version that the member advertises, as text.
     ServerVersion = 16,
     /// Returns the member's `StatusResponse` in a [`PeerResponse`].
@@ -56,6 +58,7 @@ impl PeerCall {
             Self::ChangeMembership,
             Self::Ping,
             Self::HashKv,
+            Self::BackgroundHashKv,
             Self::ServerVersion,
             Self::Status,
             Self::RecentMetricsAndEvents,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use metastore_consensus::{HandlerError, PeerHandler};
+use metastore_keyspace::HashPace;
 use metastore_network::stream::{BoxedStream, PeekedStream};
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest, PeerHashKvRequest};
@@ -106,7 +107,7 @@ async fn dispatch(
                 result.map_err(LeaderCallError::from),
             ))
         }
-        PeerCall::HashKv => {
+        PeerCall::HashKv | PeerCall::BackgroundHashKv => {
             let request = PeerHashKvRequest::decode(body)?;
             if request.applied_index > 0 {
                 member
@@ -114,8 +115,14 @@ async fn dispatch(
                     .wait_applied(LogIndex(request.applied_index))
                     .await?;
             }
-            let hash = member.keyspace.hash_kv(request.revision).await;
-            let hash = hash.map(|hash| member.keyspace.hash_response(&hash));
+
+            let pace = if call == PeerCall::BackgroundHashKv {
+                HashPace::Background
+            } else {
+                HashPace::Full
+            };
+            let hash = member.keyspace.paced_hash_kv(request.revision, pace).await;
+            let hash = hash.map(|(hash, _)| member.keyspace.hash_response(&hash));
             Ok(PeerResponse::encode_result(
                 hash.map_err(LeaderCallError::from),
             ))
@@ -159,7 +166,9 @@ impl PeerHandler for PeerService {
                 // Concurrent calls per connection are limited, so free the slot once the caller has
                 // timed out.
                 let timeout = match call {
-                    PeerCall::Defragment | PeerCall::HashKv => Duration::MAX,
+                    PeerCall::Defragment | PeerCall::HashKv | PeerCall::BackgroundHashKv => {
+                        Duration::MAX
+                    }
                     _ => member.replication.request_timeout(),
                 };
                 tokio::time::timeout(timeout, dispatch(member, from, call, body))
@@ -178,6 +187,7 @@ impl PeerHandler for PeerService {
                 | PeerCall::PrepareForRemoval
                 | PeerCall::MoveLeader
                 | PeerCall::HashKv
+                | PeerCall::BackgroundHashKv
                 | PeerCall::LeaseRenew
                 | PeerCall::LeaseTimeToLive
                 | PeerCall::ChangeMembership => runtime.spawn(response).await?,
