@@ -230,3 +230,26 @@ async fn the_self_check_passes_during_compactions_and_is_not_repeated_after_a_re
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn metastorectl_limits_long_calls_only_if_the_user_sets_a_timeout() {
+    with_test_timeout(async {
+        let member = slow_member(Duration::from_secs(7)).await;
+        let run = |arguments: &str| {
+            let mut command = Command::new(Binary::MetaStore.path().with_file_name("metastorectl"));
+            command.arg(format!("--endpoints={}", member.endpoint()));
+            command.arg("--dial-timeout=30s").args(arguments.split(' '));
+            command.output().unwrap()
+        };
+
+        let hash = run("--command-timeout=2s endpoint hashkv");
+        assert!(!hash.status.success(), "{hash:?}");
+
+        // The first compaction reads all values, which takes longer than the default timeout.
+        let revision = member.client().put("key-0", "garbage").await.unwrap();
+        let compaction = run(&format!("compaction --physical {revision}"));
+        assert!(compaction.status.success(), "{compaction:?}");
+    })
+    .await;
+}

@@ -162,16 +162,15 @@ async fn hash_kv(context: Context) -> Result<(), Failure> {
     for endpoint in endpoints(&context).await? {
         let hash = async {
             let client = context.client_for(&endpoint).await?;
+            let client = client.with_command_timeout(context.long_call_timeout());
             let _spinner = progress::spinner(format!("Hashing {endpoint}"));
-            Ok::<_, Failure>(
-                client
-                    .maintenance()
-                    .hash_kv(pb::HashKvRequest { revision })
-                    .await?,
-            )
+            let request = pb::HashKvRequest { revision };
+            client
+                .with_timeout(client.maintenance().hash_kv(request))
+                .await
         };
         match hash.await {
-            Ok(response) => responses.push((endpoint, response.into_inner())),
+            Ok(response) => responses.push((endpoint, response)),
             Err(failure) => {
                 eprintln!("cannot get the hash of {endpoint}: {}", failure.message);
                 last_failure = Some(failure);

@@ -355,11 +355,13 @@ async fn compaction(context: Context) -> Result<(), Failure> {
     let revision: i64 = revision
         .parse()
         .map_err(|error| Failure::error(format!("{revision:?}: {error}")))?;
-    let client = context.client().await?;
-    let request = pb::CompactionRequest {
-        revision,
-        physical: context.arguments.boolean("physical"),
-    };
+    let physical = context.arguments.boolean("physical");
+    let mut client = context.client().await?;
+    if physical {
+        client = client.with_command_timeout(context.long_call_timeout());
+    }
+
+    let request = pb::CompactionRequest { revision, physical };
     let spinner = progress::spinner("Compacting");
     client.with_timeout(client.kv().compact(request)).await?;
     drop(spinner);

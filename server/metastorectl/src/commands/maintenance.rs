@@ -135,6 +135,7 @@ async fn defrag(context: Context) -> Result<(), Failure> {
         let started = Instant::now();
         let defragment = async {
             let client = context.client_for(&endpoint).await?;
+            let client = client.with_command_timeout(context.long_call_timeout());
             let _spinner = progress::spinner(format!("Defragmenting {endpoint}"));
             client
                 .with_timeout(

@@ -19,6 +19,7 @@ mod watch;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use metastore_proto::version::{ETCD_VERSION, Version};
@@ -149,7 +150,7 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "command-timeout",
         Kind::Duration,
         "5s",
-        "Timeout for short-running commands. It does not apply to watches, locks and snapshots",
+        "Timeout for short-running commands. It does not apply to watches and locks, and only if set to snapshots, hashes, defragmentation and physical compaction",
     ),
     flag(
         "keepalive-time",
@@ -231,6 +232,18 @@ pub struct Context {
 }
 
 impl Context {
+    /// The timeout of a call whose duration grows with the store, and which reports no progress.
+    /// The default of `--command-timeout` is too short for it, so the flag applies only if it is
+    /// set. Keepalive pings detect a member that has died.
+    pub fn long_call_timeout(&self) -> Duration {
+        const LAST_RESORT: Duration = Duration::from_secs(24 * 60 * 60);
+        if self.arguments.is_set("command-timeout") {
+            self.options.command_timeout
+        } else {
+            LAST_RESORT
+        }
+    }
+
     /// Connects to the first endpoint that responds.
     ///
     /// # Errors
