@@ -1,6 +1,6 @@
 //! `export`: writes the archived state at a point in time to an etcd snapshot file.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::ffi::OsStringExt;
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
+use metastore_etcd_format::key_groups::{KeyGroups, Record};
 use metastore_etcd_format::{BoltBuilder, Layout, PageSink};
 use metastore_proto::{KeyValue, human_bytes};
 use metastore_revision_model::Revision;
@@ -134,13 +135,13 @@ pub async fn run(
         changes,
         compact_revision,
         excluded_prefixes,
-        last_changes: HashMap::new(),
+        retained: Vec::new(),
         leases: BTreeMap::new(),
     };
 
     let bytes = tokio::task::block_in_place(|| {
         set_step("Compacting".to_owned());
-        store.compact(&ttls)?;
+        store.compact(&ttls, scratch_dir)?;
         store.write_to(output.as_file_mut(), set_step)
     });
 
@@ -233,8 +234,8 @@ struct Store {
     changes: File,
     compact_revision: i64,
     excluded_prefixes: Vec<Vec<u8>>,
-    /// The last change to each key up to the compact revision.
-    last_changes: HashMap<Vec<u8>, Revision>,
+    /// Whether each row up to the compact revision survives the compaction.
+    retained: Vec<bool>,
     /// The rows of the bbolt bucket `lease`.
     leases: BTreeMap<Vec<u8>, Vec<u8>>,
 }
@@ -287,28 +288,42 @@ impl Store {
 
     /// Determines which rows survive compaction and which leases to export. `ttls` comes from the
     /// change files.
-    fn compact(&mut self, ttls: &HashMap<i64, i64>) -> anyhow::Result<()> {
-        let (mut last_changes, mut lease_by_key) = (HashMap::new(), HashMap::new());
+    fn compact(&mut self, ttls: &HashMap<i64, i64>, scratch_dir: &Path) -> anyhow::Result<()> {
+        // The numbers of rows before the compact revision, and up to it.
+        let (mut before_count, mut compacted_count) = (0, 0);
+        let mut keys = KeyGroups::new(vec![scratch_dir.to_owned()]);
         self.rows(&mut |row| {
-            let key = row.key();
-            if row.revision.main <= self.compact_revision {
-                // A deletion at the compact revision stays, so that a watch can begin there.
-                if row.is_deletion && row.revision.main < self.compact_revision {
-                    last_changes.remove(key)
-                } else {
-                    last_changes.insert(key.to_vec(), row.revision)
-                };
+            let lease = LeaseOnlyKeyValue::decode(row.pair)?.lease;
+            keys.push(row.key(), row.is_deletion, lease);
+            if row.revision.main < self.compact_revision {
+                before_count = keys.record_count();
             }
-            match LeaseOnlyKeyValue::decode(row.pair)?.lease {
-                0 => lease_by_key.remove(key),
-                id => lease_by_key.insert(key.to_vec(), id),
-            };
+            if row.revision.main <= self.compact_revision {
+                compacted_count = keys.record_count();
+            }
             Ok(())
         })?;
 
-        self.last_changes = last_changes;
+        let (mut retained, mut used_leases) = (vec![false; compacted_count], BTreeSet::new());
+        let update = |(last_compacted, lease): &mut (Option<Record>, i64), record: Record| {
+            if record.number < compacted_count {
+                *last_compacted = Some(record);
+            }
+            *lease = record.lease;
+        };
+        keys.fold(update, |(last_compacted, lease)| {
+            if let Some(record) = last_compacted {
+                // A deletion at the compact revision stays, so that a watch can begin there.
+                retained[record.number] = !record.is_tombstone || record.number >= before_count;
+            }
+            if lease != 0 {
+                used_leases.insert(lease);
+            }
+        })?;
+
+        self.retained = retained;
         self.leases = self.snapshot.file.rows("lease")?.into_iter().collect();
-        for id in lease_by_key.into_values() {
+        for id in used_leases {
             let row_key = id.to_be_bytes().to_vec();
             let ttl = match ttls.get(&id) {
                 Some(ttl) if *ttl > 0 => *ttl,
@@ -345,10 +360,11 @@ impl Store {
                 builder.row(key, value)?;
             }
             if name == "key" {
+                let mut retained = self.retained.iter().copied();
                 self.rows(&mut |row| {
                     let key = row.key();
-                    let is_retained = row.revision.main > self.compact_revision
-                        || self.last_changes.get(key) == Some(&row.revision);
+                    // The compacted rows come first, and all later ones are retained.
+                    let is_retained = retained.next().unwrap_or(true);
                     if is_retained
                         && !self
                             .excluded_prefixes
