@@ -291,6 +291,47 @@ async fn sigterm_and_sigint_stop_a_single_member_cleanly() {
     .await;
 }
 
+/// Opens a watch on `key` as kube-apiserver does, so that it ends if the member has no leader.
+async fn watch_with_leader(
+    client: &Client,
+    key: &'static str,
+) -> Result<tonic::Streaming<pb::WatchResponse>, tonic::Status> {
+    let create = pb::WatchCreateRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    let mut request = tonic::Request::new(watch_requests(create));
+    let metadata = request.metadata_mut();
+    metadata.insert("hasleader", "true".parse().unwrap());
+
+    Ok(client.watch.clone().watch(request).await?.into_inner())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_that_starts_just_after_an_election_does_not_fail() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 2).await;
+        let client = cluster.members[0].client();
+        let start = async || loop {
+            match watch_with_leader(&client, "a").await {
+                Ok(watch) => return watch,
+                Err(status) => assert_eq!(status.message(), "etcdserver: no leader"),
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        };
+
+        let mut earlier = start().await;
+        cluster.members[1].pause();
+        while earlier.message().await.is_ok() {}
+        cluster.members[1].resume();
+
+        // The member accepts the stream as soon as it has a leader.
+        let mut watch = start().await;
+        assert!(watch.message().await.unwrap().unwrap().created);
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_quorum_only_serializable_reads_succeed() {
     with_test_timeout(async {
@@ -299,21 +340,7 @@ async fn without_quorum_only_serializable_reads_succeed() {
         client.put("a", "1").await.unwrap();
         client.wait_for_key("a", Duration::from_secs(5)).await;
 
-        let create = pb::WatchCreateRequest {
-            key: "a".into(),
-            ..Default::default()
-        };
-        let mut request = tonic::Request::new(watch_requests(create));
-        request
-            .metadata_mut()
-            .insert("hasleader", "true".parse().unwrap());
-        let mut watch = client
-            .watch
-            .clone()
-            .watch(request)
-            .await
-            .unwrap()
-            .into_inner();
+        let mut watch = watch_with_leader(&client, "a").await.unwrap();
         assert!(watch.message().await.unwrap().unwrap().created);
 
         let killed_ids = [

@@ -93,8 +93,9 @@ pub struct Replication {
     stopping: watch::Receiver<bool>,
     /// Which client streams are being moved to other members.
     draining: watch::Sender<Option<Drain>>,
-    /// Whether there has been no leader for [`LEADERLESS_ELECTIONS_MAX`] election timeouts.
-    leaderless: watch::Sender<bool>,
+    /// Signals each check that finds no leader, from the [`LEADERLESS_ELECTIONS_MAX`]th in a row.
+    /// This is not a flag, which would still be set for a while after an election.
+    leaderless: watch::Sender<()>,
     /// When the leader last changed. Determines which of etcd's timeout errors to return.
     last_elected: Mutex<Option<Instant>>,
     read_index_timer: Arc<ReadIndexTimer>,
@@ -183,28 +184,40 @@ impl Replication {
     /// Checks for a leader once per election timeout until shutdown. Drives
     /// [`Self::wait_until_leaderless`].
     pub async fn monitor_leader(self: Arc<Self>) {
+        let mut statuses = self.watch_status();
         let mut leaderless_ticks = 0;
-        while self.sleep(self.options.election_timeout).await {
-            leaderless_ticks = match self.leader() {
+        loop {
+            let is_running = tokio::select! {
+                biased;
+                is_running = self.sleep(self.options.election_timeout) => is_running,
+                // A leader that is lost again before the next check also restarts the count.
+                Ok(_) = statuses.wait_for(|it| it.leader.is_some()), if leaderless_ticks > 0 => {
+                    leaderless_ticks = 0;
+                    true
+                }
+            };
+            if !is_running {
+                return;
+            }
+
+            // While the status is borrowed, no stream can start under a new leader.
+            let status = statuses.borrow();
+            leaderless_ticks = match status.leader {
                 None => leaderless_ticks + 1,
                 Some(_) => 0,
             };
-            let is_leaderless = leaderless_ticks >= LEADERLESS_ELECTIONS_MAX;
-            self.leaderless.send_if_modified(|before| {
-                std::mem::replace(before, is_leaderless) != is_leaderless
-            });
+            if leaderless_ticks >= LEADERLESS_ELECTIONS_MAX {
+                self.leaderless.send_replace(());
+            }
         }
     }
 
-    /// Waits until there has been no leader for about three election timeouts. Does not poll.
+    /// Waits until there has been no leader for about three election timeouts. An outage that ended
+    /// before the call does not count. Does not poll.
     pub fn wait_until_leaderless(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut leaderless = self.leaderless.subscribe();
         async move {
-            if leaderless
-                .wait_for(|is_leaderless| *is_leaderless)
-                .await
-                .is_err()
-            {
+            if leaderless.changed().await.is_err() {
                 std::future::pending().await
             }
         }
