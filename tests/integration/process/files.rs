@@ -158,7 +158,7 @@ async fn obsolete_files_are_never_truncated() {
 }
 
 async fn wait_until_first_segment_is_replaced(member: &Member) {
-    wait_for_log(member, &["a file of the Raft log was deleted or truncated"]).await;
+    wait_for_log(member, &["a file of the Raft log was deleted"]).await;
     eventually("the lost segment is purged", TIMEOUT, || async {
         // The member closes the file once the purge is durable.
         let descriptors = fs::read_dir(format!("/proc/{}/fd", member.process_id().unwrap()));
@@ -207,6 +207,30 @@ async fn running_members_survive_the_loss_of_all_their_logs() {
         }
     })
     .await;
+}
+
+/// The second script leaves the open file with a name, so only its contents show the replacement.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_member_survives_the_replacement_of_its_log_with_a_copy() {
+    for script in [
+        "for file in member/raft/*.seg; do cp $file copy && mv copy $file; done",
+        "for file in member/raft/*.seg; do cp $file copy && ln $file kept && mv copy $file; done",
+    ] {
+        with_test_timeout(async {
+            let mut member = Member::start(Binary::MetaStore).await;
+            put_keys(&member, 0..10).await;
+            shell(&member, script);
+            put_keys(&member, 10..20).await;
+            wait_until_first_segment_is_replaced(&member).await;
+            put_keys(&member, 20..30).await;
+
+            member.kill();
+            member.restart().await;
+            assert_has_keys(&member, 30).await;
+            member.assert_log_is_clean();
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

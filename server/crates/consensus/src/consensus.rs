@@ -564,8 +564,8 @@ impl Consensus {
         self.inner.log.verify(throttle)
     }
 
-    /// Returns the path of a log file that was deleted or truncated since the last call. The node
-    /// then replaces the file's entries with a snapshot, once they are applied. Blocks.
+    /// Returns the path of a log file that was lost or replaced since the last call. The node then
+    /// replaces the file's entries with a snapshot, once they are applied. Blocks.
     pub fn abandon_lost_segments(&self) -> Option<PathBuf> {
         self.inner.log.abandon_lost_segments()
     }

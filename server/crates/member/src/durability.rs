@@ -30,7 +30,7 @@ pub(crate) async fn flush_periodically(member: Arc<Member>) {
     }
 }
 
-/// Saves the data if another process deletes or truncates a file of the open log.
+/// Saves the data if another process deletes, truncates or replaces a file of the open log.
 pub(crate) async fn monitor_log_files(member: Arc<Member>) {
     while member.options.use_os_threads && member.replication.sleep(LOG_CHECK_INTERVAL).await {
         check_log_files(&member).await;
@@ -58,12 +58,12 @@ async fn check_log_files(member: &Arc<Member>) {
 
     tracing::error!(
         file = %path.display(),
-        "a file of the Raft log was deleted or truncated; replacing it with a snapshot. Keep \
-         clean-up jobs away from the data directory"
+        "a file of the Raft log was deleted, truncated or replaced; taking a snapshot instead. \
+         Keep clean-up jobs away from the data directory"
     );
     event(
         Level::Error,
-        "A file of the Raft log was deleted or truncated".to_owned(),
+        "A file of the Raft log was deleted, truncated or replaced".to_owned(),
     );
     // The snapshot has to wait until all entries of the file are committed.
     flush(member).await;

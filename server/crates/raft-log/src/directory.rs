@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::disk::{Disk, DiskFile, DiskLock};
+use crate::disk::{Disk, DiskFile, DiskLock, InodeMatch};
 use crate::error::LogError;
 use crate::segment::{
     LOCK_NAME, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME, segment_name,
@@ -18,6 +18,9 @@ const ZERO_CHUNK_BYTES: usize = 16 * 1024;
 /// Background zeroing syncs after this many chunks, so that a log sync never queues behind more
 /// than a few MiB.
 const ZERO_CHUNKS_PER_SYNC: usize = (4 << 20) / ZERO_CHUNK_BYTES;
+
+/// How many of the last synced bytes are compared to tell a segment from a copy of it.
+const COMPARED_BYTES: u64 = 4096;
 
 #[derive(Clone)]
 pub(crate) struct LogDirectory {
@@ -157,6 +160,34 @@ impl LogDirectory {
         }
     }
 
+    /// Whether another process has put a copy in the place of an open segment, so that writes go to
+    /// a file which a restart does not find. For the active segment, `end` is the offset at which
+    /// its synced records end.
+    ///
+    /// Inode numbers are not stable on every file system, so this needs a second sign: the open
+    /// file has no links, or the other one lacks the latest write. An error proves nothing.
+    pub fn is_replaced(&self, segment: &Segment, end: Option<u64>) -> bool {
+        match segment.file.compare_inode(&segment.path) {
+            Ok(InodeMatch::Unlinked) => true,
+            Ok(InodeMatch::Different) => {
+                end.is_some_and(|end| matches!(self.differs_before(segment, end), Ok(true)))
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the last bytes before `offset` differ between a segment and the file at its path.
+    fn differs_before(&self, segment: &Segment, offset: u64) -> io::Result<bool> {
+        let length = offset.min(COMPARED_BYTES);
+        let read = |file: &dyn DiskFile| {
+            let mut bytes = vec![0; length as usize];
+            file.read_at(&mut bytes, offset - length).map(|()| bytes)
+        };
+
+        let named = self.disk.open_read_only(&segment.path)?;
+        Ok(read(&*named)? != read(&*segment.file)?)
+    }
+
     /// Creates the log's directory again if it was deleted. Fails if its parent is gone too.
     pub fn recreate(&self) -> Result<(), LogError> {
         if let Some(parent) = self
@@ -191,5 +222,61 @@ impl LogDirectory {
         self.disk
             .sync_directory(&self.path)
             .map_err(LogError::io("sync the directory", &self.path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::RealDisk;
+
+    /// A file whose inode number never matches that of its path.
+    struct UnstableInode(Arc<dyn DiskFile>);
+
+    impl DiskFile for UnstableInode {
+        fn length(&self) -> io::Result<u64> {
+            self.0.length()
+        }
+        fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+            self.0.read_at(buffer, offset)
+        }
+        fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<()> {
+            self.0.write_at(buffer, offset)
+        }
+        fn sync_data(&self) -> io::Result<()> {
+            self.0.sync_data()
+        }
+        fn compare_inode(&self, _path: &Path) -> io::Result<InodeMatch> {
+            Ok(InodeMatch::Different)
+        }
+    }
+
+    #[test]
+    fn another_inode_number_alone_is_no_replacement() -> io::Result<()> {
+        let temporary = tempfile::tempdir()?;
+        let directory = LogDirectory {
+            disk: Arc::new(RealDisk),
+            path: temporary.path().to_owned(),
+            identity: LogIdentity {
+                cluster_id: 1,
+                member_id: crate::MemberId(1),
+            },
+        };
+        let path = directory.segment_path(1);
+        let segment = Segment {
+            sequence: 1,
+            file: Arc::new(UnstableInode(RealDisk.create(&path)?)),
+            path,
+            bytes: 6,
+            salt: 0,
+        };
+
+        segment.file.write_at(b"synced", 0)?;
+        assert!(!directory.is_replaced(&segment, Some(6)));
+
+        std::fs::remove_file(&segment.path)?;
+        std::fs::write(&segment.path, b"syn\0\0\0")?;
+        assert!(directory.is_replaced(&segment, Some(6)));
+        Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -62,6 +62,22 @@ pub trait DiskFile: Send + Sync {
     fn sync_data(&self) -> io::Result<()>;
     /// Drops the file's clean pages from the page cache, so that the next read comes from the disk.
     fn drop_cache(&self) {}
+    /// Compares the inode of this file with that of the file which `path` names now.
+    fn compare_inode(&self, _path: &Path) -> io::Result<InodeMatch> {
+        Ok(InodeMatch::Same)
+    }
+}
+
+/// The result of [`DiskFile::compare_inode`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InodeMatch {
+    /// The device and inode numbers are equal.
+    Same,
+    /// The numbers differ. That alone proves nothing: on some FUSE and SMB mounts, a file's number
+    /// changes when it is renamed or looked up again.
+    Different,
+    /// The numbers differ, and only the open file has no links.
+    Unlinked,
 }
 
 /// The log contains all client data and parts of auth tokens, so only its owner may read it, as in
@@ -175,5 +191,16 @@ impl DiskFile for RealFile {
     fn drop_cache(&self) {
         // Advisory: on failure, the read is served from the page cache.
         let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
+    }
+
+    fn compare_inode(&self, path: &Path) -> io::Result<InodeMatch> {
+        let (open, named) = (self.0.metadata()?, fs::metadata(path)?);
+        Ok(if (open.dev(), open.ino()) == (named.dev(), named.ino()) {
+            InodeMatch::Same
+        } else if open.nlink() == 0 && named.nlink() > 0 {
+            InodeMatch::Unlinked
+        } else {
+            InodeMatch::Different
+        })
     }
 }

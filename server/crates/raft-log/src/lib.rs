@@ -52,7 +52,7 @@ mod tail;
 mod types;
 mod writer;
 
-pub use disk::{Disk, DiskFile, DiskLock, RealDisk};
+pub use disk::{Disk, DiskFile, DiskLock, InodeMatch, RealDisk};
 pub use error::{CORRUPTION_ADVICE, LogError};
 pub use log::RaftLog;
 pub use metastore_proto::{LogIndex, MemberId, Term};

@@ -237,8 +237,9 @@ impl RaftLog {
         }
     }
 
-    /// Checks whether another process has deleted or truncated a segment, and returns its path the
-    /// first time. Call it periodically: writes to such a file succeed, but a restart loses them.
+    /// Checks whether another process has deleted, truncated or replaced a segment, and returns its
+    /// path the first time. Call it periodically: writes to such a file succeed, but a restart
+    /// loses them.
     ///
     /// The log then continues in a new segment. It is durable again once it has been purged up to
     /// [`RaftLog::purge_index_for_size`].
@@ -247,9 +248,11 @@ impl RaftLog {
             inner, directory, ..
         } = &*self.handle.shared;
         let segments: Vec<_> = inner.lock().segments.values().cloned().collect();
-        let lost = segments
-            .into_iter()
-            .rfind(|segment| directory.has_lost(segment))?;
+        let end = inner.lock().synced_end;
+        let lost = segments.into_iter().rfind(|segment| {
+            let end = (segment.sequence == end.sequence).then_some(end.offset);
+            directory.has_lost(segment) || directory.is_replaced(segment, end)
+        })?;
 
         // A purge may have removed the segment in the meantime.
         inner.lock().segments.get(&lost.sequence)?;
