@@ -186,8 +186,8 @@ fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recove
     ));
     if *uncommitted > 0 {
         print_line(format!(
-            "Included: the last {uncommitted} entries, which are not known to be committed, but may \
-             have been acknowledged"
+            "Included: the last {uncommitted} entries, which may have been acknowledged, but may \
+             also never have been committed"
         ));
     }
 

@@ -701,21 +701,26 @@ async fn a_gap_does_not_bring_back_the_writes_of_a_deposed_leader() {
             .unwrap()
             .unwrap();
         let term = log.entries.last().unwrap().position.term;
-        let first = log
-            .entries
-            .iter()
-            .find(|entry| entry.position.term == term)
-            .unwrap();
-        let prefix = [first.position.index.0.to_le_bytes(), term.0.to_le_bytes()].concat();
-        let bytes = fs::read(&first.segment).unwrap();
-        let offset = bytes.windows(16).position(|found| found == prefix).unwrap();
-        overwrite(&first.segment, offset as u64, b"damaged");
+        let mut of_new_term = log.entries.iter().filter(|it| it.position.term == term);
+        let mut damage_next_entry = || {
+            let entry = of_new_term.next().unwrap();
+            let prefix = [entry.position.index.0.to_le_bytes(), term.0.to_le_bytes()].concat();
+            let bytes = fs::read(&entry.segment).unwrap();
+            let offset = bytes.windows(16).position(|found| found == prefix).unwrap();
+            overwrite(&entry.segment, offset as u64, b"damaged");
+        };
+        damage_next_entry();
         fs::remove_dir_all(member_directory(survivor).join("store")).unwrap();
 
         let run = recover(&[cluster.members[leader].data_dir(), survivor.data_dir()]);
         let restored = run.restore(INCOMPLETE).await;
         assert_has_keys(&restored, 1).await;
         assert_eq!(get(&restored.client(), "discarded").await, None);
+
+        // With a longer gap, nothing shows where the new term began. The report must warn.
+        damage_next_entry();
+        let run = recover(&[cluster.members[leader].data_dir(), survivor.data_dir()]);
+        run.assert_says(&[INCOMPLETE, "never have been committed"]);
     })
     .await;
 }

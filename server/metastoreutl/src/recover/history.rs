@@ -21,6 +21,8 @@ pub(super) struct History<'a> {
     entries: BTreeMap<LogPosition, &'a SalvagedEntry>,
     /// The last entry that is known to be committed.
     pub committed: Option<LogPosition>,
+    /// Every position that a store has applied, or that a log records as committed.
+    commits: Vec<LogPosition>,
     /// The last entry that is known to have existed.
     pub newest: Option<LogPosition>,
 }
@@ -62,6 +64,7 @@ impl<'a> History<'a> {
         let mut history = Self {
             entries,
             committed,
+            commits: commits.iter().map(|(position, _)| *position).collect(),
             newest,
         };
         for ((earlier, first), (later, second)) in commits.iter().zip(commits.iter().skip(1)) {
@@ -158,6 +161,18 @@ impl<'a> History<'a> {
                 .collect();
         entries.reverse();
         entries
+    }
+
+    /// The last of the entries from `start` on that is known to be committed.
+    ///
+    /// A commit in a later term says nothing about an entry that is separated from it by a gap: the
+    /// later leader may have discarded that entry. A commit in the entry's own term does.
+    pub fn last_committed_from(&self, start: Option<LogPosition>) -> Option<LogPosition> {
+        let entries = self.entries_from(start);
+        let mut positions = entries.iter().map(|entry| entry.position);
+        positions.rfind(|position| {
+            (self.commits.iter()).any(|it| it.term == position.term && it.index >= position.index)
+        })
     }
 
     /// The number of indexes after `position` for which an entry is readable.

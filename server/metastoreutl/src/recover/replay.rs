@@ -103,7 +103,7 @@ fn replay(
         *applied += 1;
     }
 
-    let committed = history.committed;
+    let committed = history.last_committed_from(copy.and_then(|copy| copy.position));
     Ok(Recovered {
         source: source_name(copy),
         suspicion,
