@@ -8,7 +8,9 @@ use std::thread;
 use std::time::Duration;
 
 use metastore_grpc::Traffic;
-use metastore_grpc::connection::{ClientEndpoint, ConnectionContext, ConnectionOptions, serve};
+use metastore_grpc::connection::{
+    ClientEndpoint, ConnectionContext, ConnectionOptions, Reception, receive,
+};
 use metastore_member::Member;
 use metastore_network::sockets::{self, DetachedSocket, Socket};
 use metastore_raft_client::Mailbox;
@@ -33,7 +35,7 @@ async fn keep_timer_armed() {
     }
 }
 
-type AcceptedConnection = (DetachedSocket, Arc<ClientEndpoint>);
+type AcceptedConnection = (DetachedSocket, Reception, Arc<ClientEndpoint>);
 
 /// The threads that serve clients.
 pub struct ClientThreads {
@@ -72,8 +74,13 @@ impl ClientThreads {
                     runtime.block_on(async move {
                         Mailbox::install();
                         tokio::spawn(keep_timer_armed());
-                        while let Some((socket, endpoint)) = receiver.recv().await {
-                            tokio::spawn(serve(socket, endpoint, Arc::clone(&context)));
+                        while let Some((socket, reception, endpoint)) = receiver.recv().await {
+                            tokio::spawn(receive(
+                                socket,
+                                reception,
+                                endpoint,
+                                Arc::clone(&context),
+                            ));
                         }
                     });
                 })?;
@@ -125,9 +132,11 @@ impl ClientThreads {
                     Arc::clone(&endpoint),
                 );
                 tokio::spawn(async move {
-                    if let Some(stream) = early_connections::admit(stream, &member).await {
+                    if let Some((stream, reception)) =
+                        early_connections::admit(stream, &member).await
+                    {
                         // The send only fails when the process is exiting.
-                        let _ = target.send((stream, endpoint)).await;
+                        let _ = target.send((stream, reception, endpoint)).await;
                     }
                 });
                 continue;
@@ -140,7 +149,8 @@ impl ClientThreads {
                     continue;
                 }
             };
-            if target.send((stream, Arc::clone(&endpoint))).await.is_err() {
+            let connection = (stream, Reception::Serve, Arc::clone(&endpoint));
+            if target.send(connection).await.is_err() {
                 return;
             }
         }

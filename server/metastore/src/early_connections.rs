@@ -3,20 +3,27 @@
 //! Browsers and probes are served immediately, so that the web UI can show what the member is waiting for.
 //! gRPC connections are held before the handshake, which makes their clients send requests to other
 //! members.
+//!
+//! A withdrawn member declines a held connection before its client gives up, and the client opens
+//! the next one at once. So a connection is always waiting when the member returns.
 
 use std::time::Duration;
 
+use metastore_grpc::connection::Reception;
 use metastore_member::Member;
 use metastore_network::sockets::{DetachedSocket, StreamSocket};
 use tokio::net::TcpStream;
 
-/// A held connection is closed after this time, because its client may be gone. gRPC clients
-/// reconnect after 20 seconds.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Until the member is ready, a held connection is closed after this time, because its client may
+/// be gone. gRPC clients reconnect after 20 seconds.
+const STARTUP_HOLD_TIMEOUT: Duration = Duration::from_secs(60);
+/// A withdrawn member declines a connection after this time. That is well within gRPC's 20 seconds,
+/// and rare enough that the handshakes of many clients cost little.
+const WITHDRAWN_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this long after a withdrawal, a load balancer may still pick this member. A connection is
 /// then held only briefly, so that its client soon tries another.
 const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(20);
-const BRIEF_HOLD_TIMEOUT: Duration = Duration::from_millis(500);
+const BRIEF_HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough for a request line, and for a TLS `ClientHello` with post-quantum key shares.
 const PEEK_BYTES: usize = 4096;
 /// The first message may arrive in several segments. `peek` cannot wait for more data, so it is
@@ -29,12 +36,15 @@ pub fn are_held(member: &Member) -> bool {
     !*member.ready.borrow() || member.withdrawal.borrow().is_some()
 }
 
-/// Returns the connection as soon as it may be served, or `None` if it is to be closed.
-pub async fn admit(socket: StreamSocket, member: &Member) -> Option<DetachedSocket> {
+/// Holds a connection, and returns it with what is to be done with it, or `None` if it is to be
+/// closed.
+pub async fn admit(socket: StreamSocket, member: &Member) -> Option<(DetachedSocket, Reception)> {
     let (mut ready, mut withdrawal) = (member.ready.subscribe(), member.withdrawal.subscribe());
-    let timeout = match &*withdrawal.borrow() {
-        Some(withdrawal) if withdrawal.since.elapsed() < LOAD_BALANCER_DELAY => BRIEF_HOLD_TIMEOUT,
-        _ => HOLD_TIMEOUT,
+    let withdrawn_for = withdrawal.borrow().as_ref().map(|it| it.since.elapsed());
+    let timeout = match withdrawn_for {
+        Some(time) if time < LOAD_BALANCER_DELAY => BRIEF_HOLD_TIMEOUT,
+        Some(_) => WITHDRAWN_HOLD_TIMEOUT,
+        None => STARTUP_HOLD_TIMEOUT,
     };
 
     // These cannot fail while `member` holds the senders.
@@ -48,12 +58,12 @@ pub async fn admit(socket: StreamSocket, member: &Member) -> Option<DetachedSock
             StreamSocket::Unix(_) => false,
         }
     };
-    tokio::select! {
-        () = is_serving => {}
-        true = is_browser => {}
-        () = tokio::time::sleep(timeout) => return None,
-    }
-    socket.detach().ok()
+    let reception = tokio::select! {
+        () = is_serving => Reception::Serve,
+        true = is_browser => Reception::Serve,
+        () = tokio::time::sleep(timeout) => withdrawn_for.and(Some(Reception::Decline))?,
+    };
+    Some((socket.detach().ok()?, reception))
 }
 
 /// Whether the client offers HTTP/1.1, in its request line or in the ALPN list of its

@@ -8,6 +8,7 @@ use futures::{StreamExt, stream};
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Client, Cluster, Member, binaries, eventually, prerequisites};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -67,6 +68,22 @@ pub async fn wait_until_withdrawn(member: &Member, expected: bool) {
     .await;
 }
 
+/// Checks that the member ends a new connection with GOAWAY, after which a gRPC client does not
+/// back off, and that it serves no request on it.
+async fn assert_declines_connections(member: &Member) {
+    let socket = TcpStream::connect(member.address()).await.unwrap();
+    let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
+    tokio::spawn(connection);
+
+    let request = http::Request::post("http://member/etcdserverpb.KV/Range");
+    let (response, _) = sender
+        .send_request(request.body(()).unwrap(), true)
+        .unwrap();
+    let error = response.await.unwrap_err();
+    assert!(error.is_go_away() && error.is_remote(), "{error}");
+    assert_eq!(error.reason(), Some(h2::Reason::NO_ERROR));
+}
+
 fn watch_request() -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
         key: "watched".into(),
@@ -95,6 +112,7 @@ async fn a_member_with_a_frozen_disk_lets_its_clients_go_and_returns() {
 
             let newcomer = Client::with_timeout(&frozen.endpoint(), Duration::from_secs(2));
             newcomer.get_serializable("key").await.unwrap_err();
+            assert_declines_connections(frozen).await;
             for (method, path, status, text) in [
                 ("GET", "/livez", 200, "ok"),
                 ("GET", "/ui/", 200, "html"),

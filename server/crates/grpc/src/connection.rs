@@ -15,10 +15,11 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use metastore_network::channel::DECLINING_FRAMES;
 use metastore_network::sockets::{DetachedSocket, StreamSocket};
 use metastore_network::stream::{BoxedStream, PeekedStream};
 use metastore_network::tls::{AcceptedConnection, PeerCertificate, Remote, ServerTls};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
@@ -50,6 +51,8 @@ const SERVER_PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
 /// grpc-go's default minimum interval between client pings, which etcd uses for
 /// `--grpc-keepalive-min-time=0`.
 const CLIENT_PING_INTERVAL_MIN_DEFAULT: Duration = Duration::from_secs(5 * 60);
+/// How long the client of a declined connection has to close it.
+const DECLINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles the requests of connections.
 pub trait ConnectionService: Send + Sync + 'static {
@@ -120,6 +123,15 @@ pub struct ClientEndpoint {
     /// Whether the certificate authenticates the client (`--client-cert-auth`). Otherwise, as in
     /// etcd, a certificate required by `--trusted-ca-file` only permits connecting.
     pub client_cert_auth: bool,
+}
+
+/// What happens to a connection once its protocol is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reception {
+    /// Its requests are served.
+    Serve,
+    /// No request is served. An HTTP/2 client is told to open another connection.
+    Decline,
 }
 
 /// Connection options.
@@ -353,9 +365,19 @@ pub fn serve(
     endpoint: Arc<ClientEndpoint>,
     context: Arc<ConnectionContext>,
 ) -> BoxFuture<'static, ()> {
+    receive(socket, Reception::Serve, endpoint, context)
+}
+
+/// Serves or declines a connection, and returns when it has closed.
+pub fn receive(
+    socket: DetachedSocket,
+    reception: Reception,
+    endpoint: Arc<ClientEndpoint>,
+    context: Arc<ConnectionContext>,
+) -> BoxFuture<'static, ()> {
     async move {
         let result = match socket.attach() {
-            Ok(socket) => serve_socket(socket, &endpoint, &context).await,
+            Ok(socket) => serve_socket(socket, reception, &endpoint, &context).await,
             Err(error) => {
                 tracing::warn!(%error, "failed to register a connection");
                 return;
@@ -372,6 +394,7 @@ type ConnectionResult = io::Result<()>;
 
 async fn serve_socket(
     socket: StreamSocket,
+    reception: Reception,
     endpoint: &ClientEndpoint,
     context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
@@ -404,7 +427,8 @@ async fn serve_socket(
         }
     };
     match protocol {
-        Protocol::Tls => serve_tls(stream, &remote, admitted, endpoint, context).await,
+        Protocol::Tls => serve_tls(stream, &remote, reception, admitted, endpoint, context).await,
+        plain if reception == Reception::Decline => decline(stream, plain).await,
         plain => {
             let remote = remote.socket_address();
             serve_http(stream, plain, remote, None, admitted, endpoint, context).await
@@ -415,6 +439,7 @@ async fn serve_socket(
 async fn serve_tls(
     stream: BoxedStream,
     remote: &Remote,
+    reception: Reception,
     admitted: Option<Arc<Admitted>>,
     endpoint: &ClientEndpoint,
     context: &Arc<ConnectionContext>,
@@ -458,6 +483,9 @@ async fn serve_tls(
         Some(protocol) => (protocol, stream),
         None => detect_protocol(stream).await?,
     };
+    if reception == Reception::Decline {
+        return decline(stream, protocol).await;
+    }
 
     let remote = remote.socket_address();
     serve_http(
@@ -470,6 +498,26 @@ async fn serve_tls(
         context,
     )
     .await
+}
+
+/// Completes the HTTP/2 handshake and sends GOAWAY, in one write.
+///
+/// A gRPC client counts that as a successful attempt, resets its backoff and connects again at
+/// once. If the connection were simply closed, the backoff would grow with each attempt, up to two
+/// minutes.
+async fn decline(mut stream: BoxedStream, protocol: Protocol) -> ConnectionResult {
+    if protocol != Protocol::Http2 {
+        return Ok(());
+    }
+
+    let exchange = async {
+        stream.write_all(DECLINING_FRAMES).await?;
+        stream.flush().await?;
+        // Closing a socket with unread data resets it, which could discard the frames.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    tokio::time::timeout(DECLINE_TIMEOUT, exchange).await??;
+    Ok(())
 }
 
 /// The extensions added to requests on a TLS connection.

@@ -32,6 +32,11 @@ pub enum ChannelError {
 /// in the background.
 const FAILOVER_DELAY: Duration = Duration::from_millis(250);
 
+/// All that a server sends on a connection that it declines: an empty SETTINGS frame, which
+/// completes the HTTP/2 handshake, and a GOAWAY frame with no error that accepts no stream.
+pub const DECLINING_FRAMES: &[u8] = b"\0\0\0\x04\0\0\0\0\0\
+    \0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
+
 type ConnectResult = Result<OpenChannel, ChannelError>;
 
 /// One established connection. It never reconnects, so all its requests reach the same server.
@@ -136,12 +141,12 @@ impl Connection {
 async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<OpenChannel> {
     static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
-    let (first_frame_sender, first_frame) = oneshot::channel();
+    let (first_frame_sender, is_declined) = oneshot::channel();
     let mut first_frame_sender = Some(first_frame_sender);
     let stream = InspectReader::new(stream, move |bytes: &[u8]| {
         if let (false, Some(first_frame_sender)) = (bytes.is_empty(), first_frame_sender.take()) {
             // The client may have given up.
-            let _ = first_frame_sender.send(());
+            let _ = first_frame_sender.send(bytes.starts_with(DECLINING_FRAMES));
         }
     });
     let mut stream = Some(TokioIo::new(stream));
@@ -153,8 +158,11 @@ async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<OpenChann
     });
     let channel = transport.connect_with_connector(connector).await;
     let channel = channel.map_err(io::Error::other)?;
-    match first_frame.await {
-        Ok(()) => Ok(OpenChannel {
+    match is_declined.await {
+        // A write that was sent now would fail, and its caller could not know that it had no
+        // effect.
+        Ok(true) => Err(io::Error::other("the server accepts no requests")),
+        Ok(false) => Ok(OpenChannel {
             channel,
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
         }),
@@ -221,6 +229,18 @@ mod tests {
         tokio::time::sleep(FAILOVER_DELAY).await;
         assert!(connection.open().await.is_err());
         assert_eq!(dial_count.load(Ordering::Relaxed), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_declined_connection_does_not_count_as_connected() {
+        let (connection, _) = connection(|mut server| {
+            tokio::spawn(async move {
+                server.write_all(DECLINING_FRAMES).await?;
+                server.read_to_end(&mut Vec::new()).await
+            });
+        });
+        let error = connection.open().await.expect_err("it was declined");
+        assert_eq!(error.to_string(), "the server accepts no requests");
     }
 
     #[tokio::test]
