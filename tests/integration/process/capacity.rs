@@ -24,6 +24,8 @@ use crate::support::{
 };
 
 const MEBIBYTE: usize = 1 << 20;
+/// The errors after which clientv3 resumes a watch. A stream that is reset gets the second one.
+const RESUMABLE: [tonic::Code; 2] = [tonic::Code::Unavailable, tonic::Code::Internal];
 
 async fn start_with_budget(mebibytes: usize) -> Member {
     let flag = format!("--memory-budget-bytes={}", mebibytes * MEBIBYTE);
@@ -313,10 +315,58 @@ async fn unread_watches_on_overlapping_ranges_stay_within_the_budget() {
         for response in join_all(watches.iter_mut().map(|watch| watch.message())).await {
             match response {
                 Ok(response) => assert_eq!(response.unwrap().events.len(), 2),
-                Err(status) => assert_eq!(status.code(), tonic::Code::Unavailable),
+                Err(status) => assert!(RESUMABLE.contains(&status.code()), "{status}"),
             }
         }
         assert_growth_is_below(200, &member, before);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_stops_reading_does_not_end_the_watches_of_others() {
+    let watch_of = |key: &str| pb::WatchCreateRequest {
+        key: key.to_owned().into(),
+        ..Default::default()
+    };
+
+    with_test_timeout(async {
+        let member = start_with_budget(96).await;
+        let client = member.client();
+        let mut watch = start_watch(&client, watch_of("read")).await;
+        let mut put_and_receive = async || {
+            client.put("read", vec![0; 8_000]).await.unwrap();
+            assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+        };
+
+        // Half of the budget is for unread events, and these need more.
+        let (connection, mut stalled) = (Connection::open(&member).await, Vec::new());
+        for number in 0..56 {
+            let create = pb::WatchRequest::create(watch_of(&format!("unread{number}")));
+            let (response, mut body) = connection.call("Watch/Watch", "").await;
+            body.send_data(grpc_message(&create).into(), false).unwrap();
+            let mut response = response.await.unwrap().into_body();
+            response.data().await.unwrap().unwrap();
+            stalled.push((response, body));
+        }
+        for number in 0..stalled.len() {
+            let key = format!("unread{number}");
+            client.put(key, vec![0; 1_000_000]).await.unwrap();
+            put_and_receive().await;
+        }
+
+        wait_for_log(&member, &["ended watch streams whose clients have stopped"]).await;
+        put_and_receive().await;
+
+        // An event as large as the unread ones fits only once their memory has been taken back.
+        loop {
+            let mut watch = start_watch(&client, watch_of("large")).await;
+            client.put("large", vec![0; 1_000_000]).await.unwrap();
+            if watch.message().await.is_ok() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
     })
     .await;
 }

@@ -48,6 +48,9 @@ const WATCH_BYTES: u64 = 384;
 const TOO_MANY_WATCHES: &str =
     "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
 
+/// The error of a stream that the hub has evicted in the middle of a response.
+const EVICTED: &str = "the watch was ended: it was not being read while memory was short";
+
 /// Handles a bidirectional `Watch.Watch` stream.
 pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> ResponseBody {
     let is_batched = call.headers.contains_key(WATCH_BATCH_EVENTS_KEY);
@@ -72,7 +75,7 @@ pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> Resp
     let body = WatchBody {
         conversion_memory,
         hub_stream,
-        shared_events: None,
+        unsent_event_bytes: 0,
         catch_up: None,
         progress_tracker,
         interrupted: call.interrupted(),
@@ -93,11 +96,12 @@ struct WatchBody {
     /// The create request that is being authorized. Later requests wait for it.
     authorization: Option<BoxFuture<'static, PermissionCheck>>,
     hub_stream: metastore_watch::Stream,
-    /// The events of the previous frame's last response. They are sent next, in their own frame,
-    /// to avoid a copy.
-    shared_events: Option<Bytes>,
-    catch_up: Option<Box<CatchUp>>,
-    /// For an HTTP client: the memory of the JSON into which `shared_events` is converted.
+    /// What remains of the events of the previous frame's last response. `hub_stream` keeps them.
+    /// They are sent next, in their own frames, to avoid a copy.
+    unsent_event_bytes: usize,
+    /// The turn of a watch whose history takes several responses.
+    catch_up: Option<Box<Turn>>,
+    /// For an HTTP client: the memory of the JSON into which those events are converted.
     conversion_memory: Option<Permit>,
     /// Set if this stream gets progress notifications before it requests them. See the
     /// `early_progress` module.
@@ -108,13 +112,6 @@ struct WatchBody {
     watch_memory: WatchMemory,
     /// Responses stay queued until this fires. `None` if the client did not ask for batching.
     batch_delay: Option<Pin<Box<Sleep>>>,
-}
-
-/// A watch whose history takes several responses.
-struct CatchUp {
-    turn: Turn,
-    /// The response that is waiting for the turn.
-    next: Option<WatchOutput>,
 }
 
 /// The stream memory that each watch has reserved.
@@ -290,12 +287,8 @@ impl WatchBody {
 
     /// Polls the hub for the next response. A long history waits for its turn on the connection.
     fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
-        let output = match self.catch_up.as_mut().and_then(|it| it.next.take()) {
-            Some(output) => output,
-            None => match ready!(self.hub_stream.poll_next(context)) {
-                Some(output) => output,
-                None => return Poll::Ready(None),
-            },
+        let Some(output) = ready!(self.hub_stream.poll_next(context)) else {
+            return Poll::Ready(None);
         };
         // Other watches of this stream would have to wait too.
         if !output.has_more_history || self.watch_memory.by_watch_id.len() > 1 {
@@ -303,15 +296,12 @@ impl WatchBody {
             return Poll::Ready(Some(output));
         }
 
-        let catch_up = self.catch_up.get_or_insert_with(|| {
+        let turn = self.catch_up.get_or_insert_with(|| {
             let turns = &self.call.services.throttle().catch_up;
-            Box::new(CatchUp {
-                turn: turns.request(self.call.remote),
-                next: None,
-            })
+            Box::new(turns.request(self.call.remote))
         });
-        if catch_up.turn.poll_ready(context).is_pending() {
-            catch_up.next = Some(output);
+        if turn.poll_ready(context).is_pending() {
+            self.hub_stream.defer(output);
             return Poll::Pending;
         }
         Poll::Ready(Some(output))
@@ -330,11 +320,24 @@ impl WatchBody {
         frame::put_prefix(length, buffer);
         output.encode_head(cluster, member, term, buffer);
         if is_shared {
-            self.shared_events = Some(output.events);
+            self.unsent_event_bytes = output.events.len();
+            self.hub_stream.start_sending(output.events);
         } else {
             buffer.extend_from_slice(&output.events);
         }
         self.metrics.sent(1, length);
+    }
+
+    /// The next piece of a response's events. If the hub has dropped them, the error resets the
+    /// stream, because trailers cannot follow half a message. clientv3 resumes after a reset.
+    fn next_piece(&mut self) -> Result<Frame<Bytes>, Status> {
+        let Some(piece) = self.hub_stream.next_piece() else {
+            (self.unsent_event_bytes, self.state) = (0, StreamState::Closed);
+            self.metrics.end(Code::Unavailable);
+            return Err(Status::unavailable(EVICTED));
+        };
+        self.unsent_event_bytes -= piece.len();
+        Ok(Frame::data(piece))
     }
 }
 
@@ -347,8 +350,8 @@ impl HttpBody for WatchBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
-        if let Some(events) = this.shared_events.take() {
-            return Poll::Ready(Some(Ok(Frame::data(events))));
+        if this.unsent_event_bytes > 0 {
+            return Poll::Ready(Some(this.next_piece()));
         }
         this.reserve_conversion(0);
 
@@ -382,7 +385,7 @@ impl HttpBody for WatchBody {
                     }
                     events += output.event_count();
                     this.encode(output, &mut buffer);
-                    is_full = buffer.len() >= FRAME_BYTES_MAX || this.shared_events.is_some();
+                    is_full = buffer.len() >= FRAME_BYTES_MAX || this.unsent_event_bytes > 0;
                 }
                 Poll::Ready(None) => this.state = StreamState::Failed(EtcdError::Stopped.into()),
                 Poll::Pending => break,

@@ -34,6 +34,8 @@ const REVOKES_PER_TICK: usize = 500;
 const TOKEN_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times per progress interval the watch hub checks for due notifications.
 const PROGRESS_TICKS: u32 = 10;
+/// How often the watch hub looks for streams whose clients have stopped reading.
+const STALLED_WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// How often open file descriptors are counted, as in etcd.
 const FILE_DESCRIPTOR_CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Delay before retrying an internal proposal.
@@ -51,6 +53,7 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
         Arc::clone(&member.replication).monitor_leader().boxed(),
         slow_member::monitor(clone_member()).boxed(),
         notify_watch_progress(clone_member()).boxed(),
+        evict_stalled_watches(clone_member()).boxed(),
         expire_tokens(clone_member()).boxed(),
         monitor_quota(clone_member()).boxed(),
         monitor_file_descriptors(clone_member()).boxed(),
@@ -382,6 +385,22 @@ pub async fn expire_tokens(member: Arc<Member>) {
     while !member.replication.is_stopping() {
         ticks.tick().await;
         member.keyspace.auth().remove_expired_tokens();
+    }
+}
+
+/// Takes back the memory of watch events that are not read, when other watches need it.
+async fn evict_stalled_watches(member: Arc<Member>) {
+    let started = tokio::time::Instant::now();
+    while !member.replication.is_stopping() {
+        tokio::time::sleep(STALLED_WATCH_INTERVAL).await;
+
+        let hub = member.keyspace.hub();
+        if let streams @ 1.. = hub.evict_stalled_streams(started.elapsed()) {
+            tracing::warn!(
+                streams,
+                "ended watch streams whose clients have stopped reading, because memory is short"
+            );
+        }
     }
 }
 

@@ -8,7 +8,10 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 /// A chunk up to this size is always built, so that most watches go on when memory is short.
-const SMALL_BYTES_MAX: usize = 4096;
+pub(crate) const SMALL_BYTES_MAX: usize = 4096;
+/// A chunk is built only if the memory has room for this many of its size, or a quarter of it is
+/// free. Large events that are not read thus leave room for smaller ones.
+const HEADROOM_CHUNKS: usize = 16;
 /// How many events all builders may hold together, unless one holds them all. Each takes 40 bytes,
 /// and one revision can have a million events for each of thousands of groups.
 const PARTS_MAX: usize = 256 << 10;
@@ -108,9 +111,10 @@ impl ChunkBuilder {
 }
 
 /// Tracks the memory that the chunks of unsent responses hold.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct UnsentChunks {
     total: Arc<AtomicUsize>,
+    bytes_max: usize,
 }
 
 /// The large single events of one delivery, by address. Each is counted once, however many groups
@@ -136,16 +140,54 @@ impl Drop for TrackedBytes {
 }
 
 impl UnsentChunks {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self {
+            total: Arc::default(),
+            bytes_max,
+        }
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Builds a chunk, unless that takes more memory while the total is at `bytes_max`.
+    /// Whether so much memory is in use that some of it may soon have to be taken back.
+    pub(crate) fn is_filling(&self) -> bool {
+        self.bytes() >= self.bytes_max / 4
+    }
+
+    /// Whether stalled streams must be evicted, because the largest chunks are refused.
+    pub(crate) fn is_short(&self) -> bool {
+        !self.has_room_for(usize::MAX)
+    }
+
+    /// Whether an eviction has freed enough.
+    pub(crate) fn is_half_free(&self) -> bool {
+        self.bytes() <= self.bytes_max / 2
+    }
+
+    fn has_room_for(&self, bytes: usize) -> bool {
+        let headroom = bytes.saturating_mul(HEADROOM_CHUNKS);
+        self.bytes() < self.bytes_max - headroom.min(self.bytes_max / 4)
+    }
+
+    /// Prepares a slice of a chunk for a connection, from which nothing can be taken back.
+    ///
+    /// A slice keeps its whole chunk alive, so it is copied once the memory is filling. It is not
+    /// copied if the memory is full, since thousands of streams may share the chunk.
+    pub(crate) fn detach(&self, piece: Bytes) -> Bytes {
+        if self.is_filling() && self.bytes() < self.bytes_max {
+            self.track_bytes(Bytes::copy_from_slice(&piece))
+        } else {
+            piece
+        }
+    }
+
+    /// Builds a chunk, unless that takes more memory than there is room for.
     pub(crate) fn try_finish(
         &self,
         builder: &mut ChunkBuilder,
         shared: &mut SharedEvents,
-        bytes_max: usize,
     ) -> Option<Chunk> {
         let address = builder.shared_address();
         if let Some(bytes) = address.and_then(|address| shared.get(&address)) {
@@ -154,7 +196,10 @@ impl UnsentChunks {
                 ..builder.finish()
             });
         }
-        if self.bytes() >= bytes_max && builder.bytes() > SMALL_BYTES_MAX {
+        if self.is_short()
+            && builder.bytes() > SMALL_BYTES_MAX
+            && !self.has_room_for(builder.bytes())
+        {
             return None;
         }
 
@@ -168,13 +213,17 @@ impl UnsentChunks {
     /// Adds a chunk to the total until its last reference is dropped.
     fn track(&self, mut chunk: Chunk) -> Chunk {
         if !chunk.bytes.is_empty() {
-            self.total.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
-            chunk.bytes = Bytes::from_owner(TrackedBytes {
-                content: chunk.bytes,
-                total: Arc::clone(&self.total),
-            });
+            chunk.bytes = self.track_bytes(chunk.bytes);
         }
         chunk
+    }
+
+    fn track_bytes(&self, content: Bytes) -> Bytes {
+        self.total.fetch_add(content.len(), Ordering::Relaxed);
+        Bytes::from_owner(TrackedBytes {
+            content,
+            total: Arc::clone(&self.total),
+        })
     }
 }
 
@@ -263,7 +312,7 @@ mod tests {
 
     #[test]
     fn unsent_chunks_are_counted_until_their_last_slice_is_dropped() {
-        let large = UnsentChunks::default();
+        let large = UnsentChunks::new(usize::MAX);
         let chunk_of = |text: &'static str| {
             let mut builder = ChunkBuilder::default();
             builder.push(1, text.into());

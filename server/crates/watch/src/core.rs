@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 use slotmap::SlotMap;
 
 use crate::catch_up_queue::{CatchUpQueue, WatcherKey};
-use crate::chunk::{Chunk, ChunkBuilder, SharedEvents, UnsentChunks};
+use crate::chunk::{Chunk, ChunkBuilder, SMALL_BYTES_MAX, SharedEvents, UnsentChunks};
 use crate::event::{RevisionEvents, StoredEvent, encode};
 use crate::history::History;
 use crate::inbox::Inbox;
@@ -51,6 +51,10 @@ const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
 
 /// While unread responses exceed their budget, responses and queues shrink by this factor.
 const OVER_BUDGET_DIVISOR: usize = 32;
+
+/// A stream is stalled if its client has read nothing for this long. A client that reads is never
+/// evicted, because clients that resume could otherwise evict each other forever.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) type StreamId = u64;
 
@@ -144,6 +148,8 @@ pub(crate) struct Core {
     /// The groups that have synced watchers, by key range.
     index: RangeIndex<GroupKey>,
     streams: HashMap<StreamId, StreamState>,
+    /// The queues of streams that have ended, until their connections drop them.
+    ended_streams: HashMap<StreamId, Arc<StreamQueue>>,
     next_stream: StreamId,
     pub(crate) catch_up: CatchUpQueue,
     pub(crate) unsent_chunks: UnsentChunks,
@@ -175,7 +181,7 @@ impl Core {
                 options.recent_events_max,
                 options.recent_bytes_max,
             ),
-            unsent_chunks: UnsentChunks::default(),
+            unsent_chunks: UnsentChunks::new(options.unsent_bytes_max),
             options,
             history,
             epoch: 0,
@@ -186,6 +192,7 @@ impl Core {
             group_by_selector: HashMap::new(),
             index: RangeIndex::new(),
             streams: HashMap::new(),
+            ended_streams: HashMap::new(),
             next_stream: 0,
             catch_up: CatchUpQueue::default(),
             progress_requests: Vec::new(),
@@ -231,6 +238,7 @@ impl Core {
     }
 
     pub(crate) fn remove_stream(&mut self, id: StreamId) {
+        self.ended_streams.remove(&id);
         let Some(stream) = self.streams.remove(&id) else {
             return;
         };
@@ -478,10 +486,41 @@ impl Core {
 
     /// Ends a stream after the responses that are already queued.
     pub(crate) fn end_stream(&mut self, id: StreamId) {
-        if let Some(stream) = self.streams.get(&id) {
-            stream.queue.close(&mut self.wakers);
-        }
+        let Some(queue) = self.streams.get(&id).map(|it| Arc::clone(&it.queue)) else {
+            return;
+        };
+        queue.close(&mut self.wakers);
         self.remove_stream(id);
+        self.ended_streams.insert(id, queue);
+    }
+
+    /// See [`Hub::evict_stalled_streams`](crate::Hub::evict_stalled_streams).
+    pub(crate) fn evict_stalled_streams(&mut self, now: Duration) -> usize {
+        // Observe the streams before memory is short, so that no time is lost then.
+        let open = self.streams.iter().map(|(id, stream)| (id, &stream.queue));
+        let mut stalled = Vec::new();
+        for (id, queue) in open.chain(&self.ended_streams) {
+            let (bytes, waiting_since) = queue.observe(now);
+            if bytes > SMALL_BYTES_MAX && now >= waiting_since + STALL_TIMEOUT {
+                stalled.push((bytes, *id, Arc::clone(queue)));
+            }
+        }
+        if !self.unsent_chunks.is_short() {
+            return 0;
+        }
+
+        stalled.sort_unstable_by_key(|(bytes, id, _)| Reverse((*bytes, *id)));
+        let mut evicted = 0;
+        for (_, id, queue) in stalled {
+            if self.unsent_chunks.is_half_free() {
+                break;
+            }
+            if queue.evict(&mut self.wakers) {
+                self.remove_stream(id);
+                evicted += 1;
+            }
+        }
+        evicted
     }
 
     pub(crate) fn close(&mut self) {
@@ -706,8 +745,7 @@ impl Core {
         builder: &mut ChunkBuilder,
         shared: &mut SharedEvents,
     ) -> Option<Chunk> {
-        let bytes_max = self.options.unsent_bytes_max;
-        self.unsent_chunks.try_finish(builder, shared, bytes_max)
+        self.unsent_chunks.try_finish(builder, shared)
     }
 
     fn send_requested_progress(&mut self) {

@@ -65,10 +65,12 @@ impl Hub {
         options.progress_interval = options.progress_interval.max(PROGRESS_INTERVAL_MIN);
         let history: Arc<dyn History> = Arc::new(history);
         let inbox = Arc::new(Inbox::new(history.revision(), options.inbox_bytes_max));
+        let core = Core::new(history, options, Arc::clone(&inbox));
         Self {
-            batch_delay: options.batch_delay,
+            batch_delay: core.options.batch_delay,
             shared: Arc::new(Shared {
-                core: Mutex::new(Core::new(history, options, Arc::clone(&inbox))),
+                unsent_chunks: core.unsent_chunks.clone(),
+                core: Mutex::new(core),
                 inbox,
                 catch_up: Mutex::default(),
                 catch_up_wake: Condvar::new(),
@@ -166,6 +168,17 @@ impl Hub {
     /// point. Call this several times per progress interval.
     pub fn tick(&self, now: Duration) {
         self.shared.with_core(|core| core.tick(now));
+    }
+
+    /// If unread events have made memory short, ends the streams whose clients have not read for a
+    /// second, and drops their events. Returns the number of those streams. `now` is monotonic time
+    /// since any fixed point. Call this about twice a second.
+    pub fn evict_stalled_streams(&self, now: Duration) -> usize {
+        if !self.shared.unsent_chunks.is_filling() {
+            return 0;
+        }
+        self.shared
+            .with_core(|core| core.evict_stalled_streams(now))
     }
 
     /// Closes all streams and stops the threads.

@@ -20,8 +20,9 @@ pub struct HubOptions {
     /// from the history. Responses that clients have not read have a separate budget of the
     /// same size. Default 64 MiB.
     pub inbox_bytes_max: usize,
-    /// The most memory for events that clients have not read. Beyond it, a stream that needs more
-    /// than a few kilobytes is ended, and its client must resume. No limit by default.
+    /// The most memory for events that clients have not read. When it runs short, the streams
+    /// whose clients have stopped reading are ended. If that is not enough, so is a stream that
+    /// needs more than a few kilobytes. Their clients must resume. No limit by default.
     pub unsent_bytes_max: usize,
     /// The fragment size for watchers with `fragment`: `--max-request-bytes` plus 512 KiB. Default
     /// 2 MiB.

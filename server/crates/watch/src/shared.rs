@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::chunk::UnsentChunks;
 use crate::core::{Core, StreamId};
 use crate::inbox::Inbox;
 
 pub(crate) struct Shared {
     pub(crate) inbox: Arc<Inbox>,
+    pub(crate) unsent_chunks: UnsentChunks,
     pub(crate) core: Mutex<Core>,
     pub(crate) catch_up: Mutex<CatchUpSignal>,
     pub(crate) catch_up_wake: Condvar,

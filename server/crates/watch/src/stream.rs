@@ -1,23 +1,24 @@
 //! The connection's side of a watch stream.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 
 use crate::core::StreamId;
 use crate::output::WatchOutput;
 use crate::shared::Shared;
-use crate::stream_queue::{QueuedOutput, StreamQueue};
+use crate::stream_queue::StreamQueue;
+
+/// The most that [`Stream::next_piece`] returns: the payload of one HTTP/2 frame.
+const PIECE_BYTES_MAX: usize = 16 * 1024;
 
 /// A client's watch stream: takes requests, and yields responses in send order. Dropping it cancels
 /// its watchers.
 pub struct Stream {
     control: StreamControl,
-    /// Responses taken from the queue but not yet returned.
-    buffer: VecDeque<QueuedOutput>,
 }
 
 /// The request half of a [`Stream`], for use from another task. Does nothing once the stream is
@@ -81,7 +82,6 @@ impl Stream {
     pub(crate) fn new(shared: Arc<Shared>, id: StreamId, queue: Arc<StreamQueue>) -> Self {
         Self {
             control: StreamControl { shared, id, queue },
-            buffer: VecDeque::new(),
         }
     }
 
@@ -115,10 +115,10 @@ impl Stream {
         self.control.accepts_requests()
     }
 
-    /// Polls for the next response, or `None` once the hub is closed or cannot read the history that
-    /// the stream needs. Poll only when the response can be sent: that backpressure is what bounds a slow client's memory.
+    /// Polls for the next response, or `None` once the hub is closed or has ended the stream. Poll
+    /// only when the response can be sent: that backpressure is what bounds a slow client's memory.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
-        match self.control.queue.take_next(&mut self.buffer, context) {
+        match self.control.queue.take_next(context) {
             Poll::Ready(Some((output, drained))) => {
                 if drained {
                     self.control.shared.notify_drained(self.control.id);
@@ -128,6 +128,25 @@ impl Stream {
             Poll::Ready(None) => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
         }
+    }
+
+    /// Gives back the latest response, which [`Self::poll_next`] then returns again. Unlike the
+    /// caller, the stream can drop it when it is evicted.
+    pub fn defer(&mut self, output: WatchOutput) {
+        self.control.queue.defer(output);
+    }
+
+    /// Keeps the events of the latest response until [`Self::next_piece`] has returned all of them,
+    /// so that they can be dropped if the client stops reading halfway.
+    pub fn start_sending(&mut self, events: Bytes) {
+        self.control.queue.start_sending(events);
+    }
+
+    /// The next piece of those events. Returns `None` after the last one, or earlier if the stream
+    /// was evicted.
+    pub fn next_piece(&mut self) -> Option<Bytes> {
+        let piece = self.control.queue.take_piece(PIECE_BYTES_MAX);
+        (!piece.is_empty()).then(|| self.control.shared.unsent_chunks.detach(piece))
     }
 }
 

@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::output::WatchOutput;
@@ -16,12 +18,12 @@ const OUTPUT_OVERHEAD_BYTES: usize = 128;
 /// once.
 const CONTROL_OUTPUTS_MAX: usize = 1024;
 
-/// A drained buffer is shrunk to this capacity before it is reused.
+/// A drained queue is shrunk to this capacity.
 const RETAINED_CAPACITY: usize = 64;
 
 /// A response, its size, and what it counts against the limit.
 #[derive(Debug)]
-pub(crate) struct QueuedOutput {
+struct QueuedOutput {
     output: WatchOutput,
     bytes: usize,
     cost: usize,
@@ -45,7 +47,7 @@ pub(crate) struct Charge {
 #[derive(Debug)]
 pub(crate) struct StreamQueue {
     state: Mutex<QueueState>,
-    /// The size of all responses not yet returned, including those in the consumer's buffer.
+    /// The size of all responses not yet returned.
     bytes: AtomicUsize,
     /// What they count against the limit.
     cost: AtomicUsize,
@@ -58,6 +60,12 @@ pub(crate) struct StreamQueue {
 #[derive(Debug, Default)]
 struct QueueState {
     outputs: VecDeque<QueuedOutput>,
+    /// A response that the consumer has taken, but may not send yet.
+    deferred: Option<WatchOutput>,
+    /// The rest of the events that the consumer is sending.
+    sending: Bytes,
+    /// When the stream was first seen to hold events, if the consumer has taken nothing since.
+    waiting_since: Option<Duration>,
     waker: Option<Waker>,
     closed: bool,
 }
@@ -178,29 +186,26 @@ impl StreamQueue {
         self.limit / 2
     }
 
-    /// Polls for the next response. `buffer` belongs to the consumer. The boolean is true if a
-    /// paused queue has drained.
-    pub(crate) fn take_next(
-        &self,
-        buffer: &mut VecDeque<QueuedOutput>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<(WatchOutput, bool)>> {
-        if buffer.is_empty() {
-            let mut state = self.state.lock();
-            if state.outputs.is_empty() {
-                if state.closed {
-                    return Poll::Ready(None);
-                }
-                match &mut state.waker {
-                    Some(waker) => waker.clone_from(context.waker()),
-                    none => *none = Some(context.waker().clone()),
-                }
-                return Poll::Pending;
-            }
-            buffer.shrink_to(RETAINED_CAPACITY);
-            std::mem::swap(buffer, &mut state.outputs);
+    /// Polls for the next response. The boolean is true if a paused queue has drained.
+    pub(crate) fn take_next(&self, context: &mut Context<'_>) -> Poll<Option<(WatchOutput, bool)>> {
+        let mut state = self.state.lock();
+        if let Some(output) = state.deferred.take() {
+            return Poll::Ready(Some((output, false)));
         }
-        let next = buffer.pop_front().expect("the buffer is not empty");
+
+        state.waiting_since = None;
+        let Some(next) = state.outputs.pop_front() else {
+            if state.closed {
+                return Poll::Ready(None);
+            }
+            state.outputs.shrink_to(RETAINED_CAPACITY);
+            match &mut state.waker {
+                Some(waker) => waker.clone_from(context.waker()),
+                none => *none = Some(context.waker().clone()),
+            }
+            return Poll::Pending;
+        };
+
         if !next.output.has_events() {
             self.control_count.fetch_sub(1, Ordering::Relaxed);
         }
@@ -210,6 +215,57 @@ impl StreamQueue {
             && cost <= self.low_watermark()
             && self.paused.swap(false, Ordering::SeqCst);
         Poll::Ready(Some((next.output, drained)))
+    }
+
+    /// See [`crate::Stream::defer`].
+    pub(crate) fn defer(&self, output: WatchOutput) {
+        self.state.lock().deferred = Some(output);
+    }
+
+    /// See [`crate::Stream::start_sending`].
+    pub(crate) fn start_sending(&self, events: Bytes) {
+        self.state.lock().sending = events;
+    }
+
+    /// Takes up to `bytes_max` of the events that are being sent. Empty if there are none.
+    pub(crate) fn take_piece(&self, bytes_max: usize) -> Bytes {
+        let mut state = self.state.lock();
+        state.waiting_since = None;
+        if state.sending.len() <= bytes_max {
+            std::mem::take(&mut state.sending)
+        } else {
+            state.sending.split_to(bytes_max)
+        }
+    }
+
+    /// Returns the size of the unsent responses, and since when the consumer has taken none of
+    /// them. That time is counted from the first call that finds them.
+    pub(crate) fn observe(&self, now: Duration) -> (usize, Duration) {
+        let mut state = self.state.lock();
+        let deferred = state.deferred.as_ref().map_or(0, |it| it.events.len());
+        let bytes = self.bytes() + deferred + state.sending.len();
+        if bytes == 0 {
+            return (0, now);
+        }
+        (bytes, *state.waiting_since.get_or_insert(now))
+    }
+
+    /// Drops all unsent responses and ends the stream, unless the consumer has taken something
+    /// since [`Self::observe`]. The client has then received a prefix of its responses, and can
+    /// resume.
+    pub(crate) fn evict(&self, wakers: &mut Vec<Waker>) -> bool {
+        let mut state = self.state.lock();
+        if state.waiting_since.is_none() {
+            return false;
+        }
+
+        wakers.extend(state.waker.take());
+        *state = QueueState {
+            closed: true,
+            ..QueueState::default()
+        };
+        self.bytes.store(0, Ordering::Relaxed);
+        true
     }
 
     /// Ends the stream after the queued responses.
@@ -249,9 +305,9 @@ mod tests {
         queue.push_events(events(length), None, PLAIN, &mut Vec::new())
     }
 
-    fn take(queue: &StreamQueue, buffer: &mut VecDeque<QueuedOutput>) -> bool {
+    fn take(queue: &StreamQueue) -> bool {
         let mut context = Context::from_waker(Waker::noop());
-        match queue.take_next(buffer, &mut context) {
+        match queue.take_next(&mut context) {
             Poll::Ready(Some((_, drained))) => drained,
             other => panic!("expected a response, got {other:?}"),
         }
@@ -260,14 +316,13 @@ mod tests {
     #[test]
     fn a_full_queue_rejects_events_and_reports_draining_once() {
         let queue = StreamQueue::new(10_000);
-        let mut buffer = VecDeque::new();
         assert!(push(&queue, 4_000));
         assert!(push(&queue, 5_000));
         assert!(!push(&queue, 5_000));
         assert!(!queue.pause());
         assert!(!queue.pause());
-        assert!(!take(&queue, &mut buffer), "still above the low watermark");
-        assert!(take(&queue, &mut buffer));
+        assert!(!take(&queue), "still above the low watermark");
+        assert!(take(&queue));
         assert_eq!(queue.bytes(), 0);
         assert!(queue.pause(), "there is room");
     }
@@ -288,9 +343,8 @@ mod tests {
             assert!(queue.push_events(output.clone(), None, PLAIN, &mut Vec::new()));
         }
         assert_eq!(queue.bytes(), 1_000 + 10 * OUTPUT_OVERHEAD_BYTES);
-        let mut buffer = VecDeque::new();
         for _ in 0..10 {
-            take(&queue, &mut buffer);
+            take(&queue);
         }
         assert_eq!(queue.bytes(), 0);
     }
@@ -303,8 +357,7 @@ mod tests {
         }
         assert_eq!(queue.bytes(), OUTPUT_OVERHEAD_BYTES);
         let mut context = Context::from_waker(Waker::noop());
-        let Poll::Ready(Some((output, _))) = queue.take_next(&mut VecDeque::new(), &mut context)
-        else {
+        let Poll::Ready(Some((output, _))) = queue.take_next(&mut context) else {
             panic!("expected a response");
         };
         assert_eq!(output, WatchOutput::progress(-1, 999));
@@ -315,12 +368,8 @@ mod tests {
         let queue = StreamQueue::new(1 << 20);
         push(&queue, 1);
         queue.close(&mut Vec::new());
-        let mut buffer = VecDeque::new();
-        take(&queue, &mut buffer);
+        take(&queue);
         let mut context = Context::from_waker(Waker::noop());
-        assert!(matches!(
-            queue.take_next(&mut buffer, &mut context),
-            Poll::Ready(None)
-        ));
+        assert!(matches!(queue.take_next(&mut context), Poll::Ready(None)));
     }
 }

@@ -1137,3 +1137,104 @@ fn stalled_streams_catch_up_in_small_steps_once_the_budget_is_used() {
     let events = store.hub.statistics().queued_events - events_before;
     assert!((1..=48).contains(&events), "{events}");
 }
+
+/// A hub with room for a dozen events of [`LARGE_BYTES`].
+fn with_little_memory() -> Fixture {
+    Fixture::with(HubOptions {
+        unsent_bytes_max: 16 * LARGE_BYTES,
+        ..HubOptions::default()
+    })
+}
+
+const LARGE_BYTES: usize = 1 << 20;
+
+/// Gives each of `count` new streams a large event of its own.
+fn clients_with_large_events(store: &mut Fixture, count: usize) -> Vec<Client> {
+    let with_event = |number| {
+        let key = format!("large{number}");
+        let client = store.client_watching(&watch(&key));
+        store.put(&key, &"v".repeat(LARGE_BYTES));
+        store.run_until_idle();
+        client
+    };
+    (0..count).map(with_event).collect()
+}
+
+fn take_output(client: &mut Client) -> Option<metastore_watch::WatchOutput> {
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    match client.stream.poll_next(&mut context) {
+        std::task::Poll::Ready(output) => output,
+        std::task::Poll::Pending => panic!("the stream is open, and has no response"),
+    }
+}
+
+#[test]
+fn large_unread_events_leave_room_for_smaller_ones() {
+    let mut store = with_little_memory();
+    let _stalled = clients_with_large_events(&mut store, 20);
+
+    let mut client = store.client_watching(&watch("small"));
+    store.put("small", &"v".repeat(8_000));
+    store.run_until_idle();
+    assert!(take_output(&mut client).is_some());
+}
+
+#[test]
+fn stalled_streams_are_evicted_only_when_memory_is_short() {
+    let mut store = with_little_memory();
+    let mut stalled = clients_with_large_events(&mut store, 8);
+    for second in 0..10 {
+        let now = Duration::from_secs(second);
+        assert_eq!(store.hub.evict_stalled_streams(now), 0);
+    }
+    assert!(stalled.iter_mut().all(|it| take_output(it).is_some()));
+}
+
+#[test]
+fn an_eviction_frees_unread_events_wherever_they_wait_and_spares_a_reader() {
+    for place in ["queued", "ended", "deferred", "half sent"] {
+        let mut store = with_little_memory();
+        let mut stalled = clients_with_large_events(&mut store, 12);
+        let mut reader = stalled.pop().unwrap();
+        let events = take_output(&mut reader).unwrap().events;
+        reader.stream.start_sending(events);
+
+        let mut pieces_in_connections = Vec::new();
+        for (number, client) in stalled.iter_mut().enumerate() {
+            match place {
+                "queued" => {}
+                // There is no room for this event, so the stream ends after the first one.
+                "ended" => {
+                    store.put(&format!("large{number}"), &"v".repeat(LARGE_BYTES));
+                    store.run_until_idle();
+                }
+                "deferred" => {
+                    let output = take_output(client).unwrap();
+                    client.stream.defer(output);
+                }
+                _ => {
+                    let events = take_output(client).unwrap().events;
+                    client.stream.start_sending(events);
+                    pieces_in_connections.push(client.stream.next_piece());
+                }
+            }
+        }
+
+        assert_eq!(store.hub.evict_stalled_streams(Duration::ZERO), 0);
+        reader.stream.next_piece().unwrap();
+        let evicted = store.hub.evict_stalled_streams(Duration::from_secs(1));
+        assert_eq!(evicted, 5, "{place}: just enough to free half");
+        assert!(reader.stream.next_piece().is_some(), "{place}");
+
+        // An evicted stream ends, and does not go on after a gap.
+        store.put("large10", "later");
+        store.run_until_idle();
+        assert_eq!(stalled[10].stream.next_piece(), None, "{place}");
+        assert_eq!(take_output(&mut stalled[10]), None, "{place}");
+
+        let mut client = store.client_watching(&watch("new"));
+        store.put("new", &"v".repeat(LARGE_BYTES));
+        store.run_until_idle();
+        assert!(take_output(&mut client).is_some(), "{place}");
+    }
+}
