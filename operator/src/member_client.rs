@@ -263,6 +263,7 @@ impl MemberClient {
             pb::StatusRequest {
                 member: 0,
                 with_quota_usage: true,
+                with_slowness: true,
             },
             PROBE_TIMEOUT,
         );
@@ -275,6 +276,7 @@ impl MemberClient {
             cluster_id: header.cluster_id,
             leader_id: response.leader,
             is_learner: response.is_learner,
+            is_slow: response.is_slow,
 
             storage_version: response.storage_version,
             revision: header.revision,

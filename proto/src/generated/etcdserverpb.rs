@@ -938,6 +938,9 @@ pub struct StatusRequest {
     /// MetaStore only: also return `quota_used_bytes`, which etcd's JSON clients do not expect.
     #[prost(bool, tag = "1002")]
     pub with_quota_usage: bool,
+    /// MetaStore only: also return `is_slow`.
+    #[prost(bool, tag = "1003")]
+    pub with_slowness: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
@@ -982,6 +985,9 @@ pub struct StatusResponse {
     /// MetaStore only, with `with_quota_usage`: the bytes that count towards `dbSizeQuota`.
     #[prost(int64, tag = "1002")]
     pub quota_used_bytes: i64,
+    /// MetaStore only, with `with_slowness`: the member is much slower than its peers.
+    #[prost(bool, tag = "1003")]
+    pub is_slow: bool,
 }
 /// State of a downgrade.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -254,6 +254,16 @@ async fn a_starved_leader_hands_over() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
 
+        // The operator chooses a leader by this field. The member stays slow for a while.
+        for with_slowness in [true, false] {
+            let request = pb::StatusRequest {
+                with_slowness,
+                ..Default::default()
+            };
+            let status = member.client().maintenance.status(request).await.unwrap();
+            assert_eq!(status.into_inner().is_slow, with_slowness);
+        }
+
         wait_for_log(member, &["is slow: its peers wait"]).await;
         wait_for_log(member, &["transferred leadership because"]).await;
         assert_eq!(member.metric("metastore_slow_leader_transfers_total"), 1.0);

@@ -483,6 +483,8 @@ pub struct ProbeResponse {
     pub leader_id: u64,
     /// Whether it is a learner.
     pub is_learner: bool,
+    /// Whether it has found itself much slower than its peers.
+    pub is_slow: bool,
 
     /// Storage version.
     pub storage_version: String,

@@ -152,8 +152,10 @@ pub(crate) fn prefer_follower<'a>(
     members.min_by_key(|member| leader.is_some() && member.recorded_id == leader)
 }
 
-/// Picks a healthy voter to take over leadership from `from`, preferring voters that run the
-/// desired Pod template, then the highest applied index.
+/// Picks a healthy voter to take over leadership from `from`, preferring voters that are not slow,
+/// then those that run the desired Pod template, then the highest applied index.
+///
+/// A member that is made leader while it is slow takes that as intended, and does not hand over.
 pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
     let observed = context.observed;
     voters(observed)
@@ -162,7 +164,10 @@ pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
         .max_by_key(|listed| {
             let member = observed_member(observed, listed);
             let response = member.and_then(|member| member.probe.response());
+            let is_slow = response.is_some_and(|response| response.is_slow)
+                || member.is_some_and(|member| slow_reason(observed, member).is_some());
             (
+                !is_slow,
                 member.is_some_and(|member| member.template_hash == observed.desired_template_hash),
                 response.map(|response| response.raft_applied_index),
                 listed.id,

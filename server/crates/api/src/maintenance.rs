@@ -57,6 +57,7 @@ pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusRespons
     if !request.with_quota_usage {
         response.quota_used_bytes = 0;
     }
+    response.is_slow &= request.with_slowness;
     Ok(response)
 }
 

@@ -1692,6 +1692,31 @@ fn move_leader_task_without_a_target_transfers_once() {
 }
 
 #[test]
+fn leadership_moves_to_a_slow_member_only_if_there_is_no_other() {
+    let symptoms: [fn(&mut ProbeResponse); 2] = [
+        |response| response.is_slow = true,
+        |response| response.response_time = Duration::from_millis(1500),
+    ];
+    for make_slow in symptoms {
+        for (slow, expected) in [(&[2][..], 3), (&[3], 2), (&[2, 3], 3)] {
+            let (spec, mut observed) = healthy_cluster(3);
+            for id in slow {
+                make_slow(response_mut(&mut observed.members[id - 1]));
+            }
+            observed.tasks = vec![mark_running(task(TaskSpec {
+                move_leader: Some(MoveLeaderTask::default()),
+                ..TaskSpec::default()
+            }))];
+
+            let TaskStep::MoveLeader { to, .. } = next_task_step(&spec, &observed) else {
+                panic!("the leadership was not moved");
+            };
+            assert_eq!(to, expected, "slow: {slow:?}");
+        }
+    }
+}
+
+#[test]
 fn clock_moving_back_does_not_trigger_a_replacement() {
     let (spec, mut observed) = with_member_down_for(0);
     observed.previous_status.members[0].since = Some(Time(now() + Duration::from_secs(100_000)));
