@@ -48,6 +48,7 @@ mod network;
 mod observer;
 mod permissions;
 mod replay;
+mod stalled_disk;
 mod store_disk;
 mod version;
 
@@ -1199,6 +1200,7 @@ fn run_scenario(seed: u64) -> Result<String, String> {
         5 if seed % ROCKSDB_ONE_IN == 2 => failed_transfer(seed),
         8 if seed.is_multiple_of(4) => read_on_a_deposed_leader(seed),
         8 if seed % 4 == 1 => slow_leader(seed),
+        8 if seed % 4 == 3 => stalled_disk::run(seed),
         1 => damage::damage_with_faults(seed, Victims::Minority),
         7 => damage::damage_with_faults(seed, Victims::Any),
         4 if seed.is_multiple_of(4) => damage::read_errors_while_a_member_lags(seed),
