@@ -114,6 +114,8 @@ impl ChunkBuilder {
 #[derive(Clone, Debug)]
 pub(crate) struct UnsentChunks {
     total: Arc<AtomicUsize>,
+    /// The part of `total` that [`Self::detach`] has copied.
+    copied: Arc<AtomicUsize>,
     bytes_max: usize,
 }
 
@@ -143,6 +145,7 @@ impl UnsentChunks {
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             total: Arc::default(),
+            copied: Arc::default(),
             bytes_max,
         }
     }
@@ -173,14 +176,17 @@ impl UnsentChunks {
 
     /// Prepares a slice of a chunk for a connection, from which nothing can be taken back.
     ///
-    /// A slice keeps its whole chunk alive, so it is copied once the memory is filling. It is not
-    /// copied if the memory is full, since thousands of streams may share the chunk.
+    /// A slice keeps its whole chunk alive, so it is copied once the memory is filling. Copies may
+    /// take only a quarter of the memory: thousands of stalled streams may share one chunk, and no
+    /// eviction could free their copies.
     pub(crate) fn detach(&self, piece: Bytes) -> Bytes {
-        if self.is_filling() && self.bytes() < self.bytes_max {
-            self.track_bytes(Bytes::copy_from_slice(&piece))
-        } else {
-            piece
+        let may_copy = self.copied.load(Ordering::Relaxed) < self.bytes_max / 4;
+        if !self.is_filling() || !may_copy {
+            return piece;
         }
+
+        let copy = track_bytes(Bytes::copy_from_slice(&piece), &self.copied);
+        track_bytes(copy, &self.total)
     }
 
     /// Builds a chunk, unless that takes more memory than there is room for.
@@ -213,18 +219,19 @@ impl UnsentChunks {
     /// Adds a chunk to the total until its last reference is dropped.
     fn track(&self, mut chunk: Chunk) -> Chunk {
         if !chunk.bytes.is_empty() {
-            chunk.bytes = self.track_bytes(chunk.bytes);
+            chunk.bytes = track_bytes(chunk.bytes, &self.total);
         }
         chunk
     }
+}
 
-    fn track_bytes(&self, content: Bytes) -> Bytes {
-        self.total.fetch_add(content.len(), Ordering::Relaxed);
-        Bytes::from_owner(TrackedBytes {
-            content,
-            total: Arc::clone(&self.total),
-        })
-    }
+/// Adds `content` to `total` until its last reference is dropped.
+fn track_bytes(content: Bytes, total: &Arc<AtomicUsize>) -> Bytes {
+    total.fetch_add(content.len(), Ordering::Relaxed);
+    Bytes::from_owner(TrackedBytes {
+        content,
+        total: Arc::clone(total),
+    })
 }
 
 impl Chunk {

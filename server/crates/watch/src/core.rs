@@ -52,7 +52,7 @@ const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
 /// While unread responses exceed their budget, responses and queues shrink by this factor.
 const OVER_BUDGET_DIVISOR: usize = 32;
 
-/// A stream is stalled if its client has read nothing for this long. A client that reads is never
+/// A stream is stalled if nothing was read from it for this long. A stream that is being read is never
 /// evicted, because clients that resume could otherwise evict each other forever.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -509,7 +509,10 @@ impl Core {
             return 0;
         }
 
-        stalled.sort_unstable_by_key(|(bytes, id, _)| Reverse((*bytes, *id)));
+        // A stream that waits for its turn to catch up may belong to a client that is reading, so it
+        // goes only if the others have not freed enough.
+        stalled
+            .sort_by_cached_key(|(bytes, id, queue)| (queue.is_deferred(), Reverse((*bytes, *id))));
         let mut evicted = 0;
         for (_, id, queue) in stalled {
             if self.unsent_chunks.is_half_free() {

@@ -250,6 +250,11 @@ impl StreamQueue {
         (bytes, *state.waiting_since.get_or_insert(now))
     }
 
+    /// Whether the stream is waiting for its turn to catch up, and not for its client.
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.state.lock().deferred.is_some()
+    }
+
     /// Drops all unsent responses and ends the stream, unless the consumer has taken something
     /// since [`Self::observe`]. The client has then received a prefix of its responses, and can
     /// resume.

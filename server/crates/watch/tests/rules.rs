@@ -1238,3 +1238,40 @@ fn an_eviction_frees_unread_events_wherever_they_wait_and_spares_a_reader() {
         assert!(take_output(&mut client).is_some(), "{place}");
     }
 }
+
+#[test]
+fn a_stream_that_waits_for_its_turn_is_evicted_last() {
+    let mut store = with_little_memory();
+    let mut clients = clients_with_large_events(&mut store, 12);
+    // Among streams of equal size, the newest would go first.
+    let waiting = clients.last_mut().unwrap();
+    let output = take_output(waiting).unwrap();
+    waiting.stream.defer(output);
+
+    store.hub.evict_stalled_streams(Duration::ZERO);
+    assert!(store.hub.evict_stalled_streams(Duration::from_secs(1)) > 0);
+    assert!(take_output(waiting).is_some());
+}
+
+#[test]
+fn many_stalled_streams_that_share_an_event_leave_room_for_others() {
+    let mut store = with_little_memory();
+    let _filling = clients_with_large_events(&mut store, 4);
+    let mut stalled: Vec<_> = (0..1000)
+        .map(|_| store.client_watching(&watch("shared")))
+        .collect();
+    store.put("shared", &"v".repeat(LARGE_BYTES));
+    store.run_until_idle();
+
+    let stall_halfway = |client: &mut Client| {
+        let events = take_output(client).unwrap().events;
+        client.stream.start_sending(events);
+        client.stream.next_piece().unwrap()
+    };
+    let _pieces_in_connections: Vec<_> = stalled.iter_mut().map(stall_halfway).collect();
+
+    let mut client = store.client_watching(&watch("small"));
+    store.put("small", &"v".repeat(8_000));
+    store.run_until_idle();
+    assert!(take_output(&mut client).is_some());
+}
