@@ -202,8 +202,9 @@ impl Member {
     ) -> Result<SelfCheck, RequestError> {
         self.replication.catch_up_with_leader().await?;
         let revision = self.keyspace.reader().revision();
-        // Read the index after the revision, so that a peer that has applied this index also has
-        // the revision.
+        // A peer that has applied the index must also have the revision. The apply thread publishes
+        // a revision before its index, so wait until it has finished that batch.
+        self.replication.catch_up_with_leader().await?;
         let applied_index = self.applied_index().saturating_sub(1);
 
         // Hashes are only comparable at the same compact revision. So all members begin together:
