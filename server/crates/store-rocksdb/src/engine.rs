@@ -459,6 +459,17 @@ impl RocksDbEngine {
         Ok(entries > rows + rows / 20)
     }
 
+    /// A few tombstones can cover most of the bytes, if the deleted values were large.
+    fn last_level_has_tombstones(&self, name: &'static str) -> Result<bool, EngineError> {
+        let files = self
+            .db
+            .live_files()
+            .map_err(self.map_error("listing files"))?;
+        Ok(files.iter().any(|file| {
+            file.column_family_name == name && file.level == LAST_LEVEL && file.num_deletions > 0
+        }))
+    }
+
     fn to_rocksdb_batch(&self, batch: WriteBatch) -> rocksdb::WriteBatch {
         let WriteBatch {
             latest,
@@ -714,7 +725,7 @@ impl Engine for RocksDbEngine {
             }
             let family = self.family(name);
             // The bottommost level has nothing to reclaim, unless a trivial move brought tombstones
-            // there.
+            // there, or a view kept them and their rows alive.
             for bottommost in [
                 BottommostLevelCompaction::Skip,
                 BottommostLevelCompaction::ForceOptimized,
@@ -723,7 +734,7 @@ impl Engine for RocksDbEngine {
                 self.db
                     .compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
                 let (entries, tombstones) = self.file_entries(family)?;
-                if tombstones <= entries / 10 {
+                if tombstones <= entries / 10 && !self.last_level_has_tombstones(name)? {
                     break;
                 }
             }

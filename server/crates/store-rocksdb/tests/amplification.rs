@@ -897,6 +897,29 @@ fn the_space_of_compacted_large_values_is_reclaimed_automatically() {
 }
 
 #[test]
+fn defragmentation_frees_what_a_view_had_kept_alive() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = rocksdb(directory.path());
+    let mut store = Store::open(engine.clone());
+    store.put_all("small", 0..1000, b"value");
+    store.put_all("large", 0..10, &incompressible_bytes(100_000));
+    engine.flush().unwrap();
+
+    // The few tombstones reach the last level, together with the values that they cover.
+    let mut delete_large_values = |_: &dyn ReadView| {
+        store.delete_prefix("large");
+        store.put_all("later", 0..1, b"value");
+        store.compact_at(store.reader.revision());
+        engine.compact_files()
+    };
+    engine.with_view(&mut delete_large_values).unwrap();
+
+    engine.compact_files().unwrap();
+    let size = engine.size().unwrap();
+    assert!(size.physical_bytes < 300_000, "{size:?}");
+}
+
+#[test]
 fn defragmentation_skips_clean_tables_and_the_size_covers_all_files() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = Store::open(rocksdb(directory.path()));
