@@ -61,9 +61,14 @@ func newRunner() *runner {
 	return r
 }
 
+// namespaceSetup prepares a new network namespace. TestEtcdPeerLocalAddr needs an address other than
+// 127.0.0.1, which it finds by looking up the route to 8.8.8.8. No packet leaves the namespace.
+const namespaceSetup = "ip link set lo up && ip address add 192.0.2.10/32 dev lo && " +
+	"ip route add 8.8.8.8 dev lo src 192.0.2.10"
+
 func findIsolationCommand() []string {
 	for _, flags := range [][]string{{"--net"}, {"--net", "--map-root-user"}} {
-		prefix := slices.Concat([]string{"unshare"}, flags, []string{"sh", "-c", `ip link set lo up && exec "$@"`, "sh"})
+		prefix := slices.Concat([]string{"unshare"}, flags, []string{"sh", "-c", namespaceSetup + ` && exec "$@"`, "sh"})
 		if exec.Command(prefix[0], append(prefix[1:], "true")...).Run() == nil {
 			return prefix
 		}
