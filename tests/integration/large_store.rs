@@ -245,6 +245,8 @@ async fn metastorectl_limits_long_calls_only_if_the_user_sets_a_timeout() {
 
         let hash = run("--command-timeout=2s endpoint hashkv");
         assert!(!hash.status.success(), "{hash:?}");
+        let error = String::from_utf8_lossy(&hash.stderr);
+        assert!(error.contains("deadline exceeded"), "{error}");
 
         // The first compaction reads all values, which takes longer than the default timeout.
         let revision = member.client().put("key-0", "garbage").await.unwrap();
