@@ -75,8 +75,8 @@ format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a 
 test: ## run the quick tests that need no external tools; SEED=N overrides the random seeds
 	@$(ENVIRONMENT); $(TEST) --tests
 
-# The object store and upgrade tests, and that of all dial graphs, are only compiled. `make e2e` runs
-# them, as the suites `object-stores`, `upgrade` and `dial-graphs`.
+# The object store and upgrade tests, and that of all dial graphs, are only compiled. `make e2e`
+# runs them, as the suites `object-stores`, `upgrade` and `dial-graphs`.
 .PHONY: test-all
 test-all: test ## also run the doctests, the slow tests, and those that need etcd, clients in other languages, a browser or Helm
 	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --doc; $(TEST) --tests -- --ignored --skip upgrade:: --skip explore --skip every_dial_graph --skip take_screenshots; $(TEST) --test object_stores

@@ -61,8 +61,8 @@ func newRunner() *runner {
 	return r
 }
 
-// namespaceSetup prepares a new network namespace. TestEtcdPeerLocalAddr needs an address other than
-// 127.0.0.1, which it finds by looking up the route to 8.8.8.8. No packet leaves the namespace.
+// namespaceSetup prepares a new network namespace. TestEtcdPeerLocalAddr needs an address other
+// than 127.0.0.1, and finds it by looking up the route to 8.8.8.8. No packet leaves the namespace.
 const namespaceSetup = "ip link set lo up && ip address add 192.0.2.10/32 dev lo && " +
 	"ip route add 8.8.8.8 dev lo src 192.0.2.10"
 
