@@ -4,7 +4,7 @@
 #   tests/bench/clientv3.sh                                all workloads, three times
 #   tests/bench/clientv3.sh --etcd= --memory-limit 128     only MetaStore, in a cgroup
 #   tests/bench/clientv3.sh --nodes 2000 --members 3      a large Kubernetes cluster, half an hour on each server
-#   tests/bench/clientv3.sh --long-keys 65536 --memory-limit 256    the fewest long keys that kill each server
+#   tests/bench/clientv3.sh --long-keys 32768 --memory-limit 256    the fewest long keys that kill each server
 #   tests/bench/clientv3.sh --metastore-flags=--engine=memory
 #   tests/bench/clientv3.sh --help                         all options
 #

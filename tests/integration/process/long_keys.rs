@@ -60,20 +60,20 @@ fn if_exists(key: &'static str, then: pb::TxnRequest, or_else: pb::TxnRequest) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_key_may_have_64_kibibytes_unless_the_limit_is_changed() {
+async fn a_new_key_may_have_32_kibibytes_unless_the_limit_is_changed() {
     with_test_timeout(async {
         let mut member = Member::start(Binary::MetaStore).await;
-        let revision = member.client().put(vec![0; 65_536], "").await.unwrap();
+        let revision = member.client().put(vec![0; 32_768], "").await.unwrap();
 
-        let status = member.client().put(vec![0; 65_537], "").await.unwrap_err();
+        let status = member.client().put(vec![0; 32_769], "").await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument);
         assert_eq!(
             status.message(),
-            "etcdserver: key is too long: a new key has 65537 bytes, and --max-key-bytes is 65536"
+            "etcdserver: key is too long: a new key has 32769 bytes, and --max-key-bytes is 32768"
         );
 
         restart_with_flag(&mut member, "--max-key-bytes=0").await;
-        let next_revision = member.client().put(vec![0; 65_537], "").await.unwrap();
+        let next_revision = member.client().put(vec![0; 32_769], "").await.unwrap();
         assert_eq!(next_revision, revision + 1);
     })
     .await;

@@ -523,7 +523,7 @@ options! {
     client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").when_empty("0 = one per two CPUs");
     memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory budget of the member. It sizes the caches, and the memory beyond which requests are throttled. It does not limit the `memory` engine's data.")
         .unit("bytes").when_empty("0 = the limit of the cgroup, or 512 MiB without one");
-    max_key_bytes: usize [|bytes: usize| if bytes == 0 { usize::MAX } else { bytes }] = O::new(G::MetaStore, "max-key-bytes", K::Unsigned, "65536", "Maximum length of a key that a client creates through this member. Existing keys can be longer.")
+    max_key_bytes: usize [|bytes: usize| if bytes == 0 { usize::MAX } else { bytes }] = O::new(G::MetaStore, "max-key-bytes", K::Unsigned, "32768", "Maximum length of a key that a client creates through this member. Existing keys can be longer.")
         .unit("bytes").when_empty("0 = no limit, as in etcd");
     scrub_interval: Option<Duration> = O::new(G::MetaStore, "scrub-interval", K::Duration, "24h0m0s", "Interval between scrubs, which read the store, the snapshot and the log to find corruption.")
         .when_empty("0 = only with `metastorectl scrub`");
