@@ -52,8 +52,8 @@ const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
 /// While unread responses exceed their budget, responses and queues shrink by this factor.
 const OVER_BUDGET_DIVISOR: usize = 32;
 
-/// A stream is stalled if nothing was read from it for this long. A stream that is being read is never
-/// evicted, because clients that resume could otherwise evict each other forever.
+/// A stream is stalled if nothing was read from it for this long. A stream that is being read is
+/// never evicted, because clients that resume could otherwise evict each other forever.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) type StreamId = u64;
@@ -509,8 +509,8 @@ impl Core {
             return 0;
         }
 
-        // A stream that waits for its turn to catch up may belong to a client that is reading, so it
-        // goes only if the others have not freed enough.
+        // A stream that waits for its turn to catch up may belong to a client that is reading, so
+        // it goes only if the others have not freed enough.
         stalled
             .sort_by_cached_key(|(bytes, id, queue)| (queue.is_deferred(), Reverse((*bytes, *id))));
         let mut evicted = 0;

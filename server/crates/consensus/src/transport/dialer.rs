@@ -127,8 +127,8 @@ impl Dialer {
         result
     }
 
-    /// Replenishes the standby connections to a member. While dialing it fails, tries at least once,
-    /// to find out when the reverse connections are no longer needed.
+    /// Replenishes the standby connections to a member. While dialing it fails, tries at least
+    /// once, to find out when the reverse connections are no longer needed.
     pub(crate) async fn refill_standby(&self, member: u64) {
         while self.with_standby(member, |pool| pool.open.len()) < STANDBY_CONNECTIONS
             || self.reverse_pool(member).is_dial_failing()
@@ -326,8 +326,8 @@ impl Dialer {
         }
     }
 
-    /// Opens a new connection to the first of the member's addresses that works. The outcome decides
-    /// whether the member's reverse connections may be used.
+    /// Opens a new connection to the first of the member's addresses that works. The outcome
+    /// decides whether the member's reverse connections may be used.
     pub(crate) async fn try_addresses(
         &self,
         member: u64,

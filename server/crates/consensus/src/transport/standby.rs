@@ -90,7 +90,7 @@ impl IdleConnections {
             }
             self.warn_if_only_inbound_works();
 
-            // Replace a reverse connection as soon as the peer uses it: it may need several at once.
+            // Replace a reverse connection as soon as the peer uses it: it may need several.
             let offer_used = async {
                 while let Some(result) = self.offers.join_next().await {
                     if matches!(result, Ok(true)) {
