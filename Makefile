@@ -110,5 +110,5 @@ qualify: ## run all release checks on the files of `make dist`, and record the r
 	@.ci/scripts/qualify.sh
 
 .PHONY: bench
-bench: ## benchmark against etcd: SUITE=clientv3 (default), cacher, overload, capacity, degraded, degraded-control-plane, archiver or fleet; ARGUMENTS="--nodes 2000"
+bench: ## benchmark against etcd: SUITE=clientv3 (default), cacher, overload, capacity, degraded, degraded-control-plane, archiver, fleet or large-store; ARGUMENTS="--nodes 2000"
 	@tests/bench/run.sh $(or $(SUITE),clientv3) $(ARGUMENTS)

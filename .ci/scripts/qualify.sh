@@ -52,6 +52,9 @@ parts+=(
     'bench-degraded-control-plane: make bench SUITE=degraded-control-plane'
     'bench-busy: make bench SUITE=degraded ARGUMENTS="--etcd= --rounds 1 --fault-duration 1h --only busy"'
     'bench-fleet: make bench SUITE=fleet'
+    'bench-large-store: make bench SUITE=large-store'
+    'bench-large-store-small-keys: make bench SUITE=large-store ARGUMENTS=small-keys'
+    'bench-large-store-etcd: make bench SUITE=large-store ARGUMENTS=etcd'
     'bench-overload: make bench SUITE=overload'
     'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--etcd= --cpu-limit 0.5"'
 )

@@ -9,6 +9,7 @@
 #   tests/bench/run.sh degraded-control-plane   what kube-apiserver sees while disks are slow
 #   tests/bench/run.sh archiver [PART]      the cost of the history archiver
 #   tests/bench/run.sh fleet [CLUSTERS]     the cost of a hundred clusters under one operator
+#   tests/bench/run.sh large-store [RUN]    backups, checks and a new member, with 16 GB in 512 MiB
 #
 #   METASTORE_BENCH_DATA    directory for the servers' data, on the disk to be measured
 #                           (default: in the cache directory)
@@ -17,7 +18,7 @@
 set -euo pipefail
 
 case ${1:-} in
-    clientv3 | cacher | overload | capacity | degraded | degraded-control-plane | archiver | fleet) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;
+    clientv3 | cacher | overload | capacity | degraded | degraded-control-plane | archiver | fleet | large-store) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;
 esac
-echo "bench: there is no suite '${1:-}'; choose clientv3, cacher, overload, capacity, degraded, degraded-control-plane, archiver or fleet" >&2
+echo "bench: there is no suite '${1:-}'; choose clientv3, cacher, overload, capacity, degraded, degraded-control-plane, archiver, fleet or large-store" >&2
 exit 2

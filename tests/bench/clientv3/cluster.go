@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"log"
 	"net"
@@ -17,6 +18,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 )
@@ -163,12 +165,8 @@ func (c *cluster) start(m *member, state string) {
 		"--listen-peer-urls", m.peerURL, "--initial-advertise-peer-urls", m.peerURL,
 		"--initial-cluster", strings.Join(peers, ","), "--initial-cluster-state", state,
 	}, c.flags, strings.Fields(c.server.flags))
-	cgroups := createCgroups(filepath.Base(c.dir) + m.name)
-	for _, cgroup := range cgroups {
-		// The server reads its limits at startup, so the process must join the cgroup before the
-		// exec.
-		args = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, args...)
-	}
+	cgroups := createCgroups(filepath.Base(c.dir)+m.name, *diskLimit)
+	args = inCgroups(cgroups, args)
 	output := must(os.OpenFile(c.dataDir(m)+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644))
 	defer output.Close()
 	command := exec.Command(args[0], args[1:]...)
@@ -196,27 +194,69 @@ func (c *cluster) start(m *member, state string) {
 	}()
 }
 
-// createCgroups applies -memory-limit and -cpu-limit, and returns the cgroups to join.
-func createCgroups(name string) (cgroups []string) {
-	limit := func(controller, fileV1, fileV2 string, value int) {
-		parent, file := "/sys/fs/cgroup/"+controller, fileV1
+// createCgroups applies -memory-limit, -cpu-limit and a limit for the disk in MB/s (0 is
+// unlimited). It returns the cgroups to join. The one that limits the memory is the first.
+func createCgroups(name string, diskMegabytes int) (cgroups []string) {
+	limit := func(controller, fileV1, valueV1, fileV2, valueV2 string) error {
+		parent, file, value := "/sys/fs/cgroup/"+controller, fileV1, valueV1
 		if _, err := os.Stat(parent); err != nil {
-			parent, file = "/sys/fs/cgroup", fileV2
+			parent, file, value = "/sys/fs/cgroup", fileV2, valueV2
 		}
 		cgroup := filepath.Join(parent, name)
 		check(os.MkdirAll(cgroup, 0o755))
-		check(os.WriteFile(filepath.Join(cgroup, file), fmt.Append(nil, value), 0o644))
-		cgroups = append(cgroups, cgroup)
+		if !slices.Contains(cgroups, cgroup) {
+			cgroups = append(cgroups, cgroup)
+		}
+		return os.WriteFile(filepath.Join(cgroup, file), []byte(value), 0o644)
 	}
 
 	if *memoryLimit > 0 {
-		limit("memory", "memory.limit_in_bytes", "memory.max", *memoryLimit<<20)
+		bytes := fmt.Sprint(*memoryLimit << 20)
+		check(limit("memory", "memory.limit_in_bytes", bytes, "memory.max", bytes))
+		// Swap would let a member exceed the limit. A kernel without swap has no such file.
+		if err := limit("memory", "memory.swappiness", "0", "memory.swap.max", "0"); err != nil {
+			log.Printf("cannot turn off swap for %s: %v", name, err)
+		}
 	}
 	if *cpuLimit > 0 {
 		// Microseconds in each period of 100 ms.
-		limit("cpu", "cpu.cfs_quota_us", "cpu.max", int(*cpuLimit*100_000))
+		quota := fmt.Sprint(int(*cpuLimit * 100_000))
+		check(limit("cpu", "cpu.cfs_quota_us", quota, "cpu.max", quota))
+	}
+	if diskMegabytes > 0 {
+		device, rate := diskDevice(*dataRoot), diskMegabytes*1_000_000
+		valueV1 := fmt.Sprintf("%s %d", device, rate)
+		readErr := limit("blkio", "blkio.throttle.read_bps_device", valueV1, "io.max", fmt.Sprintf("%s rbps=%d", device, rate))
+		writeErr := limit("blkio", "blkio.throttle.write_bps_device", valueV1, "io.max", fmt.Sprintf("%s wbps=%d", device, rate))
+		if err := errors.Join(readErr, writeErr); err != nil {
+			log.Printf("this kernel or file system cannot limit the disk, so it runs at its full speed: %v", err)
+			*diskLimit = 0
+		}
 	}
 	return cgroups
+}
+
+// diskDevice returns the "major:minor" of the disk that holds a path. Cgroups cannot limit a
+// partition.
+func diskDevice(path string) string {
+	var file unix.Stat_t
+	check(unix.Stat(path, &file))
+	device := fmt.Sprintf("%d:%d", unix.Major(file.Dev), unix.Minor(file.Dev))
+
+	// The directory of a partition is inside that of its disk.
+	if disk, err := os.ReadFile("/sys/dev/block/" + device + "/../dev"); err == nil {
+		return strings.TrimSpace(string(disk))
+	}
+	return device
+}
+
+// inCgroups returns a command that joins the cgroups, and then runs the given command. The server
+// reads its limits at startup, so the process must join them before the exec.
+func inCgroups(cgroups, command []string) []string {
+	for _, cgroup := range cgroups {
+		command = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, command...)
+	}
+	return command
 }
 
 // findMember returns the leader or a follower, and its ID.

@@ -32,15 +32,12 @@ const (
 // endurance runs a mixed load with random faults. tests/e2e/endurance/run.sh describes its output
 // files.
 type endurance struct {
-	*cluster
-	// memberClients has a client for each member that connects only to that member.
-	memberClients map[*member]*clientv3.Client
+	*retryingCluster
 	// random is used only to choose faults, so that the same seed gives the same sequence of
 	// faults.
-	random   *rand.Rand
-	begin    time.Time
-	latency  histogram
-	retryLog *log.Logger
+	random  *rand.Rand
+	begin   time.Time
+	latency histogram
 	// expectedCorruptions holds the expected value of each member's corruption counter, given the
 	// faults injected so far.
 	expectedCorruptions map[*member]int
@@ -50,11 +47,9 @@ func runEndurance() {
 	s := server{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, keepFiles: true, separateGIDs: true}
 	withCluster(s, "the endurance test", []string{"--log-level=info"}, func(c *cluster) {
 		e := &endurance{
-			cluster: c, memberClients: map[*member]*clientv3.Client{}, random: rand.New(rand.NewSource(*enduranceSeed)),
-			retryLog: log.New(createOutput("retries.log"), "", log.Ltime), expectedCorruptions: map[*member]int{},
-		}
-		for _, m := range c.members {
-			e.memberClients[m] = c.connectTo(m)
+			retryingCluster:     c.withRetries(progressTimeout, log.New(createOutput("retries.log"), "", log.Ltime)),
+			random:              rand.New(rand.NewSource(*enduranceSeed)),
+			expectedCorruptions: map[*member]int{},
 		}
 		c.load(churnPrefix, churnKeys, churnBytes)
 		e.begin = time.Now()
@@ -67,34 +62,6 @@ func runEndurance() {
 func createOutput(name string) *os.File { return must(os.Create(filepath.Join(*dataRoot, name))) }
 
 func (e *endurance) running() bool { return time.Since(e.begin) < *duration }
-
-func (e *endurance) sleep(d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-e.ctx.Done():
-		panic(e.ctx.Err())
-	}
-}
-
-// eventually repeats an attempt until it does not panic. To fail the run without a retry, an
-// attempt calls e.fail.
-func (e *endurance) eventually(what string, timeout time.Duration, attempt func(context.Context)) {
-	try := func() (cause any) {
-		ctx, cancel := context.WithTimeout(e.ctx, timeout)
-		defer cancel()
-		defer func() { cause = recover() }()
-		attempt(ctx)
-		return nil
-	}
-	deadline := time.Now().Add(progressTimeout)
-	for cause := try(); cause != nil; cause = try() {
-		e.retryLog.Printf("%s: %v", what, cause)
-		if time.Now().After(deadline) {
-			panic(fmt.Sprintf("%s: no success within %v: %v", what, progressTimeout, cause))
-		}
-		e.sleep(200 * time.Millisecond)
-	}
-}
 
 // repeat runs a load generator until the end of the run. A step that fails is retried with the same
 // i.
@@ -226,14 +193,6 @@ func httpGet(ctx context.Context, url string) string {
 	defer response.Body.Close()
 	expect(url, response.StatusCode, http.StatusOK)
 	return string(must(io.ReadAll(response.Body)))
-}
-
-func (e *endurance) metric(m *member, name string) (value int) {
-	e.eventually(name, shortTimeout, func(ctx context.Context) {
-		_, rest, _ := strings.Cut(httpGet(ctx, m.clientURL+"/metrics"), "\n"+name+" ")
-		must(fmt.Sscan(rest, &value))
-	})
-	return value
 }
 
 func (e *endurance) checkFinalState() {

@@ -30,7 +30,7 @@ func (e *endurance) injectFaults() {
 		{"SIGKILL a follower", true, func() { e.restartAfter(outage, syscall.SIGKILL, follower) }},
 		{"SIGKILL all members", true, func() { e.restartAfter(0, syscall.SIGKILL, e.members...) }},
 		{"graceful restart", true, func() { e.restartAfter(outage, syscall.SIGTERM, anyMember) }},
-		{"member replacement", true, func() { e.replace(anyMember) }},
+		{"member replacement", true, func() { e.replaceMember(anyMember) }},
 		{"bit flip in the store", true, func() { e.corrupt(anyMember, "member/store/*/*.sst") }},
 		{"bit flip in the Raft log", true, func() { e.corrupt(anyMember, "member/raft/*.seg") }},
 		{"defragmentation", true, func() {
@@ -80,26 +80,6 @@ func (e *endurance) randomSeconds(low, high int) time.Duration {
 	return time.Duration(low+e.random.Intn(high-low+1)) * time.Second
 }
 
-func (e *endurance) others(m *member) []*member {
-	return slices.DeleteFunc(slices.Clone(e.members), func(other *member) bool { return other == m })
-}
-
-// waitHealthy waits until every member is ready and serves a write. It returns the leader.
-func (e *endurance) waitHealthy() (leader *member) {
-	e.eventually("recovery", shortTimeout, func(ctx context.Context) {
-		leaders := 0
-		for _, m := range e.members {
-			httpGet(ctx, m.clientURL+"/readyz")
-			must(e.memberClients[m].Put(ctx, "healthy", m.name))
-			if status := must(e.Status(ctx, m.clientURL)); status.Leader == status.Header.MemberId {
-				leader, leaders = m, leaders+1
-			}
-		}
-		expect("leaders", leaders, 1)
-	})
-	return leader
-}
-
 // checkNoNewCorruption fails on corruption that was not injected. Automatic repair would otherwise
 // hide the bug.
 func (e *endurance) checkNoNewCorruption() {
@@ -139,37 +119,10 @@ func (e *endurance) partition(m *member, outage time.Duration) {
 	iptables("--flush")
 }
 
-// replace removes a member, and adds it again as a learner with an empty data directory. Each step
-// is idempotent.
-func (e *endurance) replace(m *member) {
-	client := e.memberClients[e.others(m)[0]]
-	find := func(ctx context.Context) (id uint64, isLearner bool) {
-		for _, candidate := range must(client.MemberList(ctx)).Members {
-			if slices.Contains(candidate.PeerURLs, m.peerURL) {
-				return candidate.ID, candidate.IsLearner
-			}
-		}
-		return 0, false
-	}
-	e.stop(m, syscall.SIGKILL)
-	e.eventually("member remove", shortTimeout, func(ctx context.Context) {
-		if id, _ := find(ctx); id != 0 {
-			must(client.MemberRemove(ctx, id))
-		}
-	})
-	check(os.RemoveAll(e.dataDir(m)))
+// replaceMember is replace. The new member's corruption counter starts at zero.
+func (e *endurance) replaceMember(m *member) {
+	e.replace(m)
 	delete(e.expectedCorruptions, m)
-	e.eventually("member add", shortTimeout, func(ctx context.Context) {
-		if id, _ := find(ctx); id == 0 {
-			must(client.MemberAddAsLearner(ctx, []string{m.peerURL}))
-		}
-	})
-	e.start(m, "existing")
-	e.eventually("member promote", shortTimeout, func(ctx context.Context) {
-		if id, isLearner := find(ctx); isLearner {
-			must(client.MemberPromote(ctx, id))
-		}
-	})
 }
 
 func (e *endurance) scrub(m *member) error {
@@ -184,7 +137,7 @@ func (e *endurance) corrupt(m *member, pattern string) {
 	// A member starts at most three repairs per hour.
 	if e.metric(m, repairsMetric) >= 3 {
 		log.Printf("replacing %s first, because it has reached the repair limit", m.name)
-		e.replace(m)
+		e.replaceMember(m)
 		e.waitHealthy()
 		e.sleep(10 * time.Second)
 	}

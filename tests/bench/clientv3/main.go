@@ -22,7 +22,12 @@ var (
 	memberCount     = flag.Int("members", 1, "number of members per cluster")
 	memoryLimit     = flag.Int("memory-limit", 0, "cgroup memory limit of each member in MiB (requires root); 0 is unlimited")
 
-	cpuLimit = flag.Float64("cpu-limit", 0, "cgroup CPU limit of each member in cores (requires root); 0 is unlimited")
+	cpuLimit  = flag.Float64("cpu-limit", 0, "cgroup CPU limit of each member in cores (requires root); 0 is unlimited")
+	diskLimit = flag.Int("disk-limit", 0, "cgroup limit of each member's reads, and of its writes, in MB/s (requires root); 0 is unlimited")
+
+	largeStoreTools = flag.String("large-store", "", "maintain a large store, with the MetaStore tools in this directory; use tests/bench/large-store.sh")
+	storeGigabytes  = flag.Float64("gigabytes", 16, "with -large-store: size of the Pods to load, in GB")
+	smallKeys       = flag.Int("small-keys", 0, "with -large-store: load this many small keys instead of Pods")
 
 	overload         = flag.Bool("overload", false, "run floods instead of the workloads; use tests/bench/overload.sh")
 	floodConnections = flag.Int("flood-connections", 1, "with -overload: connections of the flooding client")
@@ -95,6 +100,8 @@ func main() {
 		os.Exit(2)
 	case *enduranceSeed >= 0:
 		runEndurance()
+	case *largeStoreTools != "":
+		runLargeStore(servers)
 	case *capacityClients != "":
 		compareCapacity(servers, namePattern)
 	case *longKeyBytes != 0 && (*longKeyBytes < 1024 || *memoryLimit <= 0):
