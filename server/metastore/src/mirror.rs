@@ -205,8 +205,8 @@ pub async fn seed(
 ) -> Result<(), RunError> {
     let seed = Seed {
         member,
-        member_directory,
-        wal_directory: config.wal_dir.as_deref(),
+        member_directory: member_directory.to_owned(),
+        wal_directory: config.wal_dir.clone(),
         engine: assemble::engine_kind(config),
     };
     let endpoints = config

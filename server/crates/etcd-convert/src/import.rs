@@ -118,6 +118,24 @@ pub fn import(
     target: &ImportTarget<'_>,
     progress: &mut dyn FnMut(u64),
 ) -> Result<StoreRevisions, ImportError> {
+    import_and_update(database, member, target, progress, &mut |_| Ok(()))
+}
+
+/// Changes an imported store, and flushes those changes.
+pub type Update<'a> = dyn FnMut(&SharedEngine) -> Result<(), ImportError> + 'a;
+
+/// Like [`import`], but calls `update` with the complete store before the import is committed.
+/// Returns the revisions from before the update.
+///
+/// # Errors
+/// Those of [`import`] and of `update`.
+pub fn import_and_update(
+    database: &BoltFile,
+    member: &NewMember,
+    target: &ImportTarget<'_>,
+    progress: &mut dyn FnMut(u64),
+    update: &mut Update<'_>,
+) -> Result<StoreRevisions, ImportError> {
     let staging = target.member_directory.join(STAGING);
     // Discard the remains of an unfinished import.
     if staging.exists() {
@@ -132,7 +150,7 @@ pub fn import(
 
     check_no_existing_store(database, target)?;
     fs::create_dir(&staging).map_err(io_error("create", &staging))?;
-    let revisions = fill_engine(database, member, target.engine, &staging, progress)?;
+    let revisions = fill_engine(database, member, target.engine, &staging, progress, update)?;
     match target.wal_directory {
         Some(directory) => create_log_in_wal_directory(member, directory)?,
         None => {
@@ -257,10 +275,12 @@ fn fill_engine(
     kind: EngineKind,
     staging: &Path,
     progress: &mut dyn FnMut(u64),
+    update: &mut Update<'_>,
 ) -> Result<StoreRevisions, ImportError> {
     let engines = EngineDirectory::new(kind, staging)?;
     let engine = engines.open()?;
     let revisions = copy_buckets(database, member, &engine, progress)?;
+    update(&engine)?;
     if !engine.is_persistent() {
         engines.build_snapshot(&*engine)?;
     }

@@ -19,9 +19,8 @@ use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
     AlarmType, AuthStatusRequest, AuthStatusResponse, LeaseGrantRequest, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest,
-    MemberListResponse, RangeRequest, RangeResponse, ResponseHeader, StatusRequest, StatusResponse,
-    WatchResponse,
+    LeaseLeasesResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
+    ResponseHeader, StatusRequest, StatusResponse, WatchResponse,
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::mirror_state::Stage;
@@ -41,7 +40,7 @@ use crate::identity::{COMPACTED, RESTORED, is_history_error, last_changes};
 use crate::{LEASE_CONCURRENCY, Mirror};
 
 /// Delay before mirroring restarts after an error.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of watch responses waiting to be proposed. Each is up to about 2 MiB.
 const QUEUED_RESPONSES_MAX: usize = 64;
 /// A batch is proposed once it reaches this size.
@@ -520,34 +519,18 @@ impl Mirror {
         &self,
         events: &[Event],
     ) -> Result<Vec<LeaseGrantRequest>, IngestError> {
-        let pairs = events.iter().filter_map(|event| event.kv.as_ref());
-        let leases = pairs.filter_map(|pair| pair.decode().ok().map(|pair| pair.lease));
-        let leases: HashSet<i64> = leases.filter(|lease| *lease != 0).collect();
         let reader = self.keyspace.reader();
         let mut granted = Vec::new();
-        for id in leases {
+        for id in leases_of(events) {
             if reader
                 .lease(LeaseId(id))
                 .map_err(RequestError::from)?
                 .is_none()
             {
-                granted.extend(self.fetch_lease(id).await?);
+                granted.extend(self.source.fetch_lease(id).await?);
             }
         }
         Ok(granted)
-    }
-
-    /// Fetches a lease from the source. Returns `None` if it has expired or been revoked.
-    async fn fetch_lease(&self, id: i64) -> Result<Option<LeaseGrantRequest>, IngestError> {
-        let request = LeaseTimeToLiveRequest { id, keys: false };
-        let lease: LeaseTimeToLiveResponse = self
-            .source
-            .invoke(&rpc::LEASE_TIME_TO_LIVE, &request)
-            .await?;
-        Ok((lease.ttl >= 0).then_some(LeaseGrantRequest {
-            id,
-            ttl: lease.granted_ttl,
-        }))
     }
 
     pub(crate) async fn sync_compactions(&self) -> Result<(), IngestError> {
@@ -580,7 +563,7 @@ impl Mirror {
 
         let mut granted_leases = Vec::new();
         for id in remote.difference(&local) {
-            granted_leases.extend(self.fetch_lease(*id).await?);
+            granted_leases.extend(self.source.fetch_lease(*id).await?);
         }
 
         // A lagging source member may lack the newest leases, so confirm each missing lease with
@@ -588,7 +571,7 @@ impl Mirror {
         let missing: Vec<i64> = local.difference(&remote).copied().collect();
         let mut revoked_leases = Vec::new();
         for ids in missing.chunks(LEASE_CONCURRENCY) {
-            let leases = try_join_all(ids.iter().map(|id| self.fetch_lease(*id))).await?;
+            let leases = try_join_all(ids.iter().map(|id| self.source.fetch_lease(*id))).await?;
             let lookups = ids.iter().zip(leases);
             revoked_leases.extend(lookups.filter_map(|(id, lease)| lease.is_none().then_some(*id)));
         }
@@ -686,12 +669,19 @@ fn check_size(batch: &MirrorBatch, bytes_max: usize) -> Result<(), IngestError> 
     }
 }
 
+/// The leases that these events attach keys to.
+pub(crate) fn leases_of(events: &[Event]) -> HashSet<i64> {
+    let pairs = events.iter().filter_map(|event| event.kv.as_ref());
+    let leases = pairs.filter_map(|pair| pair.decode().ok().map(|pair| pair.lease));
+    leases.filter(|lease| *lease != 0).collect()
+}
+
 fn event_bytes(event: &Event) -> usize {
     event.kv.as_ref().map_or(0, |pair| pair.0.len())
 }
 
 /// The index of the first event of the last revision.
-fn start_of_last_revision(events: &[Event]) -> usize {
+pub(crate) fn start_of_last_revision(events: &[Event]) -> usize {
     let revision = |event: &Event| {
         let pair = event.kv.as_ref().and_then(|pair| pair.decode().ok());
         pair.map_or(0, |pair| pair.mod_revision)

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! seed      on first start, imports a snapshot of the source into the first member's store
+//! backlog   records the source's changes during that import, and applies them at its end
 //! ingest    the leader watches all keys on the source and proposes the changes
 //! source    client writes are forwarded to the source and come back through `ingest`
 //! identity  every member verifies that a connection leads to the source before it uses it
@@ -12,6 +13,7 @@
 //! The replicated state and the routing of requests are in `metastore_keyspace`. The source may
 //! also be another MetaStore.
 
+mod backlog;
 mod cutover;
 mod endpoints;
 mod identity;

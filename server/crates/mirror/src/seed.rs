@@ -1,8 +1,9 @@
 //! Seeds a new mirror's store from a snapshot of the source.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use futures::future::join_all;
 use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::{Identity, SeedMember};
@@ -11,7 +12,7 @@ use metastore_etcd_convert::ImportError;
 use metastore_etcd_convert::etcd_members::read_members;
 use metastore_etcd_convert::format::digest::{self, DigestCheck};
 use metastore_etcd_convert::format::{BoltFile, FileError};
-use metastore_etcd_convert::import::{ImportTarget, NewMember, RestoredAuth, import};
+use metastore_etcd_convert::import::{ImportTarget, NewMember, RestoredAuth, import_and_update};
 use metastore_grpc::rpc;
 use metastore_keyspace::mirror::initial_row;
 use metastore_proto::error_text::EtcdError;
@@ -20,6 +21,7 @@ use metastore_proto::internal::MemberRecord;
 use metastore_proto::{LogIndex, RequestError, Term};
 
 use crate::SourceCluster;
+use crate::backlog::{self, Backlog};
 
 /// Why seeding failed. The next start retries from scratch.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +41,9 @@ pub enum SeedError {
     /// The snapshot's checksum does not match.
     #[error("checksum mismatch in the snapshot of the source cluster: restart to retry")]
     ChecksumMismatch,
+    /// A temporary file or the import's thread could not be created.
+    #[error("cannot prepare the copy of the source cluster: {0}")]
+    Io(#[from] std::io::Error),
     /// The snapshot could not be imported.
     #[error(transparent)]
     Import(#[from] ImportError),
@@ -58,24 +63,24 @@ impl From<RequestError> for SeedError {
 
 /// The member to seed.
 #[derive(Clone, Debug)]
-pub struct Seed<'a> {
+pub struct Seed {
     /// The first member of the new cluster.
     pub member: SeedMember,
     /// `<data-dir>/member`.
-    pub member_directory: &'a Path,
+    pub member_directory: PathBuf,
     /// `--wal-dir`.
-    pub wal_directory: Option<&'a Path>,
+    pub wal_directory: Option<PathBuf>,
     /// The storage engine.
     pub engine: EngineKind,
 }
 
 /// Creates the member's data directory from a snapshot of the source, keeping the source's cluster
-/// id.
+/// id. The store also gets the changes that the source makes during the copy.
 ///
 /// # Errors
 /// [`SeedError::CredentialsMissing`] and [`SeedError::Corrupt`] need a configuration change. Other
 /// errors may be transient.
-pub async fn seed(source: &SourceCluster, seed: Seed<'_>) -> Result<(), SeedError> {
+pub async fn seed(source: &SourceCluster, seed: Seed) -> Result<(), SeedError> {
     let started = Instant::now();
     let _pinned = source.pin().await?;
     let header = source.header().await?;
@@ -92,16 +97,41 @@ pub async fn seed(source: &SourceCluster, seed: Seed<'_>) -> Result<(), SeedErro
     if !response.alarms.is_empty() {
         return Err(SeedError::Corrupt);
     }
-    // No size limit: the member cannot start without the snapshot anyway.
-    let snapshot = source
-        .save_snapshot(seed.member_directory, u64::MAX)
-        .await?;
-    let revision = import_file(snapshot.path(), &seed, &header)?;
+
+    // The backlog begins after this revision, so the snapshot must not be older. A member that has
+    // responded to a linearizable read has applied that revision.
+    let first_revision = header.revision;
+    let endpoints = source.endpoints().iter();
+    join_all(endpoints.map(|endpoint| source.header_at(Some(endpoint)))).await;
+
+    let (recorder, mut backlog) = backlog::create(&seed.member_directory)?;
+    let record = async {
+        recorder.run(source, first_revision).await;
+        std::future::pending::<std::convert::Infallible>().await
+    };
+    let copy = async {
+        // No size limit: the member cannot start without the snapshot anyway.
+        let snapshot = source.save_snapshot(&seed.member_directory, u64::MAX);
+        let snapshot = snapshot.await?;
+        let import = move || import_file(snapshot.path(), &seed, &header, &mut backlog);
+        let imported = tokio::task::spawn_blocking(import).await;
+        imported.map_err(std::io::Error::from)?
+    };
+    let revision = tokio::select! {
+        revision = copy => revision?,
+        never = record => match never {},
+    };
+
     tracing::info!(revision, took = ?started.elapsed(), "copied the source cluster");
     Ok(())
 }
 
-fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<i64, SeedError> {
+fn import_file(
+    path: &Path,
+    seed: &Seed,
+    header: &ResponseHeader,
+    backlog: &mut Backlog,
+) -> Result<i64, SeedError> {
     if matches!(digest::check(path)?, DigestCheck::Mismatch { .. }) {
         return Err(SeedError::ChecksumMismatch);
     }
@@ -143,10 +173,14 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
     };
 
     let target = ImportTarget {
-        member_directory: seed.member_directory,
-        wal_directory: seed.wal_directory,
+        member_directory: &seed.member_directory,
+        wal_directory: seed.wal_directory.as_deref(),
         engine: seed.engine,
     };
-    let imported = import(&database, &member, &target, &mut |_| {})?;
-    Ok(imported.revision)
+    let mut revision = 0;
+    import_and_update(&database, &member, &target, &mut |_| {}, &mut |engine| {
+        revision = backlog.apply(engine)?;
+        Ok(())
+    })?;
+    Ok(revision)
 }

@@ -23,11 +23,11 @@ use metastore_keyspace::{CommandOutput, Keyspace};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     AlarmResponse, AuthEnableResponse, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    CompactionRequest, CompactionResponse, DeleteRangeResponse, LeaseGrantResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    MemberListRequest, MemberListResponse, PutResponse, RangeRequest, RangeResponse,
-    ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TxnResponse,
-    WatchCreateRequest,
+    CompactionRequest, CompactionResponse, DeleteRangeResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, PutResponse, RangeRequest,
+    RangeResponse, ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest,
+    StatusResponse, TxnResponse, WatchCreateRequest,
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::retry::is_member_unavailable;
@@ -366,6 +366,20 @@ impl SourceCluster {
         self.header().await?;
         let watch = self.cluster.watch(&HeaderMap::new(), create).await;
         watch.map_err(|status| to_request_error(&status))
+    }
+
+    /// Fetches a lease. Returns `None` if it has expired or been revoked.
+    pub(crate) async fn fetch_lease(
+        &self,
+        id: i64,
+    ) -> Result<Option<LeaseGrantRequest>, RequestError> {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        let lease: LeaseTimeToLiveResponse =
+            self.invoke(&rpc::LEASE_TIME_TO_LIVE, &request).await?;
+        Ok((lease.ttl >= 0).then_some(LeaseGrantRequest {
+            id,
+            ttl: lease.granted_ttl,
+        }))
     }
 
     /// The source's compact revision, if it is later than `known`.
