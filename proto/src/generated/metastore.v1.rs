@@ -579,7 +579,7 @@ pub mod storage_client {
             self
         }
         /// Verifies the checksums of the member's store, snapshot and Raft log, throttled by
-        /// --scrub-bytes-per-second, and returns when done. The scrub continues if the client disconnects.
+        /// --scrub-bytes-per-second, and returns when done. The scrub stops if the client disconnects.
         /// Any corruption triggers a repair.
         pub async fn scrub(
             &mut self,

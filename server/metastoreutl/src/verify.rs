@@ -204,7 +204,7 @@ fn decode_entry(payload: &Bytes) -> Result<(), prost::DecodeError> {
 
 fn check_store(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     check_history(directory, findings)?;
-    match metastore_store::verify(&*directory.reader.engine(), &mut |_| {}) {
+    match metastore_store::verify(&*directory.reader.engine(), &mut |_| Ok(())) {
         Ok(Verified {
             keys,
             attached_keys,

@@ -57,7 +57,7 @@ impl EngineKind {
     pub fn verify_checksums(
         self,
         directory: &Path,
-        throttle: &mut dyn FnMut(usize),
+        throttle: &mut metastore_store::Throttle<'_>,
     ) -> Result<AppliedState, EngineError> {
         let verify = match self {
             Self::RocksDb => metastore_store_rocksdb::verify_checkpoint,
@@ -231,7 +231,7 @@ impl EngineDirectory {
     pub fn verify(
         &self,
         directory: &Path,
-        throttle: &mut dyn FnMut(usize),
+        throttle: &mut metastore_store::Throttle<'_>,
     ) -> Result<AppliedState, EngineError> {
         let applied = self.kind.verify_checksums(directory, throttle)?;
 
@@ -259,7 +259,7 @@ impl EngineDirectory {
     pub fn verify_live(
         &self,
         engine: &dyn Engine,
-        throttle: &mut dyn FnMut(usize),
+        throttle: &mut metastore_store::Throttle<'_>,
     ) -> Result<(), EngineError> {
         if !engine.is_persistent() {
             return Ok(());
@@ -326,7 +326,7 @@ impl EngineDirectory {
             return Ok(applied);
         }
         tracing::warn!(file = %marker.display(), "rebuilding a snapshot's damaged COMPLETE file");
-        let applied = self.verify(directory, &mut |_| {})?;
+        let applied = self.verify(directory, &mut |_| Ok(()))?;
         write_marker(directory, &applied)?;
         Ok(applied)
     }
@@ -441,7 +441,7 @@ impl EngineDirectory {
     pub fn build_verified_snapshot(&self, engine: &dyn Engine) -> Result<(), EngineError> {
         let unfinished = self.unfinished_directory()?;
         let snapshot = (engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY))
-            .and_then(|_| self.verify(&unfinished, &mut |_| {}))
+            .and_then(|_| self.verify(&unfinished, &mut |_| Ok(())))
             .and_then(|applied| self.complete_snapshot(&unfinished, applied));
         let removed = remove_directory(&unfinished);
         snapshot.and(removed)
@@ -500,7 +500,7 @@ impl EngineDirectory {
         let incoming = if incoming == self.root.join("incoming") {
             incoming
         } else {
-            self.verify(incoming, &mut |_| {})?;
+            self.verify(incoming, &mut |_| Ok(()))?;
             copy = self.incoming_directory()?;
             let context = format!("copy the snapshot {}", incoming.display());
             copy_snapshot(incoming, &copy).map_err(io_error(context))?;

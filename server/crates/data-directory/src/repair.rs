@@ -235,7 +235,7 @@ impl Storage {
     ) -> Result<bool, RepairError> {
         let verified = engines
             .open()
-            .and_then(|engine| engines.verify_live(&*engine, &mut |_| {}));
+            .and_then(|engine| engines.verify_live(&*engine, &mut |_| Ok(())));
         match verified {
             Err(error) if error.is_corruption() => return Ok(false),
             result => result?,
@@ -433,7 +433,7 @@ impl Storage {
                 .flatten()
                 .is_some_and(|snapshot| {
                     snapshot.applied.position >= purged
-                        && engines.verify(&snapshot.directory, &mut |_| {}).is_ok()
+                        && engines.verify(&snapshot.directory, &mut |_| Ok(())).is_ok()
                 })
         };
         let to_quarantine: &[&str] = match log.state.as_ref().map(|state| state.purged) {

@@ -14,7 +14,7 @@ use metastore_data_directory::repair::quarantine_directories;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::v1::ScrubResponse;
-use metastore_store::EngineError;
+use metastore_store::{EngineError, Throttle};
 use metastore_telemetry::metrics::METRICS;
 use tokio::sync::oneshot;
 
@@ -62,32 +62,49 @@ pub(crate) struct ScrubState {
 
 impl Member {
     /// Runs a scrub, once any scrub in progress has finished. Corruption is reported in the
-    /// response.
+    /// response. A [`ScrubRate::Limited`] scrub stops if this future is dropped, for example
+    /// because its client has disconnected.
     ///
     /// # Errors
     /// An engine error or `Unknown` on an I/O failure, or `Stopped` if the scrub thread has died.
     /// Safe to retry.
     pub async fn scrub(self: &Arc<Self>, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
         if !self.options.use_os_threads {
-            return self.scrub_blocking(ScrubRate::Urgent);
+            return self.scrub_blocking(ScrubRate::Urgent, &|| false);
         }
         let (member, (done, result)) = (Arc::clone(self), oneshot::channel());
         // Avoid the blocking pool, because runtime shutdown would wait for the scrub.
         let thread = thread::Builder::new().name("scrub".to_owned());
         thread
-            .spawn(move || drop(done.send(member.scrub_blocking(rate))))
+            .spawn(move || {
+                let is_cancelled = || rate == ScrubRate::Limited && done.is_closed();
+                let response = member.scrub_blocking(rate, &is_cancelled);
+                drop(done.send(response));
+            })
             .map_err(|error| RequestError::Unknown(format!("cannot start a scrub: {error}")))?;
         result.await.unwrap_or(Err(EtcdError::Stopped.into()))
     }
 
-    fn scrub_blocking(&self, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
+    fn scrub_blocking(
+        &self,
+        rate: ScrubRate,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<ScrubResponse, RequestError> {
         let urgent_increment = usize::from(rate == ScrubRate::Urgent);
         self.scrubs
             .urgent_count
             .fetch_add(urgent_increment, Ordering::Relaxed);
         let running = self.scrubs.running.lock();
         let (started, known_corruption) = (Instant::now(), self.health.corruption());
-        let result = self.verify_storage(known_corruption.as_ref(), &mut self.rate_limiter());
+        let mut limit_rate = self.rate_limiter();
+        let result = self.verify_storage(known_corruption.as_ref(), &mut |bytes| {
+            if is_cancelled() {
+                let reason = "the scrub was cancelled, because its client has disconnected";
+                return Err(EngineError::Storage(reason.to_owned()));
+            }
+            limit_rate(bytes);
+            Ok(())
+        });
         drop(running);
         self.scrubs
             .urgent_count
@@ -109,7 +126,7 @@ impl Member {
     fn verify_storage(
         &self,
         suspected: Option<&Corruption>,
-        throttle: &mut dyn FnMut(usize),
+        throttle: &mut Throttle<'_>,
     ) -> Result<Option<String>, RequestError> {
         let engines = self.state_machine.engines();
         match engines.verify_live(&*self.keyspace.reader().engine(), throttle) {
@@ -123,7 +140,8 @@ impl Member {
             result => result?,
         }
         let consensus = &self.replication.consensus;
-        match consensus.verify_log(throttle) {
+        // The log is small, so a cancelled scrub reads the rest of it, and stops at the snapshot.
+        match consensus.verify_log(&mut |bytes| drop(throttle(bytes))) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 self.health.record_failed_verification(suspected);
                 return Ok(Some(error.to_string()));

@@ -438,7 +438,7 @@ impl state_machine::StateMachine for StateMachine {
         directory: &Path,
         announced: &AppliedState,
     ) -> Result<(), StateMachineError> {
-        let reason = match self.engines.verify(directory, &mut |_| {}) {
+        let reason = match self.engines.verify(directory, &mut |_| Ok(())) {
             Ok(actual) if actual == *announced => return Ok(()),
             Ok(actual) => format!(
                 "the snapshot's applied state is {actual:?}, but its sender announced {announced:?}"

@@ -171,7 +171,7 @@ pub fn verify_checkpoint(
     directory: &Path,
     table: Table,
     key: &[u8],
-    throttle: &mut dyn FnMut(usize),
+    throttle: &mut metastore_store::Throttle<'_>,
 ) -> Result<Option<Bytes>, EngineError> {
     let corrupt = |what: &str| {
         EngineError::Corrupt(format!(
@@ -223,7 +223,7 @@ pub fn verify_checkpoint(
             if name == table.name() && row_key == key {
                 requested_row = Some(Bytes::copy_from_slice(value));
             }
-            throttle(row_key.len() + value.len());
+            throttle(row_key.len() + value.len())?;
             rows.next();
         }
         rows.status().map_err(map_error)?;

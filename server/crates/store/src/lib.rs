@@ -73,4 +73,4 @@ pub use response::{
     StoredEvent,
 };
 pub use shared::StoreOptions;
-pub use verify::{Verified, verify};
+pub use verify::{Throttle, Verified, verify};

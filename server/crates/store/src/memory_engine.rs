@@ -71,8 +71,10 @@ impl MemoryEngine {
         directory: &Path,
         table: Table,
         key: &[u8],
-        throttle: &mut dyn FnMut(usize),
+        throttle: &mut crate::Throttle<'_>,
     ) -> Result<Option<Bytes>, EngineError> {
+        // The file is read to its end in any case. It is no larger than the member's memory.
+        let mut throttled = Ok(());
         let rows = snapshot_file::read(directory, |rows, bytes| {
             rows.revisions.clear();
             rows.latest.clear();
@@ -82,8 +84,11 @@ impl MemoryEngine {
             {
                 rows.tables[index as usize].clear();
             }
-            throttle(bytes);
+            if throttled.is_ok() {
+                throttled = throttle(bytes);
+            }
         })?;
+        throttled?;
         Ok(rows.tables[table as usize].get(key).cloned())
     }
 

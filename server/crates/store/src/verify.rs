@@ -45,18 +45,19 @@ pub struct Verified {
     pub attached_keys: u64,
 }
 
+/// Gets the size of each read of a verification. It may sleep to limit the rate, or return an error
+/// to end the verification with that error.
+pub type Throttle<'a> = dyn FnMut(usize) -> Result<(), EngineError> + 'a;
+
 /// Verifies that all derived rows agree with the records, and that none is missing. Nothing may
-/// write to `engine` meanwhile, so pass a checkpoint. `throttle` gets the size of each read.
+/// write to `engine` meanwhile, so pass a checkpoint.
 ///
 /// Needs 8 MiB of memory, plus the key counts, which take less than a byte per key.
 ///
 /// # Errors
 /// An [`EngineError`] that [is corruption](EngineError::is_corruption) for the first mismatch. The
 /// message names revisions but no keys, because it is shown to unauthenticated clients.
-pub fn verify(
-    engine: &dyn Engine,
-    throttle: &mut dyn FnMut(usize),
-) -> Result<Verified, EngineError> {
+pub fn verify(engine: &dyn Engine, throttle: &mut Throttle<'_>) -> Result<Verified, EngineError> {
     let state = engine.get_row(Table::Meta, &STATE_ROW)?;
     let state = state.map_or(Ok(StoreState::new()), |stored| StoreState::decode(&stored))?;
     let mut verifier = Verifier {
@@ -178,7 +179,7 @@ struct Lookup {
 
 struct Verifier<'a> {
     engine: &'a dyn Engine,
-    throttle: &'a mut dyn FnMut(usize),
+    throttle: &'a mut dyn FnMut(usize) -> Result<(), EngineError>,
     state: StoreState,
     versions: Balance,
     links: Balance,
@@ -196,8 +197,8 @@ impl Verifier<'_> {
     ) -> Result<(), EngineError> {
         let (engine, mut result) = (self.engine, Ok(()));
         engine.scan_rows(table, b"", &mut |key, value| {
-            (self.throttle)(key.len() + value.len());
-            result = visit(self, key, value);
+            result =
+                (self.throttle)(key.len() + value.len()).and_then(|()| visit(self, key, value));
             break_if(result.is_err())
         })?;
         result
@@ -213,8 +214,8 @@ impl Verifier<'_> {
             Direction::Forward,
             RowParts::All,
             &mut |key, row| {
-                (self.throttle)(key.len() + row.key_value.as_ref().map_or(0, |pair| pair.0.len()));
-                result = visit(self, key, row);
+                let bytes = key.len() + row.key_value.as_ref().map_or(0, |pair| pair.0.len());
+                result = (self.throttle)(bytes).and_then(|()| visit(self, key, row));
                 break_if(result.is_err())
             },
         )?;
@@ -227,7 +228,7 @@ impl Verifier<'_> {
         let put = stored
             .filter(|(tombstone, _)| !tombstone)
             .map(|(_, record)| record);
-        (self.throttle)(LOOKUP_BYTES + put.as_ref().map_or(0, |put| put.key_value.0.len()));
+        (self.throttle)(LOOKUP_BYTES + put.as_ref().map_or(0, |put| put.key_value.0.len()))?;
         Ok(put)
     }
 
@@ -257,7 +258,7 @@ impl Verifier<'_> {
 
         let (from, to) = (Revision::NONE, Revision::new(i64::MAX, i64::MAX));
         try_for_each_revision(self.engine, from, to, |revision, tombstone, record| {
-            (self.throttle)(record.key_value.0.len());
+            (self.throttle)(record.key_value.0.len())?;
             ensure(
                 revision.main <= self.state.revision || (has_spilled && tombstone),
                 || format!("the record of revision {revision} is above the current revision"),

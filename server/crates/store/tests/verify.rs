@@ -73,7 +73,7 @@ fn filled_engine() -> Arc<MemoryEngine> {
     }
     applier.commit().unwrap();
 
-    let verified = verify(&*engine, &mut |_| {}).unwrap();
+    let verified = verify(&*engine, &mut |_| Ok(())).unwrap();
     assert_eq!((verified.keys, verified.attached_keys), (1, 1));
     engine
 }
@@ -82,7 +82,7 @@ fn filled_engine() -> Arc<MemoryEngine> {
 fn assert_detected(case: &str, batch: WriteBatch) {
     let engine = filled_engine();
     engine.write(batch).unwrap();
-    let result = verify(&*engine, &mut |_| {});
+    let result = verify(&*engine, &mut |_| Ok(()));
     assert!(
         result.as_ref().is_err_and(|error| error.is_corruption()),
         "{case}: {result:?}"
@@ -223,7 +223,7 @@ fn a_mirrored_key_may_lack_its_lease() {
     for request in [grant(8), grant(7), put("key", 7), put("new", 7)] {
         execute(&mut applier, request);
         applier.commit().unwrap();
-        verify(&*engine, &mut |_| {}).unwrap();
+        verify(&*engine, &mut |_| Ok(())).unwrap();
     }
 
     let attachment = [&7_i64.to_be_bytes()[..], b"new"].concat().into();
@@ -235,7 +235,7 @@ fn a_mirrored_key_may_lack_its_lease() {
         })
         .unwrap();
     assert!(
-        verify(&*engine, &mut |_| {}).is_err(),
+        verify(&*engine, &mut |_| Ok(())).is_err(),
         "later keys must be attached"
     );
 }
@@ -259,10 +259,10 @@ fn an_import_may_have_missing_leases_and_leftovers_of_a_compaction() {
     let engine = importer.finish(revisions).unwrap();
 
     let (_, reader) = open(engine.clone(), StoreOptions::default()).unwrap();
-    verify(&*engine, &mut |_| {}).unwrap();
+    verify(&*engine, &mut |_| Ok(())).unwrap();
     while reader.collect_garbage_step(1).unwrap() {
-        verify(&*engine, &mut |_| {}).unwrap();
+        verify(&*engine, &mut |_| Ok(())).unwrap();
     }
-    verify(&*engine, &mut |_| {}).unwrap();
+    verify(&*engine, &mut |_| Ok(())).unwrap();
     assert_eq!(engine.get_revision(Revision::new(4, 0)).unwrap(), None);
 }

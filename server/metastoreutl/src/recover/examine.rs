@@ -352,7 +352,7 @@ impl Directory {
     }
 
     fn examine_copy(&mut self, path: PathBuf, may_have_diverged: bool) {
-        let verified = copies::engine_kind(&path).verify_checksums(&path, &mut |_| {});
+        let verified = copies::engine_kind(&path).verify_checksums(&path, &mut |_| Ok(()));
         let unreadable = verified
             .as_ref()
             .err()
@@ -399,7 +399,7 @@ impl Directory {
 
 /// Compares the derived tables of a copy with its records.
 fn find_inconsistency(copy: &Path) -> Option<String> {
-    let verify = || metastore_store::verify(&*copies::open_read_only(copy)?, &mut |_| {});
+    let verify = || metastore_store::verify(&*copies::open_read_only(copy)?, &mut |_| Ok(()));
     verify().err().map(|error| explain(&error, copy, None))
 }
 

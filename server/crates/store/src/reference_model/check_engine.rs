@@ -47,11 +47,12 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
     for step in 0..steps {
         run.step();
         if step % 8 == 0 {
-            verify(&*engine, &mut |_| {}).expect("the store is consistent");
+            verify(&*engine, &mut |_| Ok(())).expect("the store is consistent");
         }
         if run.random.one_in(30) {
             run.execute_without_commit();
-            verify(&*engine, &mut |_| {}).expect("the store is consistent with spilled deletions");
+            verify(&*engine, &mut |_| Ok(()))
+                .expect("the store is consistent with spilled deletions");
             let (applier, reader) =
                 open(engine.clone(), options.clone()).expect("the store reopens");
             run.applier = applier;
