@@ -15,6 +15,7 @@ use metastore_proto::peer;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
 
 use super::dialer::Dialer;
 use super::frame::{Connection, FrameReader, FrameWriter, with_keepalive};
@@ -300,7 +301,8 @@ async fn read_responses(
 pub(crate) type CallHandler =
     Arc<dyn Fn(u32, Bytes) -> BoxFuture<'static, peer::call_response::Result> + Send + Sync>;
 
-/// The server side: handles calls until the connection closes.
+/// The server side: handles calls until the connection closes. Calls that are still running then
+/// are dropped, because nobody can receive their responses.
 pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let Connection { mut reader, writer } = connection;
     // Each response holds at least `CALL_BYTES_MIN` permits, which bounds the number of queued
@@ -308,6 +310,8 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let (responses, receiver) = mpsc::channel((IN_FLIGHT_BYTES_MAX / CALL_BYTES_MIN) as usize);
     let mut writer_task = tokio::spawn(write_responses(writer, receiver));
     let permits = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX as usize));
+    let closed = CancellationToken::new();
+    let _cancel_on_return = closed.clone().drop_guard();
     let send_keepalive = || {
         // If the queue is full, the pending responses serve as keepalives.
         let _ = responses.try_send((pong(), None));
@@ -344,8 +348,9 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
         } else {
             handler(request.method, request.body)
         };
+        let work = closed.clone().run_until_cancelled_owned(work);
         tokio::spawn(async move {
-            let result = work.await;
+            let Some(result) = work.await else { return };
             // Hold the permit until the response is written, as backpressure on a client that does
             // not read.
             let response = peer::CallResponse {

@@ -18,6 +18,7 @@ use metastore_raft_client::{
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::Member;
 use crate::state_machine::decode_command;
@@ -186,11 +187,13 @@ impl PeerHandler for PeerService {
                 | PeerCall::RepairSource
                 | PeerCall::PrepareForRemoval
                 | PeerCall::MoveLeader
-                | PeerCall::HashKv
-                | PeerCall::BackgroundHashKv
                 | PeerCall::LeaseRenew
                 | PeerCall::LeaseTimeToLive
                 | PeerCall::ChangeMembership => runtime.spawn(response).await?,
+                // A hash reads the whole store and changes nothing, so it stops with its caller.
+                PeerCall::HashKv | PeerCall::BackgroundHashKv => {
+                    AbortOnDropHandle::new(runtime.spawn(response)).await?
+                }
             }
         })
     }
