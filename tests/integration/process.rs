@@ -74,7 +74,11 @@ async fn systemd_is_notified_when_a_member_is_ready() {
                 .start()
                 .await;
             let mut message = [0; 100];
-            let length = notify_socket.recv(&mut message).unwrap();
+            let mut length = notify_socket.recv(&mut message).unwrap();
+            // On a busy machine, even this start may report its progress.
+            while message.starts_with(b"EXTEND_TIMEOUT_USEC=") {
+                length = notify_socket.recv(&mut message).unwrap();
+            }
             assert_eq!(&message[..length], b"READY=1", "{binary:?}");
             drop(member);
         }

@@ -94,6 +94,7 @@ pub fn run(config: Config) -> Result<(), RunError> {
 
 async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let mut signals = prepare_process(&config)?;
+    init_daemon::extend_timeout_while_starting();
     let tokens = TokenProvider::from_options(&config.auth_token, config.auth_token_ttl)?;
     let password_file = config.root_password_file.as_deref();
     let root_password = password_file
@@ -422,8 +423,9 @@ struct MemberData {
     log: RaftLog,
     state_machine: Arc<StateMachine>,
     should_bootstrap: bool,
-    /// The KV hash for the initial corruption check, or `None` if that check is skipped.
-    hash_at_start: Option<HashKv>,
+    /// The KV hash for the initial corruption check and how long it took, or `None` if that check is
+    /// skipped.
+    hash_at_start: Option<(HashKv, Duration)>,
 }
 
 impl MemberData {
@@ -479,10 +481,12 @@ impl MemberData {
             return Err(RunError::Fatal(reason));
         }
         let needs_hash = is_restart && config.feature_gates.is_enabled("InitialCorruptCheck");
+        let started = std::time::Instant::now();
         let hash = needs_hash.then(|| state_machine.keyspace().reader().hash_kv(0));
         let hash_at_start = hash
             .transpose()
-            .map_err(|error| RunError::Fatal(format!("cannot hash the store: {error}")))?;
+            .map_err(|error| RunError::Fatal(format!("cannot hash the store: {error}")))?
+            .map(|hash| (hash, started.elapsed()));
 
         Ok(Self {
             identity,
@@ -563,12 +567,16 @@ async fn join(
     peer_service.serve(&member);
 
     let consensus = &member.replication.consensus;
-    if let Some(hash) = hash_at_start
-        && let Err(error) = member.initial_corruption_check(hash).await
-    {
-        tracing::error!(%error, "checkInitialHashKV failed");
-        consensus.shutdown().await;
-        return Err(RunError::Fatal(error.to_string()));
+    if let Some((hash, hash_time)) = hash_at_start {
+        // The peers have as much to read as this member had, and they also serve clients.
+        let peer_hash_time = 2 * hash_time;
+        init_daemon::extend_timeout(peer_hash_time);
+
+        if let Err(error) = member.initial_corruption_check(hash, peer_hash_time).await {
+            tracing::error!(%error, "checkInitialHashKV failed");
+            consensus.shutdown().await;
+            return Err(RunError::Fatal(error.to_string()));
+        }
     }
 
     if should_bootstrap {

@@ -53,8 +53,28 @@ struct PeerHash {
 }
 
 impl Member {
-    /// Fetches the peers' hashes at a revision, concurrently.
-    async fn peer_hashes(&self, revision: i64, timeout: Duration) -> Vec<PeerHash> {
+    /// Hashes a revision on this member and on its peers, for a periodic check.
+    ///
+    /// Hashes are only comparable at the same compact revision. So all members begin together: on a
+    /// large store, there would always be a compaction before the first hash has finished.
+    async fn all_hashes(&self, revision: i64) -> (Result<HashKv, RequestError>, Vec<PeerHash>) {
+        let (applied_index, pace) = (self.applied_index().saturating_sub(1), HashPace::Background);
+        let local = self.keyspace.paced_hash_kv(revision, pace);
+        let peers = self.peer_hashes(revision, applied_index, pace, NO_TIMEOUT);
+
+        let (local, peers) = tokio::join!(local, peers);
+        (local.map(|(hash, _)| hash), peers)
+    }
+
+    /// Fetches the peers' hashes at a revision, concurrently. Each peer first waits until it has
+    /// applied `applied_index`.
+    async fn peer_hashes(
+        &self,
+        revision: i64,
+        applied_index: u64,
+        pace: HashPace,
+        timeout: Duration,
+    ) -> Vec<PeerHash> {
         let member_list = self.member_list.current();
         let requests = member_list
             .members
@@ -62,7 +82,7 @@ impl Member {
             .filter(|member| **member != self.replication.member_id)
             .map(|member| async move {
                 let hash = self
-                    .peer_hash(*member, revision, 0, HashPace::Full, timeout)
+                    .peer_hash(*member, revision, applied_index, pace, timeout)
                     .await;
                 if let Err(error) = &hash {
                     tracing::warn!(
@@ -121,22 +141,39 @@ impl Member {
     }
 
     /// At startup, compares the local hash with each peer's hash. Skips peers that do not respond
-    /// or have a different compact revision.
+    /// or have a different compact revision. Waits for the peers for `peer_hash_time`, in
+    /// addition to the request timeout.
     ///
     /// # Errors
     /// [`RequestError::Unknown`] if the hash differs from a peer's. The member must not serve
     /// clients.
-    pub async fn initial_corruption_check(&self, local: HashKv) -> Result<(), RequestError> {
+    pub async fn initial_corruption_check(
+        &self,
+        local: HashKv,
+        peer_hash_time: Duration,
+    ) -> Result<(), RequestError> {
         let local_id = format!("{:x}", self.replication.member_id);
         tracing::info!(
             "local-member-id" = local_id,
             "starting initial corruption check"
         );
 
-        let mut differs = false;
         // Use a timeout: clients are not served until this check finishes.
-        let timeout = self.replication.request_timeout();
-        for PeerHash { member, hash } in self.peer_hashes(local.hash_revision, timeout).await {
+        let timeout = self.replication.request_timeout() + peer_hash_time;
+        let peers = self
+            .peer_hashes(local.hash_revision, 0, HashPace::Full, timeout)
+            .await;
+
+        let is_comparable = |peer: &PeerHash| matches!(&peer.hash, Ok(hash) if hash.compact_revision == local.compact_revision);
+        if !peers.is_empty() && !peers.iter().any(is_comparable) {
+            tracing::warn!(
+                "the initial corruption check has nothing to compare with, because each peer is \
+                 unreachable or has another compact revision"
+            );
+        }
+
+        let mut differs = false;
+        for PeerHash { member, hash } in peers {
             let Ok(hash) = hash else { continue };
             if hash.hash == local.hash {
                 continue;
@@ -176,10 +213,28 @@ impl Member {
     }
 
     async fn check_peer_hashes(&self) -> Result<(), RequestError> {
-        let before = self.keyspace.hash_kv(0).await?;
-        let peers = self.peer_hashes(before.hash_revision, NO_TIMEOUT).await;
+        let (before, peers) = self.all_hashes(self.keyspace.reader().revision()).await;
+        let before = before?;
         self.replication.linearize().await?;
-        let after = self.keyspace.hash_kv(0).await?;
+
+        // A second hash is only compared with the first if nothing has changed in between.
+        let reader = self.keyspace.reader();
+        let (revision, compact_revision) = (reader.revision(), reader.compact_revision());
+        let after =
+            if (revision, compact_revision) == (before.hash_revision, before.compact_revision) {
+                self.keyspace
+                    .paced_hash_kv(0, HashPace::Background)
+                    .await?
+                    .0
+            } else {
+                HashKv {
+                    revision,
+                    compact_revision,
+                    hash_revision: revision,
+                    hash: 0,
+                }
+            };
+
         let checked_peers = peers.iter().filter(|peer| peer.hash.is_ok()).count();
         if let Some(member) =
             first_corrupt_member(self.replication.member_id, &before, &after, &peers)
@@ -207,8 +262,7 @@ impl Member {
         self.replication.catch_up_with_leader().await?;
         let applied_index = self.applied_index().saturating_sub(1);
 
-        // Hashes are only comparable at the same compact revision. So all members begin together:
-        // on a large store, there would always be a compaction before the first hash has finished.
+        // All members begin together, for the reason that `all_hashes` gives.
         let started = tokio::time::Instant::now();
         let local = self.keyspace.paced_hash_kv(revision, pace);
         let voters = self.replication.consensus.voters();
@@ -241,14 +295,14 @@ impl Member {
             return Ok(None);
         }
 
-        let local = match self.keyspace.hash_kv(revision).await {
+        let (local, peers) = self.all_hashes(revision).await;
+        let local = match local {
             Ok(local) if local.compact_revision == revision => local,
             // A newer compaction has happened. The next check covers it.
             Ok(_) | Err(RequestError::Etcd(EtcdError::Compacted)) => return Ok(None),
             Err(error) => return Err(error),
         };
 
-        let peers = self.peer_hashes(revision, NO_TIMEOUT).await;
         match compare_hashes(self.replication.member_id, &local, &peers) {
             HashComparison::Equal => {
                 tracing::info!(
@@ -288,7 +342,7 @@ impl Member {
 }
 
 /// Returns the first member whose hash is inconsistent with the leader's. `before` and `after` are
-/// the leader's hashes before and after it queried the peers. A linearizable read precedes `after`.
+/// the leader's hashes while and after it queried the peers. A linearizable read precedes `after`.
 fn first_corrupt_member(
     leader: MemberId,
     before: &HashKv,
