@@ -3,14 +3,16 @@
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
+use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::tool;
-use metastore_tests::{Binary, Client, Member, MemberBuilder};
+use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
-use crate::support::{compact, peers, start_members, wait_for_log};
+use crate::mirror::{assert_in_sync, put_with_lease};
+use crate::support::{compact, ensure, grant, peers, revoke, start_members, wait_for_log};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay of each read from a file.
@@ -46,6 +48,39 @@ async fn slow_member(read_time: Duration) -> Member {
     fill(&member.client(), read_time).await;
     flush(&member).await;
     member
+}
+
+/// Starts three members like [`slow_member`]. Their self-check is off.
+async fn slow_cluster(read_time: Duration) -> Vec<Member> {
+    let builders = ["m0", "m1", "m2"].map(|name| {
+        let builder = MemberBuilder::new(Binary::MetaStore).name(name);
+        builder
+            .read_delay(READ_DELAY)
+            .flag("--corrupt-check-time=1h")
+    });
+    let cluster = peers(&builders);
+    let builders = builders.map(|builder| builder.initial_cluster(cluster.clone()));
+    let members = start_members(builders).await;
+
+    let revision = fill(&members[0].client(), read_time).await;
+    compact(&members[0].client(), revision - 10).await;
+    for member in &members {
+        member.client().get("key-0").await.unwrap();
+        flush(member).await;
+    }
+    members
+}
+
+/// Restarts all members together, so that their checks cannot finish before the last one is back.
+async fn restart_with(members: &mut [Member], flag: &str) {
+    for member in members.iter_mut() {
+        member.terminate().await;
+        member.add_flag(flag);
+    }
+    members.iter_mut().for_each(Member::respawn);
+    for member in members {
+        member.ready().await;
+    }
 }
 
 async fn start_snapshot(member: &Member) -> tonic::Streaming<pb::SnapshotResponse> {
@@ -184,25 +219,8 @@ const SELF_CHECK_PASSED: &str = "a quorum has this member's hash";
 #[ignore = "needs external tools"]
 async fn the_self_check_passes_during_compactions_and_is_not_repeated_after_a_restart() {
     with_test_timeout(async {
-        // The self-check is off until the store has been filled.
-        let builders = ["m0", "m1", "m2"].map(|name| {
-            let builder = MemberBuilder::new(Binary::MetaStore).name(name);
-            builder
-                .read_delay(READ_DELAY)
-                .flag("--corrupt-check-time=1h")
-        });
-        let cluster = peers(&builders);
-        let builders = builders.map(|builder| builder.initial_cluster(cluster.clone()));
-        let mut members = start_members(builders).await;
-        let revision = fill(&members[0].client(), Duration::from_secs(3)).await;
-        compact(&members[0].client(), revision).await;
-        for member in &mut members {
-            member.client().get("key-0").await.unwrap();
-            flush(member).await;
-            member.terminate().await;
-            member.add_flag("--corrupt-check-time=0");
-            member.restart().await;
-        }
+        let mut members = slow_cluster(Duration::from_secs(3)).await;
+        restart_with(&mut members, "--corrupt-check-time=0").await;
 
         // Several compactions happen during each hash. A check is only repeated if one of them
         // falls between the starts of its hashes, but then not for over a minute.
@@ -252,6 +270,173 @@ async fn metastorectl_limits_long_calls_only_if_the_user_sets_a_timeout() {
         let revision = member.client().put("key-0", "garbage").await.unwrap();
         let compaction = run(&format!("compaction --physical {revision}"));
         assert!(compaction.status.success(), "{compaction:?}");
+    })
+    .await;
+}
+
+fn scrub_command(member: &Member) -> Command {
+    let mut command = Command::new(metastore_tests::binaries::metastorectl());
+    command.arg(format!("--endpoints={}", member.endpoint()));
+    command.args(["--dial-timeout=30s", "scrub"]);
+    command
+}
+
+/// How many bytes a member has read, also from the page cache.
+fn bytes_read(member: &Member) -> u64 {
+    let path = format!("/proc/{}/io", member.process_id().unwrap());
+    let counters = std::fs::read_to_string(path).unwrap();
+    counters.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn the_initial_check_waits_for_slow_peers_and_they_stop_if_it_is_killed() {
+    with_test_timeout(async {
+        // A hash takes longer than the request timeout of 7 s.
+        let mut members = slow_cluster(Duration::from_secs(12)).await;
+        let [member, peer, other_peer] = &mut members[..] else {
+            unreachable!("there are three members");
+        };
+        let revision = member.client().put("key", "value").await.unwrap();
+        member.terminate().await;
+        member.add_flag("--feature-gates=InitialCorruptCheck=true");
+
+        member.respawn();
+        wait_for_log(member, &["starting initial corruption check"]).await;
+        let before_check = bytes_read(peer);
+        wait_for_log(member, &["initial corruption checking passed"]).await;
+        assert!(!member.log().contains("failed hash kv request"));
+        let bytes_of_a_hash = bytes_read(peer) - before_check;
+
+        // Kill the member once its peer has begun to hash.
+        member.kill();
+        member.respawn();
+        wait_for_log(member, &["starting initial corruption check"]).await;
+        let before_check = bytes_read(peer);
+        while bytes_read(peer) - before_check < bytes_of_a_hash / 10 {
+            tokio::time::sleep(READ_DELAY).await;
+        }
+        member.kill();
+
+        // A complete hash that begins now ends after the abandoned one would have. The other peer
+        // does it, so that its reads are not counted.
+        let at_kill = bytes_read(peer);
+        other_peer.client().hash_kv(revision).await.unwrap();
+        let share = (bytes_read(peer) - at_kill) as f64 / bytes_of_a_hash as f64;
+        assert!(share < 0.5, "the peer has read {share:.2} of its store");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn the_periodic_check_compares_all_members_during_compactions() {
+    with_test_timeout(async {
+        let mut members = slow_cluster(Duration::from_secs(3)).await;
+        restart_with(&mut members, "--corrupt-check-time=1s").await;
+
+        // A hash that began after the leader's had ended would find its revision compacted.
+        let client = members[0].client();
+        let passes = || {
+            let passed = r#""number-of-peers-checked":2"#;
+            let counts = members
+                .iter()
+                .map(|member| member.log().matches(passed).count());
+            counts.sum::<usize>()
+        };
+        write_and_compact(&client, 0).await;
+        // One check may have begun before the first compaction.
+        let (enough_passes, mut round) = (passes() + 2, 1);
+        while passes() < enough_passes {
+            write_and_compact(&client, round).await;
+            round += 1;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        for member in &members {
+            assert!(!member.log().contains("must match"));
+        }
+        client.put("no alarm", "rejects this").await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn a_scrub_stops_when_its_client_has_gone() {
+    with_test_timeout(async {
+        // At this rate, the scrub would take half an hour.
+        let builder = MemberBuilder::new(Binary::MetaStore).flag("--scrub-bytes-per-second=50000");
+        let member = builder.start().await;
+        fill(&member.client(), Duration::from_secs(30)).await;
+
+        let mut scrub = scrub_command(&member).spawn().unwrap();
+        let has_begun = || async {
+            let bytes = member.metric("metastore_scrub_read_bytes_total");
+            ensure(bytes > 0.0, "nothing was read")
+        };
+        eventually("the scrub has begun", TEST_TIMEOUT / 10, has_begun).await;
+        scrub.kill().unwrap();
+        scrub.wait().unwrap();
+
+        wait_for_log(&member, &["the scrub was cancelled"]).await;
+        assert!(!member.log().contains("finished scrub"));
+        assert!(!member.log().contains("found corruption"));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn the_first_copy_of_a_live_migration_outlasts_compactions_and_the_start_timeout() {
+    with_test_timeout(async {
+        let etcd = Member::start(Binary::Etcd).await;
+        let source = etcd.client();
+        fill(&source, Duration::from_secs(4)).await;
+
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let systemd = UnixDatagram::bind(&path).unwrap();
+        systemd.set_nonblocking(true).unwrap();
+        let systemd = tokio::net::UnixDatagram::from_std(systemd).unwrap();
+
+        let builder = MemberBuilder::new(Binary::MetaStore).read_delay(READ_DELAY);
+        let builder = builder.flag(format!("--mirror-endpoints={}", etcd.endpoint()));
+        let mut mirror = builder.env("NOTIFY_SOCKET", path.to_str().unwrap()).spawn();
+        let staging = mirror.data_dir().join("member/importing");
+        let is_importing = || async { ensure(staging.exists(), "not yet") };
+        eventually("the import has begun", TEST_TIMEOUT / 5, is_importing).await;
+
+        // The snapshot has neither these changes nor this lease, and etcd forgets their revisions.
+        let lease = grant(&source, 0, 600).await.id;
+        put_with_lease(&source, "leased", lease).await;
+        let revoked = grant(&source, 0, 600).await.id;
+        put_with_lease(&source, "revoked", revoked).await;
+        revoke(&source, revoked).await;
+        for round in 0..10 {
+            write_and_compact(&source, round).await;
+        }
+        assert!(staging.exists(), "the import was too fast for this test");
+
+        let mut message = [0; 100];
+        let mut extensions = 0;
+        while systemd.recv(&mut message).await.unwrap() > 0 && !message.starts_with(b"READY=1") {
+            assert!(message.starts_with(b"EXTEND_TIMEOUT_USEC="));
+            extensions += 1;
+        }
+
+        mirror.wait_for_ready_log().await;
+        source.put("after", "the copy").await.unwrap();
+        assert_in_sync(&source, &mirror.client()).await;
+        let request = pb::LeaseTimeToLiveRequest {
+            id: lease,
+            keys: true,
+        };
+        let attached = mirror.client().lease.lease_time_to_live(request).await;
+        assert_eq!(attached.unwrap().get_ref().keys, ["leased"]);
+        assert_ne!(extensions, 0, "systemd was never asked for more time");
+
+        let scrub = scrub_command(&mirror).output().unwrap();
+        assert!(scrub.status.success(), "{scrub:?}");
     })
     .await;
 }

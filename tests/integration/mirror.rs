@@ -128,7 +128,7 @@ async fn wait_for_expiry(client: &Client, key: &'static str) {
     .await;
 }
 
-async fn put_with_lease(client: &Client, key: impl Into<Bytes>, lease: i64) {
+pub async fn put_with_lease(client: &Client, key: impl Into<Bytes>, lease: i64) {
     let request = pb::PutRequest {
         key: key.into(),
         value: "value".into(),
@@ -164,7 +164,7 @@ async fn wait_for_leases(reason: &str, client: &Client, expected: &[i64]) {
 }
 
 /// Waits until the mirror has the source's history, up to its latest revision, and the same leases.
-async fn assert_in_sync(source: &Client, mirror: &Client) {
+pub async fn assert_in_sync(source: &Client, mirror: &Client) {
     // Pass an explicit revision, because etcd 3.5 does not report which revision it hashed.
     let revision = source.status().await.unwrap().header.unwrap().revision;
     let expected = source.hash_kv(revision).await.unwrap();
