@@ -9,6 +9,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ObjectMeta};
 use kube::{Client, ResourceExt, api::PostParams};
+use metastore_certificates::{TrustStore, Usage, VerifyError};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{OperatorCa, names};
 use metastore_operator_core::CertificatesObservation;
@@ -19,6 +20,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use serde_json::Value;
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
@@ -36,6 +39,8 @@ const ROTATION_DELAY: Duration = Duration::from_secs(86400);
 /// Delay between CA rotation steps if only members, and no clients, need the new trust bundle.
 /// Kubelets sync a changed Secret within two minutes.
 const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
+/// A certificate that expires sooner than this might not be valid at the next reconciliation.
+const LAST_CHANCE: jiff::SignedDuration = jiff::SignedDuration::from_mins(2);
 /// Annotation that cert-manager sets on its Secrets.
 pub(crate) const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
 /// Annotation on the CA Secret: the spec's `rotation` value when the CA was last created or
@@ -269,8 +274,6 @@ pub(crate) struct IssuedCertificate {
     pub(crate) common_name: Option<String>,
     /// Subject alternative names (SANs): host names and IP addresses.
     names: Vec<String>,
-    /// Identifies the key of the CA that signed it, if the certificate says so.
-    pub(crate) authority_key_id: Option<Vec<u8>>,
 }
 
 impl IssuedCertificate {
@@ -306,9 +309,30 @@ impl IssuedCertificate {
             not_after,
             common_name,
             names: names.filter_map(san_text).collect(),
-            authority_key_id: key_ids(certificate)?.authority_key_id,
         })
     }
+}
+
+/// Verifies the client certificate in a Secret, as a member that trusts `bundle` would.
+pub(crate) fn verify_client(
+    secret: &Secret,
+    bundle: &str,
+    now: Timestamp,
+) -> Result<(), VerifyError> {
+    let trusted = TrustStore::from_pem(bundle.as_bytes());
+    let trusted = trusted.map_err(|error| VerifyError::Invalid(error.to_string()))?;
+
+    let pem = secret_string(secret, "tls.crt").unwrap_or_default();
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+        .map_while(Result::ok)
+        .collect();
+    let Some((leaf, intermediates)) = chain.split_first() else {
+        return Err(VerifyError::Invalid("there is no certificate".to_owned()));
+    };
+
+    let now = UnixTime::since_unix_epoch(now.as_duration().unsigned_abs());
+    trusted.verify(leaf, intermediates, Usage::Client, now)?;
+    Ok(())
 }
 
 fn san_text(name: &GeneralName<'_>) -> Option<String> {
@@ -438,7 +462,10 @@ pub(crate) async fn issue_for_user(
         user: Some(user.to_owned()),
         ca: Some(ca_name.clone()),
     };
-    if !leaf.needs_issuing(existing, ca, now, renewal_horizon(cluster, now)) {
+    let horizon = renewal_horizon(cluster, now);
+    let expiry = existing.and_then(IssuedCertificate::read);
+    let due_expiry = expiry.map(|it| it.not_after).filter(|time| *time < horizon);
+    if due_expiry.is_none() && !leaf.needs_issuing(existing, ca, now, horizon) {
         return Ok(None);
     }
 
@@ -446,7 +473,20 @@ pub(crate) async fn issue_for_user(
     let leaves = leaves(cluster);
     let leaves: Vec<_> = leaves.iter().filter(|own| own.ca == leaf.ca).collect();
     let (_, ca) = load_or_create_ca(api, cluster, &ca_name, &leaves, now).await?;
-    issue(cluster, &leaf, &ca, existing).map(Some)
+
+    // The successor of a lost CA signs no server certificate until clients have had a long pause to
+    // trust it. A user's certificate could expire meanwhile, and only the members must trust it.
+    let mut kept = existing;
+    if let Some(expiry) = due_expiry.filter(|_| !ca.has_signing_key()) {
+        let bundle = current_trust_bundle(api, &leaves).await?;
+        let delay = to_signed(PEER_ROTATION_DELAY);
+        let is_trusted = bundle == Some(ca.trust_bundle())
+            && (ca.last_step_at).is_none_or(|since| now.duration_since(since) >= delay);
+        if is_trusted || expiry.duration_since(now) < LAST_CHANCE {
+            kept = None;
+        }
+    }
+    issue(cluster, &leaf, &ca, kept).map(Some)
 }
 
 /// Builds an opaque Secret from string values.
@@ -650,7 +690,8 @@ impl CertificateAuthority {
     }
 
     /// Whether clients still get time to trust the successor of a CA whose key the operator lacks.
-    /// Nothing is renewed meanwhile, so the pause ends long before a certificate expires.
+    /// The cluster's certificates are not renewed meanwhile, so the pause ends long before one
+    /// expires.
     pub fn waits_for_clients(
         &self,
         cluster: &Cluster<'_>,

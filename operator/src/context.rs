@@ -1,6 +1,6 @@
 //! State shared by all controllers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -63,6 +63,8 @@ pub struct Shared {
     pub(crate) backoff: Mutex<Backoff>,
     /// The last observed UID of each cluster, to detect that it was recreated under the same name.
     pub(crate) uids: Mutex<BTreeMap<ClusterName, String>>,
+    /// The users of each cluster that the last `UnmanagedUsers` Warning has named.
+    pub(crate) unmanaged_users: Mutex<BTreeMap<ClusterName, BTreeSet<String>>>,
     /// Cache of the Kubernetes nodes.
     pub nodes: Nodes,
     pub(crate) rollouts: Mutex<RolloutLimiter>,
@@ -122,6 +124,7 @@ impl Context {
         self.rollouts.lock().forget(cluster);
         self.backoff.lock().forget(cluster);
         self.uids.lock().remove(cluster);
+        self.unmanaged_users.lock().remove(cluster);
     }
 
     /// Drops the state of an earlier cluster with this name, in case it was recreated between

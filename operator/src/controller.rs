@@ -17,7 +17,7 @@ use kube::runtime::controller::{Action as Requeue, Error as ControllerError};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
 use metastore_operator_api::conditions::CLUSTER_CONDITIONS;
-use metastore_operator_api::{MetaStoreCluster, Phase};
+use metastore_operator_api::{MetaStoreCluster, MetaStoreUser, Phase};
 use metastore_operator_core::undecodable_conditions;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -126,6 +126,8 @@ pub(crate) fn run<K: Kind>(
                     .record_decoding(&K::kind(&()), &name, true);
                 if is_cluster::<K>() {
                     context.forget(&name);
+                } else if K::kind(&()) == MetaStoreUser::kind(&()) {
+                    context.telemetry.record_user(&name, false);
                 }
             }
             Err(ControllerError::QueueError(error)) => {

@@ -329,6 +329,42 @@ where
     }
 }
 
+/// Lists custom resources, and returns those that cannot be decoded separately. Use it to decide
+/// about a deletion, because such an object may still need what would be deleted.
+pub(crate) async fn list_with_undecodable<K>(
+    client: &Client,
+    namespace: &str,
+) -> kube::Result<(Vec<K>, Vec<DynamicObject>)>
+where
+    K: Resource<DynamicType = ()> + DeserializeOwned,
+{
+    let resource = ApiResource::erase::<K>(&());
+    let api = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource);
+
+    let (mut decoded, mut undecodable) = (Vec::new(), Vec::new());
+    for object in api.list(&ListParams::default()).await? {
+        match serde_json::from_value(to_json(&object)) {
+            Ok(object) => decoded.push(object),
+            Err(_) => undecodable.push(object),
+        }
+    }
+    Ok((decoded, undecodable))
+}
+
+/// Whether the API server would reject the same request again: it is invalid, or is denied.
+pub(crate) fn is_rejection(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => [400, 422].contains(&status.code) || is_denied(status),
+        _ => false,
+    }
+}
+
+/// For up to 30 s after a CRD is installed, admission fails with 403 because it does not know the
+/// kind of an owner yet. That is not a denial.
+pub(crate) fn is_denied(status: &kube::core::Status) -> bool {
+    status.code == 403 && !status.message.contains("cannot find RESTMapping")
+}
+
 pub(crate) fn uid_of<K: Resource>(object: &K) -> String {
     object.meta().uid.clone().unwrap_or_default()
 }

@@ -160,6 +160,7 @@ pub async fn make_context(
         telemetry: Arc::new(Telemetry::new()?),
         backoff: Mutex::default(),
         uids: Mutex::default(),
+        unmanaged_users: Mutex::default(),
         nodes: Nodes::default(),
         rollouts: Mutex::new(RolloutLimiter::new(settings.max_concurrent_rollouts)),
         long_calls: LongCalls::default(),

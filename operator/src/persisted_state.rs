@@ -11,6 +11,9 @@ use metastore_operator_core::PersistedState;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// The key of the record of users, which is also written on its own.
+pub(crate) const MANAGED_USERS_KEY: &str = "managedUsers";
+
 /// Parses the state from its ConfigMap. A missing or empty key takes its default.
 ///
 /// # Errors
@@ -50,6 +53,7 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
         good_template: text("goodTemplate"),
         bad_template: json(map, "badTemplate")?,
         restore: json(map, "restore")?,
+        managed_users: json(map, MANAGED_USERS_KEY)?,
     })
 }
 
@@ -116,6 +120,7 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         good_template,
         bad_template,
         restore,
+        managed_users,
     } = persisted;
 
     let mut data = BTreeMap::from([
@@ -151,6 +156,7 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         ("goodTemplate", good_template.clone()),
         ("badTemplate", json_unless_default(bad_template)),
         ("restore", json_unless_default(restore)),
+        (MANAGED_USERS_KEY, json_unless_default(managed_users)),
     ];
     for (key, value) in optional {
         if let Some(value) = value {

@@ -24,7 +24,9 @@ use crate::context::Context;
 use crate::controller::{Aborted, STANDBY_INTERVAL, contain};
 use crate::dry_run::reconcile_if_needed;
 use crate::events::publish;
-use crate::kubernetes::{format_error_chain, uid_of, write_status, write_status_if_unchanged};
+use crate::kubernetes::{
+    format_error_chain, is_denied, is_rejection, uid_of, write_status, write_status_if_unchanged,
+};
 use crate::observe::{Children, ClusterView, observe};
 use crate::users;
 
@@ -248,9 +250,13 @@ async fn act_and_report(
         StatusChange::Significant => true,
     };
     let is_deleting = object.metadata.deletion_timestamp.is_some();
-    if !is_deleting && should_write_status {
-        write_cluster_status(context, object, &status, change).await?;
-        // Publish after the status update, so that a failed write does not duplicate the Events.
+    let written = if !is_deleting && should_write_status {
+        Some(write_cluster_status(context, object, &status, change).await)
+    } else {
+        None
+    };
+    // Publish after the status update, so that a failed write does not duplicate the Events.
+    if matches!(written, Some(Ok(()))) {
         for StorageEvent { reason, note } in storage_events(&observed.observation, &status) {
             let is_repaired = reason == reasons::STORAGE_REPAIRED;
             let kind = if is_repaired {
@@ -265,8 +271,15 @@ async fn act_and_report(
         }
     }
 
-    if matches!(decision.action, Action::Wait(_)) {
+    // After a completed action, the observation is outdated and the next pass follows at once. An
+    // action that keeps failing or takes hours must not hold up a revocation.
+    let is_waiting = matches!(decision.action, Action::Wait(_));
+    if is_waiting || !matches!(outcome, Ok(Progress::Done)) {
         users::sync(applier).await;
+    }
+    written.transpose()?;
+
+    if is_waiting {
         poll_for_alarms(context, key, observed, decision.requeue_after);
 
         if change != StatusChange::Significant {
@@ -505,16 +518,9 @@ pub fn should_write_counters(metadata: &ObjectMeta, now: Timestamp) -> bool {
 /// object exists.
 fn is_permanent_failure(action: &Action, error: &anyhow::Error) -> bool {
     match error.chain().find_map(|cause| cause.downcast_ref()) {
-        Some(kube::Error::Api(status)) => [400, 422].contains(&status.code) || is_denied(status),
-        Some(_) => false,
+        Some(error) => is_rejection(error),
         None => *action == Action::ApplySharedObjects,
     }
-}
-
-/// For up to 30 s after a CRD is installed, admission fails with 403 because it does not know the
-/// kind of an owner yet. That is not a denial.
-fn is_denied(status: &kube::core::Status) -> bool {
-    status.code == 403 && !status.message.contains("cannot find RESTMapping")
 }
 
 fn to_reconcile_failure(error: &anyhow::Error) -> ReconcileFailure {

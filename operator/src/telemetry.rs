@@ -78,6 +78,7 @@ pub struct Telemetry {
     watch_healthy: IntGaugeVec,
     stalled_reconciles: IntGauge,
     undecodable_objects: IntGaugeVec,
+    unready_users: IntGaugeVec,
     watches: Mutex<Vec<Arc<Watch>>>,
     /// When each cluster's last reconciliation finished, or its first one began.
     reconciled_at: Mutex<BTreeMap<ClusterName, Instant>>,
@@ -153,7 +154,15 @@ impl Telemetry {
             ),
             &["kind", "namespace", "name"],
         )?;
+        let unready_users = IntGaugeVec::new(
+            Opts::new(
+                "metastore_operator_unready_users",
+                "1 for each user that is not ready, unless its cluster defers it on purpose.",
+            ),
+            &["namespace", "name"],
+        )?;
 
+        registry.register(Box::new(unready_users.clone()))?;
         registry.register(Box::new(watch_healthy.clone()))?;
         registry.register(Box::new(stalled_reconciles.clone()))?;
         registry.register(Box::new(undecodable_objects.clone()))?;
@@ -172,6 +181,7 @@ impl Telemetry {
             watch_healthy,
             stalled_reconciles,
             undecodable_objects,
+            unready_users,
             watches: Mutex::default(),
             reconciled_at: Mutex::default(),
             failure_streak: Mutex::new(None),
@@ -203,6 +213,17 @@ impl Telemetry {
             let _ = self.undecodable_objects.remove_label_values(&labels);
         } else {
             self.undecodable_objects.with_label_values(&labels).set(1);
+        }
+    }
+
+    /// Records whether a MetaStoreUser needs attention. A deleted one does not.
+    pub fn record_user(&self, (namespace, name): &(String, String), is_unready: bool) {
+        let labels = [namespace.as_str(), name.as_str()];
+        if is_unready {
+            self.unready_users.with_label_values(&labels).set(1);
+        } else {
+            // This only fails if the series does not exist.
+            let _ = self.unready_users.remove_label_values(&labels);
         }
     }
 
@@ -324,6 +345,7 @@ impl Telemetry {
                 &self.last_backup,
                 &self.expected_targets,
                 &self.undecodable_objects,
+                &self.unready_users,
             ];
             gauges.iter().for_each(|gauge| gauge.reset());
         }

@@ -1,5 +1,6 @@
 //! Reconciles `MetaStoreUser` objects: their Secrets, and the users and roles in the cluster.
 
+mod admin;
 mod secrets;
 
 use std::collections::BTreeSet;
@@ -8,30 +9,28 @@ use std::time::Duration;
 
 use futures::{FutureExt, future::BoxFuture};
 use jiff::Timestamp;
-use kube::api::{Api, ListParams};
-use kube::core::DeserializeGuard;
+use kube::api::{Api, DynamicObject};
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::{Controller, watcher};
 use kube::{Client, ResourceExt};
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{
-    Access, AppliedPassword, Authentication, MetaStoreCluster, MetaStoreUser, UserPermission, names,
-};
+use metastore_operator_api::{AppliedPassword, Authentication, MetaStoreCluster, MetaStoreUser};
 use metastore_operator_core::{
-    KeyRange, USER_ROLE_PREFIX, UserChange, may_change_users, user_changes, user_name_error,
-    user_status, user_wait_reason,
+    ManagedUsers, may_change_users, user_name_error, user_needs_attention, user_status,
+    user_wait_reason,
 };
 use metastore_operator_resources::Cluster;
-use metastore_revision_model::prefix_end;
 
-use crate::apply::{Applier, PASSWORD_LENGTH};
+use crate::apply::Applier;
 use crate::context::Context;
 use crate::controller;
 use crate::dry_run::reconcile_if_needed;
-use crate::kubernetes::{format_error_chain, scoped_api, secret_string, write_status};
-use crate::member_client::{CallError, MemberClient};
-use crate::random::random_string;
+use crate::kubernetes::{
+    format_error_chain, list_with_undecodable, scoped_api, uid_of, write_status,
+};
+use crate::member_client::MemberClient;
 use crate::session::Session;
+use admin::AdminSession;
 use secrets::UserSecrets;
 
 /// Requeue interval for users whose cluster is missing or not ready.
@@ -59,8 +58,8 @@ pub struct UserAdmin<'a> {
     pub cluster_id: &'a str,
 }
 
-/// A controller that only reports why a MetaStoreUser is pending. The cluster controller creates
-/// and updates users.
+/// A controller that only reports why a MetaStoreUser is pending, and whether it needs attention.
+/// The cluster controller creates and updates users.
 pub(crate) fn users_controller(
     context: &Arc<Context>,
     client: &Client,
@@ -98,7 +97,14 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
     let namespace = user.namespace().unwrap_or_default();
     let clusters: Api<MetaStoreCluster> = context.api(&namespace);
     let name = &user.spec.cluster_ref.name;
-    let cluster = clusters.get_opt(name).await?;
+    let cluster = clusters.get_opt(name).await;
+
+    // A cluster that cannot be read is no excuse.
+    let known = cluster.as_ref().ok().and_then(Option::as_ref);
+    let key = (namespace, user.name_any());
+    (context.telemetry).record_user(&key, user_needs_attention(user, known));
+
+    let cluster = cluster?;
     let Some((reason, message)) = user_wait_reason(user, cluster.as_ref()) else {
         return Ok(());
     };
@@ -135,14 +141,14 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
     }
 }
 
-/// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user whose
-/// MetaStoreUser was deleted. Without `admin`, it only keeps their Secrets up to date, because
-/// certificates also expire while a cluster is paused or down. `uses_tls` selects the scheme of the
-/// Secrets' endpoint.
+/// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user that it
+/// has managed and whose MetaStoreUser is gone. Without `admin`, it only keeps their Secrets up to
+/// date, because certificates also expire while a cluster is paused or down. `uses_tls` selects the
+/// scheme of the Secrets' endpoint.
 ///
 /// # Errors
-/// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into
-/// the status.
+/// Fails if the objects or the record of users cannot be read; retry later. Any other error affects
+/// only one user, and goes into its status.
 pub async fn sync_users(
     context: &Context,
     cluster: &Cluster<'_>,
@@ -150,14 +156,12 @@ pub async fn sync_users(
     admin: Option<UserAdmin<'_>>,
     now: Timestamp,
 ) -> anyhow::Result<()> {
-    let (namespace, cluster_name) = (cluster.namespace, cluster.name);
-    let api: Api<DeserializeGuard<MetaStoreUser>> = context.api(namespace);
-    let users = api.list(&ListParams::default()).await?.items;
-    let are_all_known = users.iter().all(|user| user.0.is_ok());
-    let mut users: Vec<_> = users.into_iter().filter_map(|user| user.0.ok()).collect();
+    let (mut users, mut undecodable) =
+        list_with_undecodable::<MetaStoreUser>(&context.client, cluster.namespace).await?;
     users.retain(|user| {
-        user.spec.cluster_ref.name == cluster_name && user.metadata.deletion_timestamp.is_none()
+        user.spec.cluster_ref.name == cluster.name && user.metadata.deletion_timestamp.is_none()
     });
+    undecodable.retain(|object| object.metadata.deletion_timestamp.is_none());
     // Creation times have whole seconds, so a newcomer could sort before the user in effect.
     users.sort_by_key(|user| {
         let created_at = user.creation_timestamp().map(|time| time.0);
@@ -169,10 +173,24 @@ pub async fn sync_users(
     });
 
     let secrets = UserSecrets::new(context, cluster, uses_tls, now);
-    let mut managed_names = BTreeSet::new();
+    let mut session = match admin {
+        Some(admin) => Some(AdminSession::open(context, cluster, admin, &secrets).await?),
+        None => None,
+    };
+
+    // Deletions come first, so that they depend on no other user.
+    let mut taken = BTreeSet::new();
+    if let Some(session) = &mut session {
+        taken = names_in_record(&undecodable, session.record());
+        let mut present = taken.clone();
+        present.extend(users.iter().map(MetaStoreUser::login_name));
+        present.extend(undecodable.iter().filter_map(|it| likely_name(it, cluster)));
+        session.delete_users_except(&present).await;
+    }
+
     for user in &users {
-        let claim = claim_name(user, &mut managed_names);
-        let Some(admin) = admin else {
+        let claim = claim_name(user, &mut taken);
+        let Some(session) = session.as_mut().filter(|it| it.is_member_available()) else {
             if claim.is_ok() {
                 renew_or_warn(&secrets, user).await;
             }
@@ -181,7 +199,7 @@ pub async fn sync_users(
 
         let mut password = None;
         let outcome = match claim {
-            Ok(()) => sync_user(&secrets, user, admin, &mut password).await,
+            Ok(()) => session.sync_user(user, &mut password).await,
             Err(error) => Err(error),
         };
         // A role that cannot be granted must not let the certificate expire.
@@ -191,34 +209,30 @@ pub async fn sync_users(
         {
             renew_or_warn(&secrets, user).await;
         }
-        update_status(context, user, password, &outcome, now).await?;
-        // The member is unavailable, so the remaining users would fail too.
-        if let Err(error) = outcome
-            && let Some(CallError::Transient(_) | CallError::UnknownOutcome(_)) =
-                error.downcast_ref()
-        {
-            return Err(error);
-        }
-    }
-
-    // An object that cannot be decoded may be the one that names a user.
-    let Some(UserAdmin { client, .. }) = admin.filter(|_| are_all_known) else {
-        return Ok(());
-    };
-    for role in client.roles().await? {
-        let name = role.strip_prefix(USER_ROLE_PREFIX);
-        let name = name.filter(|name| !["root", names::OPERATOR_USER].contains(name));
-        if let Some(name) = name.filter(|name| !managed_names.contains(*name)) {
-            tracing::info!(
-                namespace,
-                cluster = cluster_name,
-                user = name,
-                "removing a user"
-            );
-            client.remove_user(name).await?;
+        if let Err(error) = update_status(context, user, password, &outcome, now).await {
+            let (namespace, user) = (cluster.namespace, user.name_any());
+            tracing::warn!(namespace, user, %error, "failed to update a user's status");
         }
     }
     Ok(())
+}
+
+/// Returns the users that these objects managed when they could last be decoded.
+fn names_in_record(undecodable: &[DynamicObject], record: &ManagedUsers) -> BTreeSet<String> {
+    let names = undecodable.iter().map(|it| record.name_of(&uid_of(it)));
+    names.flatten().map(str::to_owned).collect()
+}
+
+/// Returns the user that an undecodable object seems to name, unless it is another cluster's.
+fn likely_name(object: &DynamicObject, cluster: &Cluster<'_>) -> Option<String> {
+    let spec = &object.data["spec"];
+    let cluster_ref = spec["clusterRef"]["name"].as_str();
+    if cluster_ref.is_some_and(|name| name != cluster.name) {
+        return None;
+    }
+
+    let name = spec["name"].as_str().filter(|name| !name.is_empty());
+    Some(name.map_or_else(|| object.name_any(), str::to_owned))
 }
 
 /// Adds the user's name to `taken`, or fails if the user cannot have it.
@@ -265,86 +279,6 @@ async fn renew(secrets: &UserSecrets<'_>, user: &MetaStoreUser) -> anyhow::Resul
         }
         Authentication::Certificate => Ok(()),
     }
-}
-
-/// Syncs one user, and returns a remark for its status. `applied` is set once the password is in
-/// effect, so that a later error does not cause it to be set again.
-async fn sync_user(
-    secrets: &UserSecrets<'_>,
-    user: &MetaStoreUser,
-    UserAdmin { client, cluster_id }: UserAdmin<'_>,
-    applied: &mut Option<AppliedPassword>,
-) -> anyhow::Result<Option<String>> {
-    let name = user.login_name();
-    let observed = client.user(&name).await?;
-    if observed.is_unmanaged() {
-        let message = format!(
-            "the cluster has a user {name} that the operator did not create. Delete it or choose another name"
-        );
-        return Err(rejection(reasons::NAME_CONFLICT, message));
-    }
-
-    let has_password = user.spec.authentication == Authentication::Password;
-    let (password, secret_version, remark) = if has_password {
-        let existing = secrets.read(user).await?;
-        let (secret, remark) = secrets.sync_password(user, existing).await?;
-        let password = secret_string(&secret, "password").unwrap_or_default();
-        (password, secret.resource_version(), remark)
-    } else {
-        // This replaces the password of an earlier user of this name. With etcd's `no_password`,
-        // a later user of this name could never get one.
-        (random_string(PASSWORD_LENGTH), None, None)
-    };
-    let desired = AppliedPassword {
-        secret_version: secret_version.unwrap_or_default(),
-        cluster_id: cluster_id.to_owned(),
-    };
-
-    // Setting a password invalidates the user's tokens, and a renewal also changes the Secret.
-    let is_password_current = applied_password(user) == Some(&desired)
-        || (has_password && observed.roles.is_some() && accepts(client, &name, &password).await?);
-    *applied = is_password_current.then(|| desired.clone());
-
-    let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
-    for change in user_changes(
-        &name,
-        &permissions,
-        &user.spec.roles,
-        is_password_current,
-        &observed,
-    ) {
-        tracing::info!(user = name, ?change, "changing a user");
-        client.change_user(&name, &password, &change).await?;
-        if matches!(change, UserChange::AddUser | UserChange::SetPassword) {
-            *applied = Some(desired.clone());
-        }
-    }
-
-    // Only now is it certain that the name is this user's.
-    if !has_password {
-        let existing = secrets.read(user).await?;
-        secrets.sync_certificate(user, existing).await?;
-    }
-    Ok(remark)
-}
-
-/// Whether the user can log in with this password.
-async fn accepts(client: &MemberClient, name: &str, password: &str) -> Result<bool, CallError> {
-    match client.log_in(name, password).await {
-        Err(error) if error.is_password_rejected() => Ok(false),
-        result => result.map(|token| token.is_some()),
-    }
-}
-
-/// Converts a permission to the key range that the server's API expects.
-fn to_key_range(permission: &UserPermission) -> (KeyRange, Access) {
-    let bytes = |text: &Option<String>| text.clone().unwrap_or_default().into_bytes();
-    let range = match permission.prefix.as_deref() {
-        Some("") => (b"\0".to_vec(), b"\0".to_vec()),
-        Some(prefix) => (prefix.into(), prefix_end(prefix.as_bytes()).to_vec()),
-        None => (bytes(&permission.key), bytes(&permission.range_end)),
-    };
-    (range, permission.access)
 }
 
 /// Writes the status of a user, if it has changed.

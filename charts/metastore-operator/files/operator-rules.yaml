@@ -141,3 +141,11 @@ groups:
         annotations:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has changes that are not reaching its archive.'
           runbook: docs/operations/runbooks.md#the-archive-is-behind
+      - alert: MetaStoreUserNotReady
+        expr: 'max by (namespace, name) (metastore_operator_unready_users) > 0'
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The MetaStoreUser {{ $labels.namespace }}/{{ $labels.name }} is not ready.'
+          runbook: docs/operations/runbooks.md#a-user-is-not-ready

@@ -2,11 +2,12 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{Api, ObjectMeta, PostParams};
+use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
 use kube::runtime::events::EventType;
 use kube::{Resource, ResourceExt};
+use metastore_certificates::VerifyError;
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{MetaStoreUser, names};
+use metastore_operator_api::{Authentication, MetaStoreUser, names};
 use metastore_operator_core::lost_ca_note;
 use metastore_operator_resources::{Cluster, annotate, string_map, user_certificate};
 use tokio::sync::OnceCell;
@@ -14,13 +15,14 @@ use tokio::sync::OnceCell;
 use super::rejection;
 use crate::apply::PASSWORD_LENGTH;
 use crate::certificates::{
-    CERT_MANAGER_ANNOTATION, CertificateAuthority, IssuedCertificate, issue_for_user, secret_object,
+    CERT_MANAGER_ANNOTATION, CertificateAuthority, IssuedCertificate, issue_for_user,
+    secret_object, verify_client,
 };
 use crate::context::Context;
 use crate::events::publish;
 use crate::kubernetes::{
-    ObjectState, apply, delete, is_managed, merge, object_state, patch_with_deletions,
-    secret_string, short_hash, uid_of, with_applied_hash,
+    ObjectState, apply, delete, ignore_not_found, is_managed, merge, merge_metadata, object_state,
+    patch_with_deletions, secret_string, short_hash, uid_of, with_applied_hash,
 };
 use crate::random::random_string;
 
@@ -37,6 +39,7 @@ pub(super) struct UserSecrets<'a> {
     api: Api<Secret>,
     now: Timestamp,
     shared: OnceCell<Option<Secret>>,
+    server: OnceCell<Option<Secret>>,
     ca: OnceCell<Option<Secret>>,
 }
 
@@ -54,6 +57,7 @@ impl<'a> UserSecrets<'a> {
             api: context.api(cluster.namespace),
             now,
             shared: OnceCell::new(),
+            server: OnceCell::new(),
             ca: OnceCell::new(),
         }
     }
@@ -62,7 +66,11 @@ impl<'a> UserSecrets<'a> {
     /// passed on.
     pub(super) async fn read(&self, user: &MetaStoreUser) -> anyhow::Result<Option<Secret>> {
         let name = names::user_secret(&user.name_any());
-        let secret = self.api.get_opt(&name).await?;
+        self.read_named(user, &name).await
+    }
+
+    async fn read_named(&self, user: &MetaStoreUser, name: &str) -> anyhow::Result<Option<Secret>> {
+        let secret = self.api.get_opt(name).await?;
 
         let mut owners = secret.iter().flat_map(ResourceExt::owner_references);
         if owners.any(|owner| owner.kind == MetaStoreUser::kind(&()) && owner.uid != uid_of(user)) {
@@ -105,8 +113,16 @@ impl<'a> UserSecrets<'a> {
             let is_members = certificate.names_a_member(self.cluster);
             let holder = certificate.common_name.map(|it| format!("the user {it}"));
             let holder = holder.or_else(|| is_members.then(|| "a member".to_owned()));
+            let mut source = shared;
             let keys: &[&str] = match holder {
-                None => &TLS_KEYS,
+                None => {
+                    if let Some(existing) = &existing
+                        && self.would_lock_out(existing, shared).await?
+                    {
+                        source = existing;
+                    }
+                    &TLS_KEYS
+                }
                 Some(holder) => {
                     remark = tls.client_auth.then(|| {
                         format!(
@@ -119,12 +135,38 @@ impl<'a> UserSecrets<'a> {
                     &["ca.crt"]
                 }
             };
-            let entry = |key: &&'static str| Some((*key, secret_string(shared, key)?));
+            let entry = |key: &&'static str| Some((*key, secret_string(source, key)?));
             entries.extend(keys.iter().filter_map(entry));
         }
 
         let secret = self.write(user, existing, &entries, &TLS_KEYS).await?;
         Ok((secret, remark))
+    }
+
+    /// Whether the members accept the certificate in `current`, but would reject that in `renewed`.
+    /// cert-manager renews each certificate on its own timer, with the issuer's CA of that moment.
+    async fn would_lock_out(&self, current: &Secret, renewed: &Secret) -> kube::Result<bool> {
+        let has_changed = secret_string(current, "tls.crt") != secret_string(renewed, "tls.crt");
+        if !self.uses_cert_manager() || !has_changed {
+            return Ok(false);
+        }
+
+        let bundle = self.members_trust_bundle().await?.unwrap_or_default();
+        let is_accepted = |secret| verify_client(secret, &bundle, self.now).is_ok();
+        Ok(is_accepted(current) && !is_accepted(renewed))
+    }
+
+    fn uses_cert_manager(&self) -> bool {
+        let issuer = self.cluster.spec.tls.issuer.as_ref();
+        issuer.is_some_and(|issuer| issuer.cert_manager.is_some())
+    }
+
+    /// The CAs that the members trust, which have also signed their own certificate.
+    async fn members_trust_bundle(&self) -> kube::Result<Option<String>> {
+        let name = self.cluster.tls_secrets().server;
+        let secret = self.server.get_or_try_init(|| self.api.get_opt(&name));
+        let secret = secret.await?.as_ref();
+        Ok(secret.and_then(|secret| secret_string(secret, "ca.crt")))
     }
 
     /// Whether the operator may write to a Secret, which someone may have created to choose the
@@ -178,14 +220,10 @@ impl<'a> UserSecrets<'a> {
         user: &MetaStoreUser,
         existing: Option<Secret>,
     ) -> anyhow::Result<()> {
-        let (name, client) = (user.login_name(), &self.context.client);
-        // After a change of the issuer, cert-manager must stop writing to the Secret.
+        let name = user.login_name();
         let mut annotations = existing.iter().map(ResourceExt::annotations);
-        if annotations.any(|annotations| annotations.contains_key(CERT_MANAGER_ANNOTATION)) {
-            let certificate = user_certificate(self.cluster, &self.metadata(user), &name, "");
-            if object_state(client, &certificate).await? != ObjectState::Foreign {
-                delete(client, &certificate).await?;
-            }
+        if annotations.any(|it| it.contains_key(names::COPIED_FROM_ANNOTATION)) {
+            self.delete_certificate(user).await?;
         }
 
         let ca_name = names::ca_secret(self.cluster.name);
@@ -222,54 +260,107 @@ impl<'a> UserSecrets<'a> {
         }
     }
 
-    /// Has cert-manager create the Secret, so that no Pod starts with one that lacks a certificate,
-    /// and then adds the other keys.
+    /// Has cert-manager issue the certificate into a Secret of its own, and copies it to the user's
+    /// Secret once the members would accept it. Until then, the application keeps what it has.
     async fn request_certificate(
         &self,
         user: &MetaStoreUser,
         existing: Option<Secret>,
     ) -> anyhow::Result<()> {
-        let (name, client) = (user.login_name(), &self.context.client);
-        let secret_name = names::user_secret(&user.name_any());
-        let (shared, shared_certificate) = self.shared_certificate().await?;
-        let bundle = secret_string(shared, "ca.crt");
+        let issued = self.issued_certificate(user).await;
+
+        // No Pod must start with a Secret that lacks a certificate.
+        if issued.is_ok() || existing.is_some() {
+            let mut entries = self.connection_entries(user);
+            entries.extend(issued.iter().flatten().cloned());
+            self.write(user, existing, &entries, &["password"]).await?;
+        }
+        issued.map(drop)
+    }
+
+    /// Applies the user's Certificate, and returns the TLS files if the members accept them.
+    async fn issued_certificate(&self, user: &MetaStoreUser) -> anyhow::Result<Entries> {
+        let (login_name, client) = (user.login_name(), &self.context.client);
+        let (metadata, secrets) = (self.issued_metadata(user), self.cluster.tls_secrets());
+        let name = names::issued_user_secret(&user.name_any());
+        let Some(bundle) = self.members_trust_bundle().await? else {
+            let message = format!(
+                "waiting for the certificate in the Secret {}",
+                secrets.server
+            );
+            return Err(rejection(reasons::ISSUING, message));
+        };
+
+        // cert-manager would overwrite any Secret.
+        let issued = self.read_named(user, &name).await?;
+        if let Some(issued) = &issued {
+            if !is_managed(issued, self.cluster.name) {
+                return Err(not_ours("Secret", &name));
+            }
+            self.add_owner(user, issued).await?;
+        }
+
         let ca_hash = short_hash(&bundle.clone().into());
-        let desired = user_certificate(self.cluster, &self.metadata(user), &name, &ca_hash);
+        let desired = user_certificate(self.cluster, &metadata, &login_name, &ca_hash);
         let desired = with_applied_hash(desired);
         match object_state(client, &desired).await? {
-            ObjectState::Foreign => return Err(not_ours("Certificate", &secret_name)),
+            ObjectState::Foreign => return Err(not_ours("Certificate", &name)),
             ObjectState::Missing | ObjectState::Drifted => drop(apply(client, &desired).await?),
             ObjectState::UpToDate | ObjectState::Terminating => {}
         }
 
-        let issued = existing.as_ref().and_then(IssuedCertificate::read);
-        let has_same_bundle =
-            existing.as_ref().and_then(|it| secret_string(it, "ca.crt")) == bundle;
-        if existing.is_some() {
-            let entries = self.connection_entries(user);
-            self.write(user, existing, &entries, &["password"]).await?;
-        }
-
-        let ca_key = shared_certificate.authority_key_id;
-        let valid = issued.filter(|it| it.common_name == Some(name) && it.not_after > self.now);
-        let message = match valid {
-            Some(_) if has_same_bundle => return Ok(()),
-            // The CA's certificate was renewed, with the same key.
-            Some(it) if ca_key.is_some() && it.authority_key_id == ca_key => return Ok(()),
-            Some(_) => {
-                let secrets = self.cluster.tls_secrets();
-                format!(
-                    "the certificate is from another CA than the cluster's. If this lasts, have \
-                     those reissued: `kubectl delete secret {} {}`",
-                    secrets.server, secrets.client
-                )
+        let common_name = |secret: &Secret| IssuedCertificate::read(secret)?.common_name;
+        let issued = issued.filter(|secret| common_name(secret).as_ref() == Some(&login_name));
+        let verified = issued.map(|it| verify_client(&it, &bundle, self.now).map(|()| it));
+        let message = match verified {
+            Some(Ok(issued)) => {
+                let file = |key| (key, secret_string(&issued, key).unwrap_or_default());
+                return Ok(vec![("ca.crt", bundle), file("tls.crt"), file("tls.key")]);
             }
-            None => format!(
+            Some(Err(VerifyError::UnknownAuthority(_))) => format!(
+                "the new certificate is from another CA than the cluster's, so it is not in use \
+                 yet. If this lasts, have the cluster's reissued: `kubectl delete secret {} {}`",
+                secrets.server, secrets.client
+            ),
+            Some(Err(_)) | None => format!(
                 "cert-manager has not issued a valid certificate: see `kubectl describe \
-                 certificate {secret_name}`"
+                 certificate {name}`"
             ),
         };
         Err(rejection(reasons::ISSUING, message))
+    }
+
+    /// Has a Secret that cert-manager has created deleted with its user.
+    async fn add_owner(&self, user: &MetaStoreUser, secret: &Secret) -> kube::Result<()> {
+        let mut owners = secret.owner_references().to_vec();
+        if owners.iter().any(|owner| owner.uid == uid_of(user)) {
+            return Ok(());
+        }
+
+        owners.extend(user.owner_ref(&()));
+        let metadata = ObjectMeta {
+            owner_references: Some(owners),
+            resource_version: secret.resource_version(),
+            ..Default::default()
+        };
+        merge_metadata(&self.api, &secret.name_any(), metadata).await?;
+        Ok(())
+    }
+
+    /// Deletes a user's Certificate and its Secret, after cert-manager has ceased to be the issuer.
+    async fn delete_certificate(&self, user: &MetaStoreUser) -> kube::Result<()> {
+        let client = &self.context.client;
+        let certificate = user_certificate(self.cluster, &self.issued_metadata(user), "", "");
+        if object_state(client, &certificate).await? != ObjectState::Foreign {
+            delete(client, &certificate).await?;
+        }
+
+        let name = names::issued_user_secret(&user.name_any());
+        let secret = self.api.get_opt(&name).await?;
+        if secret.is_some_and(|secret| is_managed(&secret, self.cluster.name)) {
+            ignore_not_found(self.api.delete(&name, &DeleteParams::default()).await)?;
+        }
+        Ok(())
     }
 
     /// The cluster's shared client certificate, and its Secret.
@@ -301,7 +392,25 @@ impl<'a> UserSecrets<'a> {
         ]
     }
 
-    /// The metadata of a user's Secret and Certificate.
+    /// The metadata of a user's Certificate, and of its Secret.
+    fn issued_metadata(&self, user: &MetaStoreUser) -> ObjectMeta {
+        ObjectMeta {
+            name: Some(names::issued_user_secret(&user.name_any())),
+            ..self.metadata(user)
+        }
+    }
+
+    /// Annotates a user's Secret while its certificate comes from cert-manager.
+    fn mark_source(&self, user: &MetaStoreUser, metadata: &mut ObjectMeta) {
+        if self.uses_cert_manager() && user.spec.authentication == Authentication::Certificate {
+            let source = names::issued_user_secret(&user.name_any());
+            annotate(metadata, names::COPIED_FROM_ANNOTATION, &source);
+        } else if let Some(annotations) = &mut metadata.annotations {
+            annotations.remove(names::COPIED_FROM_ANNOTATION);
+        }
+    }
+
+    /// The metadata of a user's Secret.
     fn metadata(&self, user: &MetaStoreUser) -> ObjectMeta {
         ObjectMeta {
             name: Some(names::user_secret(&user.name_any())),
@@ -324,7 +433,8 @@ impl<'a> UserSecrets<'a> {
         entries: &[(&str, String)],
         obsolete: &[&str],
     ) -> kube::Result<Secret> {
-        let desired = secret_object(self.metadata(user), entries);
+        let mut desired = secret_object(self.metadata(user), entries);
+        self.mark_source(user, &mut desired.metadata);
         let Some(mut existing) = existing else {
             return self.api.create(&PostParams::default(), &desired).await;
         };
@@ -346,16 +456,11 @@ impl<'a> UserSecrets<'a> {
                 &user.name_any(),
             );
         } else if !is_owned {
-            // cert-manager has created the Secret, or it was restored from a backup.
+            // The Secret was restored from a backup.
             updated.owner_references_mut().extend(user.owner_ref(&()));
         }
 
-        let issuer = self.cluster.spec.tls.issuer.as_ref();
-        if issuer.is_some_and(|issuer| issuer.operator_ca.is_some())
-            && let Some(annotations) = &mut updated.metadata.annotations
-        {
-            annotations.remove(CERT_MANAGER_ANNOTATION);
-        }
+        self.mark_source(user, &mut updated.metadata);
 
         if updated == existing {
             return Ok(existing);

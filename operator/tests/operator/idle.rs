@@ -220,6 +220,7 @@ async fn idle_cluster_is_cheap_and_no_action_rests_on_a_cache() {
     stale_drift_is_not_repaired(&fixture).await;
     user_that_the_cache_lacks_is_not_removed(&fixture).await;
     new_credentials_are_noticed(&fixture).await;
+    user_is_deleted_while_an_action_fails(&fixture).await;
     deleted_cluster_is_forgotten(&fixture).await;
 }
 
@@ -350,6 +351,32 @@ async fn new_credentials_are_noticed(fixture: &Fixture) {
     fixture.pass().await.unwrap_err();
     assert_eq!(fixture.calls("UserChangePassword").await, changes + 1.0);
     fixture.settle().await;
+}
+
+/// The operator cannot repair a Service whose `clusterIP`, which is immutable, is wrong.
+async fn user_is_deleted_while_an_action_fails(fixture: &Fixture) {
+    let mut user = example("user.yaml");
+    user["metadata"]["name"] = json!("leaving");
+    fixture.server.apply(user).await;
+    let cluster = fixture.cluster().await;
+    reconcile_once(&cluster, &fixture.context).await.unwrap();
+
+    let (services, users) = (fixture.api::<Service>(), fixture.api::<MetaStoreUser>());
+    let at_once = DeleteParams::default();
+    let mut service = services.get("secure-peer").await.unwrap();
+    services.delete("secure-peer", &at_once).await.unwrap();
+    service.metadata.resource_version = None;
+    service.spec = serde_json::from_value(json!({"ports": [{"port": 1, "name": "a"}]})).unwrap();
+    services
+        .create(&Default::default(), &service)
+        .await
+        .unwrap();
+    users.delete("leaving", &at_once).await.unwrap();
+
+    let deletions = fixture.calls("UserDelete").await;
+    let outcome = reconcile_once(&cluster, &fixture.context).await;
+    outcome.unwrap_err();
+    assert_eq!(fixture.calls("UserDelete").await, deletions + 1.0);
 }
 
 async fn deleted_cluster_is_forgotten(fixture: &Fixture) {

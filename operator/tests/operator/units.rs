@@ -65,6 +65,10 @@ fn persisted_state_round_trips_through_its_config_map() {
             min_revision: 5,
             is_retiring_members: true,
         }),
+        managed_users: metastore_operator_core::ManagedUsers::default()
+            .for_cluster("u")
+            .with_user("shop", "1", false)
+            .unwrap(),
     };
 
     let map = ConfigMap {
@@ -335,6 +339,7 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
     let name = ("n".to_owned(), "c".to_owned());
     telemetry.record_reconcile(&name, std::time::Duration::ZERO, true);
     telemetry.record_decoding("MetaStoreCluster", &name, false);
+    telemetry.record_user(&name, true);
     telemetry.add_watch("MetaStoreCluster");
     telemetry.record_action("Wait", true);
     let metrics = telemetry.text();

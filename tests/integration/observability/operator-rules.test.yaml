@@ -128,6 +128,26 @@ tests:
       - eval_time: 12m
         expr: *firing
         exp_samples: []
+  - name: one user is not ready for five minutes, and another until it is corrected
+    interval: 1m
+    input_series:
+      - series: metastore_operator_leader{namespace="system",instance="leader"}
+        values: "1x30"
+      - series: metastore_operator_unready_users{namespace="a",name="new"}
+        values: "_x11 1x5 stale"
+      - series: metastore_operator_unready_users{namespace="a",name="shop"}
+        values: "1x20 stale"
+    promql_expr_test:
+      - eval_time: 14m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 16m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="MetaStoreUserNotReady",namespace="a",name="shop"}', value: 1}
+      - eval_time: 22m
+        expr: *firing
+        exp_samples: []
   - name: in three namespaces, Prometheus discovers all, some or none of a cluster's members
     interval: 1m
     input_series:

@@ -200,6 +200,12 @@ pub mod reasons {
     pub const ISSUING: &str = "Issuing";
     /// The cluster's TLS settings allow no certificate for a user.
     pub const CERTIFICATE_UNAVAILABLE: &str = "CertificateUnavailable";
+    /// A user already exists, and the operator does not know its password.
+    pub const PASSWORD_REQUIRED: &str = "PasswordRequired";
+    /// Events only: an adopted user gets another password, which was chosen in its Secret.
+    pub const PASSWORD_REPLACED: &str = "PasswordReplaced";
+    /// Events only: users that another cluster's operator has created have no MetaStoreUser here.
+    pub const UNMANAGED_USERS: &str = "UnmanagedUsers";
     /// Paused by `spec.paused`.
     pub const SPEC: &str = "Spec";
     /// Paused by the annotation `metastore.io/paused`.

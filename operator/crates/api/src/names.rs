@@ -39,6 +39,8 @@ pub const ABANDONED_AT_ANNOTATION: &str = "metastore.io/abandoned-at";
 /// Annotation on a Secret that was created with a user's password: the MetaStoreUser whose other
 /// keys the operator keeps in it.
 pub const USER_ANNOTATION: &str = "metastore.io/user";
+/// Annotation on a user's Secret: the Secret of cert-manager from which its certificate is copied.
+pub const COPIED_FROM_ANNOTATION: &str = "metastore.io/copied-from";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 /// Annotation on a backup: `"true"` deletes the stored snapshot, and then the backup object. This
@@ -151,6 +153,12 @@ pub const ROOT_PASSWORD_KEY: &str = "rootPassword";
 /// The Secret with the endpoint and the credentials of a MetaStoreUser.
 pub fn user_secret(user: &str) -> String {
     format!("{user}-user")
+}
+
+/// A user's Certificate, and the Secret into which cert-manager writes. The operator copies from it
+/// to the [`user_secret`].
+pub fn issued_user_secret(user: &str) -> String {
+    format!("{}-issued", user_secret(user))
 }
 
 /// The PVC of a member.

@@ -30,6 +30,7 @@ mod effective_spec;
 mod failure;
 mod history;
 mod job;
+mod managed_users;
 mod manifest;
 mod observation;
 mod persisted_state;
@@ -64,6 +65,7 @@ pub use failure::{
     ReconcileFailure, status_after_action, status_after_failed_observation, undecodable_conditions,
 };
 pub use job::*;
+pub use managed_users::{ManagedUsers, TooManyUsers};
 pub use manifest::*;
 pub use observation::*;
 pub use persisted_state::change_state;

@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 
 use crate::action::Action;
 use crate::job::JobState;
+use crate::managed_users::ManagedUsers;
 pub use crate::records::{Alarm, AlarmKind, BadTemplate, RestoreRecord};
 
 /// Namespace and name of a cluster.
@@ -243,6 +244,8 @@ pub struct PersistedState {
     pub bad_template: Option<BadTemplate>,
     /// The in-place restore in progress.
     pub restore: Option<RestoreRecord>,
+    /// The users that the operator may delete.
+    pub managed_users: ManagedUsers,
 }
 
 impl BadTemplate {

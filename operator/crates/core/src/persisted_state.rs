@@ -146,6 +146,8 @@ fn rebootstrap(persisted: PersistedState, seed: &str, now: Timestamp) -> Persist
         good_spec_uid: persisted.good_spec_uid,
         good_template: persisted.good_template,
         bad_template: persisted.bad_template,
+        // The backup may have users that were deleted since.
+        managed_users: persisted.managed_users,
         restore: persisted.restore.map(|record| RestoreRecord {
             is_retiring_members: false,
             ..record

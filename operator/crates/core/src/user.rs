@@ -60,6 +60,54 @@ pub enum UserChange {
     RevokeRole(String),
 }
 
+impl UserChange {
+    /// Whether this change takes access away, or is a part of narrowing a permission. Only such
+    /// changes are made while it is not certain who knows the user's password.
+    pub fn restricts(&self, observed: &UserObservation) -> bool {
+        match self {
+            Self::Revoke(_) | Self::RevokeRole(_) => true,
+            Self::Grant(range, access) => {
+                let new = (range, *access);
+                let mut granted = observed.permissions.iter().flatten();
+                granted.any(|(old_range, old_access)| {
+                    let old = (old_range, *old_access);
+                    covers(old, new) || (old_range == range && !covers(new, old))
+                })
+            }
+            Self::AddRole | Self::AddUser | Self::SetPassword | Self::GrantRole(_) => false,
+        }
+    }
+
+    /// Whether this revocation only removes what the other change grants again, as when `a/b/` is
+    /// widened to `a/`. It takes nothing away, so it must wait if that grant fails.
+    pub fn is_replaced_by(&self, other: &Self, observed: &UserObservation) -> bool {
+        match (self, other) {
+            (Self::Revoke(_) | Self::RevokeRole(_), Self::GrantRole(role)) => role == "root",
+            (Self::Revoke(revoked), Self::Grant(range, access)) => {
+                let granted = observed.permissions.iter().flatten();
+                granted
+                    .filter(|(old_range, _)| old_range == revoked)
+                    .all(|(_, old_access)| covers((range, *access), (revoked, *old_access)))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Whether the first permission allows everything that the second does. As in etcd, an empty range
+/// end means a single key, and `\0` means all keys from there on.
+fn covers(outer: (&KeyRange, Access), inner: (&KeyRange, Access)) -> bool {
+    let (((key, end), access), ((inner_key, inner_end), inner_access)) = (outer, inner);
+    let reaches_the_end = match (end.as_slice(), inner_end.as_slice()) {
+        ([], []) => key == inner_key,
+        ([0], _) => true,
+        ([], _) | (_, [0]) => false,
+        (_, []) => inner_key < end,
+        _ => inner_end <= end,
+    };
+    key <= inner_key && reaches_the_end && access.union(inner_access) == access
+}
+
 /// Whether the operator may manage this cluster's users right now. Always false during a live
 /// migration, because the source cluster then controls the users.
 pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
@@ -145,6 +193,34 @@ pub fn user_wait_reason(
     Some((reasons::UNKNOWN, message))
 }
 
+/// Whether a user is not ready, and is not merely waiting for a cutover or for a cluster that is
+/// paused or hibernated. An alert fires if that lasts.
+pub fn user_needs_attention(user: &MetaStoreUser, cluster: Option<&MetaStoreCluster>) -> bool {
+    let status = user.status.as_ref();
+    let status = status.filter(|status| status.observed_generation == user.metadata.generation);
+    let mut own = status.into_iter().flat_map(|status| &status.conditions);
+    let ready = own.find(|condition| condition.type_ == conditions::READY);
+    if ready.is_some_and(|ready| ready.status == "True") {
+        return false;
+    }
+
+    // `user_wait_reason` gives this reason to a user that has no problem of its own.
+    let is_waiting = ready.is_none_or(|ready| ready.reason == reasons::UNKNOWN);
+    !(is_waiting && cluster.is_some_and(defers_users_on_purpose))
+}
+
+fn defers_users_on_purpose(cluster: &MetaStoreCluster) -> bool {
+    let (spec, status) = (&cluster.spec, cluster.status.as_ref());
+    let awaits_cutover = match status.and_then(|status| status.mirror.as_ref()) {
+        Some(mirror) => mirror.phase != MirrorPhase::Authoritative,
+        None => spec.bootstrap.mirror.is_some(),
+    };
+    let mut all = status.into_iter().flat_map(|status| &status.conditions);
+    let is_paused = all.any(|it| it.type_ == conditions::PAUSED && it.status == "True");
+
+    awaits_cutover || is_paused || spec.hibernated
+}
+
 /// Returns a user's status. `password` is `None` if it was not checked. A successful `outcome` may
 /// hold a remark, and a failed one holds a condition reason and message.
 pub fn user_status(
@@ -163,7 +239,8 @@ pub fn user_status(
         Err((
             reason @ (reasons::NAME_CONFLICT
             | reasons::INVALID_SPEC
-            | reasons::CERTIFICATE_UNAVAILABLE),
+            | reasons::CERTIFICATE_UNAVAILABLE
+            | reasons::PASSWORD_REQUIRED),
             message,
         )) => Readiness::stalled(reason, message),
         Err((reason @ reasons::RECONCILE_FAILED, message)) => Readiness::unknown(reason, message),

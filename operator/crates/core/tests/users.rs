@@ -6,12 +6,13 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
-    AuthSpec, ClusterSpec, ClusterStatus, LocalReference, MetaStoreCluster, MetaStoreUser,
-    MirrorStatus, UserSpec, UserStatus,
+    Access, AuthSpec, ClusterSpec, ClusterStatus, LocalReference, MetaStoreCluster, MetaStoreUser,
+    MirrorPhase, MirrorStatus, UserSpec, UserStatus,
 };
 use metastore_operator_core::{
-    LoginState, MemberObservation, Observation, PersistedState, Probe, ProbeResponse,
-    may_change_users, user_status, user_wait_reason,
+    KeyRange, LoginState, ManagedUsers, MemberObservation, Observation, PersistedState, Probe,
+    ProbeResponse, UserChange, UserObservation, may_change_users, user_needs_attention,
+    user_status, user_wait_reason,
 };
 
 fn spec() -> ClusterSpec {
@@ -155,4 +156,135 @@ fn name_conflict_sets_the_stalled_condition_but_a_failed_sync_does_not() {
             [expected]
         );
     }
+}
+
+#[test]
+fn unready_user_needs_attention_unless_it_only_waits_on_purpose() {
+    let now = jiff::Timestamp::UNIX_EPOCH;
+    let mut new = MetaStoreUser::new("orders", UserSpec::default());
+    new.metadata.generation = Some(1);
+    let with = |outcome| MetaStoreUser {
+        status: Some(user_status(&new, None, outcome, now)),
+        ..new.clone()
+    };
+    let ready = with(Ok(None));
+    let waiting = with(Err((reasons::UNKNOWN, String::new())));
+    let failing = with(Err((reasons::RECONCILE_FAILED, String::new())));
+    let mut edited = ready.clone();
+    edited.metadata.generation = Some(2);
+
+    let running = MetaStoreCluster::new("c", spec());
+    let with_status = |status| MetaStoreCluster {
+        status: Some(status),
+        ..running.clone()
+    };
+    let in_phase = |phase| {
+        with_status(ClusterStatus {
+            mirror: Some(MirrorStatus {
+                phase,
+                ..MirrorStatus::default()
+            }),
+            ..ClusterStatus::default()
+        })
+    };
+    let mut hibernated = running.clone();
+    hibernated.spec.hibernated = true;
+    let paused = with_status(ClusterStatus {
+        conditions: vec![Condition {
+            type_: "Paused".into(),
+            ..ready.status.as_ref().unwrap().conditions[0].clone()
+        }],
+        ..ClusterStatus::default()
+    });
+
+    for (cluster, is_on_purpose) in [
+        (None, false),
+        (Some(running.clone()), false),
+        (Some(in_phase(MirrorPhase::Authoritative)), false),
+        (Some(in_phase(MirrorPhase::Mirroring)), true),
+        (Some(hibernated), true),
+        (Some(paused), true),
+    ] {
+        let users = [&ready, &failing, &new, &waiting, &edited];
+        let actual = users.map(|user| user_needs_attention(user, cluster.as_ref()));
+        let waits = !is_on_purpose;
+        assert_eq!(actual, [false, true, waits, waits, waits], "{cluster:?}");
+    }
+}
+
+#[test]
+fn revocation_waits_for_a_failed_grant_only_if_it_takes_nothing_away() {
+    let range = |key: &str, end: &str| -> KeyRange { (key.into(), end.into()) };
+    let observed = UserObservation {
+        roles: Some(Vec::new()),
+        permissions: Some(vec![(range("b", "d"), Access::Read)]),
+    };
+    let revoke = UserChange::Revoke(range("b", "d"));
+
+    for (key, end, access, replaces, restricts) in [
+        ("a", "e", Access::Read, true, false),
+        ("b", "\0", Access::ReadWrite, true, false),
+        ("b", "d", Access::ReadWrite, true, false),
+        ("a", "e", Access::Write, false, false),
+        ("c", "e", Access::Read, false, false),
+        ("d", "", Access::Read, false, false),
+        ("b", "c", Access::Read, false, true),
+        ("b", "", Access::Read, false, true),
+        ("b", "d", Access::Write, false, true),
+    ] {
+        let grant = UserChange::Grant(range(key, end), access);
+        let actual = (
+            revoke.is_replaced_by(&grant, &observed),
+            grant.restricts(&observed),
+        );
+        assert_eq!(actual, (replaces, restricts), "{grant:?}");
+    }
+
+    let revoke = UserChange::RevokeRole("writer".into());
+    for (role, replaces) in [("root", true), ("reader", false)] {
+        let grant = UserChange::GrantRole(role.into());
+        assert_eq!(revoke.is_replaced_by(&grant, &observed), replaces);
+    }
+}
+
+#[test]
+fn full_record_forgets_only_deleted_users() {
+    let name = |letter: &str| letter.repeat(100_000);
+    let add = |record: &ManagedUsers, letter| record.with_user(&name(letter), letter, false);
+    let record = add(&ManagedUsers::default(), "a").unwrap();
+    let record = add(&record, "b").unwrap();
+    assert!(add(&record, "c").is_err());
+
+    let record = record.with_deleted(|it| it == name("b"));
+    assert!(record.contains(&name("b")));
+    let record = add(&record, "c").unwrap();
+    let recorded = ["a", "b", "c"].map(|letter| record.contains(&name(letter)));
+    assert_eq!(recorded, [true, false, true]);
+}
+
+#[test]
+fn record_survives_a_restore_in_place() {
+    use metastore_operator_core::{RestoreRecord, StateUpdate, change_state};
+
+    let source = metastore_operator_api::RestoreSource::from_artifact(Default::default(), "a");
+    let persisted = PersistedState {
+        managed_users: (ManagedUsers::default().with_user("a", "1", false)).unwrap(),
+        restore: Some(RestoreRecord {
+            task: "restore".into(),
+            cluster_id: 7,
+            storage_bytes: 1,
+            source,
+            min_revision: 1,
+            is_retiring_members: true,
+        }),
+        ..PersistedState::default()
+    };
+
+    let (change, now) = (
+        StateUpdate::Rebootstrap("new".into()),
+        jiff::Timestamp::UNIX_EPOCH,
+    );
+    let restored = change_state(persisted, &change, &Observation::default(), now);
+    assert_eq!(restored.seed, "new");
+    assert!(restored.managed_users.contains("a"));
 }

@@ -33,6 +33,8 @@ pub(super) struct FaultInjector {
     /// `(method, path substring, status code)`: rejects all matching requests. An empty method
     /// matches any.
     pub(super) always_reject: Option<(&'static str, &'static str, u16)>,
+    /// Ends of paths to which an admission policy denies all writes.
+    pub(super) denied_paths: Vec<&'static str>,
 }
 
 impl FaultInjector {
@@ -53,6 +55,10 @@ impl FaultInjector {
             && path.contains(substring)
         {
             return Some(Fault::Reject(code));
+        }
+
+        if method != "GET" && self.denied_paths.iter().any(|end| path.ends_with(end)) {
+            return Some(Fault::Reject(422));
         }
 
         let random = self.random.as_mut()?;

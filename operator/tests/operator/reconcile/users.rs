@@ -12,19 +12,28 @@ use metastore_tests::{Binary, Client, Member, MemberBuilder};
 
 use super::*;
 
+mod ownership;
+mod renewal;
+mod revocation;
+
 const USER: &str = "metastoreusers/orders";
 const SECRET: &str = "secrets/orders-user";
 const SHARED_SECRET: &str = "secrets/secure-client-tls";
-const CERTIFICATE: &str = "certificates/orders-user";
+const SERVER_SECRET: &str = "secrets/secure-server-tls";
+const IDENTITY: &str = "configmaps/secure-identity";
+const CERTIFICATE: &str = "certificates/orders-user-issued";
+const ISSUED_SECRET: &str = "secrets/orders-user-issued";
 const READY: &str = "True AsExpected";
 const CONFLICT: &str = "False NameConflict";
 
 /// A real member with mutual TLS and authentication, and a fake Kubernetes API server.
-struct Fixture {
+pub(super) struct Fixture {
     member: Member,
     administrator: MemberClient,
     token: String,
-    harness: Harness,
+    pub(super) harness: Harness,
+    /// The UID of the MetaStoreCluster.
+    uid: &'static str,
     spec: ClusterSpec,
     is_enabling_tls: bool,
     platform: PlatformSettings,
@@ -87,6 +96,10 @@ fn issue(
 impl Fixture {
     /// Starts with the cluster and the user from `examples/kubernetes`.
     async fn new() -> Self {
+        Self::with_harness(Harness::new(Server::default()).await).await
+    }
+
+    pub(super) async fn with_harness(harness: Harness) -> Self {
         let spec = serde_json::from_value(example("secure-cluster.yaml")["spec"].take()).unwrap();
         let platform = PlatformSettings::default();
         let ca = CertificateAuthority {
@@ -126,13 +139,15 @@ impl Fixture {
             token: token.unwrap(),
             client: member.client(),
             member,
-            harness: Harness::new(Server::default()).await,
+            harness,
+            uid: "u",
             spec,
             is_enabling_tls: false,
             platform,
             ca,
             directory,
         };
+        fixture.reset_identity();
         fixture.store_ca();
         fixture.client = fixture.connect(SHARED_SECRET);
         fixture.add_user("orders", json!({}));
@@ -146,11 +161,19 @@ impl Fixture {
         fixture
     }
 
-    /// Writes the Secrets of the CA and of the shared certificate, as the operator does.
+    /// Writes the identity ConfigMap of a new cluster, which has no record of any user.
+    fn reset_identity(&self) {
+        let identity = json!({"metadata": {"name": "secure-identity"}, "data": {"seed": "a"}});
+        self.harness.insert(IDENTITY, identity);
+    }
+
+    /// Writes the Secrets of the CA and of the cluster's certificates, as the operator does.
     fn store_ca(&self) {
         let mut ca = secret("secure-ca", &[]);
         merge(&mut ca, self.ca.patch(None, Timestamp::now()));
         self.harness.insert("secrets/secure-ca", ca);
+        let server = secret("secure-server-tls", &issue(&self.ca, None, &["localhost"]));
+        self.harness.insert(SERVER_SECRET, server);
         self.store_shared_certificate(None);
     }
 
@@ -160,7 +183,7 @@ impl Fixture {
     }
 
     /// Creates or replaces a MetaStoreUser: the example with changes to its spec.
-    fn add_user(&self, name: &str, changes: Value) {
+    pub(super) fn add_user(&self, name: &str, changes: Value) {
         let mut user = example("user.yaml");
         let uid = format!("{name}-{}", self.harness.server.changes.lock().len());
         user["metadata"] = json!({"name": name, "namespace": "n", "uid": uid});
@@ -173,7 +196,7 @@ impl Fixture {
     }
 
     /// Syncs users, as the operator does after each reconcile pass.
-    async fn sync(&self) {
+    pub(super) async fn sync(&self) {
         let admin = UserAdmin {
             client: &self.administrator,
             cluster_id: "7",
@@ -182,7 +205,10 @@ impl Fixture {
     }
 
     async fn sync_at(&self, admin: Option<UserAdmin<'_>>, now: Timestamp) {
-        let cluster = cluster(&self.spec, &self.platform);
+        let cluster = Cluster {
+            uid: self.uid,
+            ..cluster(&self.spec, &self.platform)
+        };
         let uses_tls = self.spec.tls.client.mode.is_encrypted() && !self.is_enabling_tls;
         let result = sync_users(&self.harness.context, &cluster, uses_tls, admin, now);
         Box::pin(result).await.unwrap();
@@ -248,8 +274,44 @@ impl Fixture {
     }
 
     async fn log_in(&self, password: &str) -> Option<String> {
+        self.log_in_as("orders", password).await
+    }
+
+    async fn log_in_as(&self, name: &str, password: &str) -> Option<String> {
         let client = self.administrator.with_token(None);
-        client.log_in("orders", password).await.ok().flatten()
+        client.log_in(name, password).await.ok().flatten()
+    }
+
+    /// Creates the Secret of a MetaStoreUser as an administrator would, to choose its password.
+    pub(super) fn choose_password(&self, user: &str, password: &str) {
+        let name = names::user_secret(user);
+        let chosen = secret(&name, &[("password", password.to_owned())]);
+        self.harness.insert(&format!("secrets/{name}"), chosen);
+    }
+
+    fn remove(&self, path: &str) {
+        self.harness.world().objects.remove(path).unwrap();
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.harness.world().warnings.clone()
+    }
+
+    /// Writes the Secret of the user's only Certificate, as cert-manager would with this CA.
+    fn issue_with_cert_manager(&self, ca: &CertificateAuthority, common_name: &str) {
+        let certificate = self.harness.get(&self.harness.paths("certificates")[0]);
+        let name = certificate["spec"]["secretName"].as_str().unwrap();
+        let path = format!("secrets/{name}");
+
+        let mut issued = self.harness.get(&path);
+        merge(
+            &mut issued,
+            secret(name, &issue(ca, Some(common_name), &[])),
+        );
+        let template = certificate["spec"]["secretTemplate"].clone();
+        merge(&mut issued["metadata"], template);
+        issued["metadata"]["annotations"] = json!({"cert-manager.io/certificate-name": name});
+        self.harness.insert(&path, issued);
     }
 
     /// Creates a user without the operator.
@@ -655,22 +717,22 @@ async fn cert_manager_issues_the_certificate_while_it_is_the_issuer() {
     assert_eq!(fixture.ready_condition(), "False Issuing");
     let spec = fixture.harness.get(CERTIFICATE)["spec"].clone();
     assert_eq!(spec["commonName"], "orders");
-    assert_eq!(spec["secretName"], "orders-user");
+    assert_eq!(spec["secretName"], "orders-user-issued");
 
     for (name, expected) in [("other", "False Issuing"), ("orders", READY)] {
-        let mut issued = secret("orders-user", &issue(&fixture.ca, Some(name), &[]));
-        merge(&mut issued["metadata"], spec["secretTemplate"].clone());
-        issued["metadata"]["annotations"] = json!({"cert-manager.io/certificate-name": "a"});
-        fixture.harness.insert(SECRET, issued);
+        fixture.issue_with_cert_manager(&fixture.ca, name);
         fixture.sync().await;
         assert_eq!(fixture.ready_condition(), expected);
+        assert_eq!(fixture.harness.get(SECRET).is_null(), expected != READY);
     }
     assert_eq!(
         fixture.keys(),
         "ca.crt endpoint host port tls.crt tls.key username"
     );
-    let owner = &fixture.harness.get(SECRET)["metadata"]["ownerReferences"][0];
-    assert_eq!(owner["kind"], "MetaStoreUser");
+    for path in [SECRET, ISSUED_SECRET] {
+        let owner = &fixture.harness.get(path)["metadata"]["ownerReferences"][0];
+        assert_eq!(owner["kind"], "MetaStoreUser");
+    }
     fixture.assert_is_idle().await;
 
     // Only a changed spec makes cert-manager reissue the certificate.
@@ -684,6 +746,7 @@ async fn cert_manager_issues_the_certificate_while_it_is_the_issuer() {
     fixture.set_issuer(json!({"operatorCA": {}}));
     fixture.sync().await;
     assert_eq!(fixture.harness.get(CERTIFICATE), Value::Null);
+    assert_eq!(fixture.harness.get(ISSUED_SECRET), Value::Null);
     let secret = serde_json::from_value(fixture.harness.get(SECRET)).unwrap();
     assert!(fixture.ca.is_leaf_current(&secret));
     fixture.assert_is_idle().await;

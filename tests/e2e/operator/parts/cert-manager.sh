@@ -61,7 +61,7 @@ was_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]
 renew_certificates() {
     local name
     patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"59m30s"}}}'
-    for name in "${issued_secrets[@]}" shop-user; do eventually "$name is renewed twice" was_renewed_twice "$name"; done
+    for name in "${issued_secrets[@]}" shop-user-issued; do eventually "$name is renewed twice" was_renewed_twice "$name"; done
     patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"20m"}}}'
     uses_current_certificates
 }
@@ -78,11 +78,18 @@ rotate_keys() {
     uses_current_certificates
 }
 step_under_load issued-clients "deleted Secrets are reissued with new private keys" rotate_keys
-# The clients still trust only the old CA, so this also shows that their connections stay open.
-rotate_ca() {
+renew_user_with_new_ca() {
     reissue company-ca
     kubectl wait --for=condition=Ready issuer/company-ca --timeout="${timeout_seconds}s"
+    reissue shop-user-issued
+    eventually "the user reports the new CA" eval 'kubectl get msu shop | grep "from another CA"'
+    kubectl metastore shell issued --user shop -- metastorectl put shop/a b
+}
+step_under_load issued-clients "a user keeps its certificate while only the issuer has a new CA" renew_user_with_new_ca
+# The clients still trust only the old CA, so this also shows that their connections stay open.
+rotate_ca() {
     rotate_keys
+    kubectl wait --for=condition=Ready msu/shop --timeout="${timeout_seconds}s"
     output_is "$(field secret company-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
 }
 step_under_load issued-clients "the CA is rotated" rotate_ca
@@ -92,6 +99,6 @@ show_verdict issued-clients
 delete_user() {
     output_is https://issued.default.svc:2379 eval "field secret shop-user '{.data.endpoint}' | base64 -d"
     kubectl delete msu shop
-    eventually "its objects are gone" output_is "" kubectl get certificate,secret shop-user --ignore-not-found -o name
+    eventually "its objects are gone" output_is "" kubectl get certificate,secret shop-user shop-user-issued --ignore-not-found -o name
 }
 step "a user's Certificate and Secret are deleted with it" delete_user

@@ -1,0 +1,132 @@
+//! The record of the users that the operator has managed for one cluster.
+//!
+//! The role `metastore-operator/NAME` only says that some operator has created a user. A mirror and
+//! a backup carry that role to other clusters, where no `MetaStoreUser` names the user yet. So the
+//! operator deletes a user, or generates a new password for it, only on the strength of this
+//! record.
+//! See docs/decisions/2027-01-04-managed-users.md.
+
+use serde::{Deserialize, Serialize};
+
+/// The record takes at most a quarter of a ConfigMap's size limit, which is about 3,000 users. A
+/// full identity ConfigMap would stop the repair of members.
+const MAX_RECORD_BYTES: usize = 256 << 10;
+
+/// The users that the operator has managed for one `MetaStoreCluster`, including deleted ones.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub struct ManagedUsers {
+    #[serde(rename = "clusterUID")]
+    cluster_uid: String,
+    /// Oldest first.
+    users: Vec<Entry>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+struct Entry {
+    name: String,
+    /// The UID of the user's `MetaStoreUser`.
+    uid: String,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+enum State {
+    Created,
+    /// The user existed before its object, so applications may know a password for it.
+    Adopted,
+    /// The user is deleted again if a restore brings it back.
+    Deleted,
+}
+
+/// The record has no room for another user.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the cluster has too many users for its identity ConfigMap: delete some")]
+pub struct TooManyUsers;
+
+impl ManagedUsers {
+    /// Returns the record if it belongs to the `MetaStoreCluster` with this UID, and otherwise an
+    /// empty one. A tool that restores a namespace may not have restored the users' objects yet.
+    #[must_use]
+    pub fn for_cluster(self, uid: &str) -> Self {
+        if self.cluster_uid == uid {
+            return self;
+        }
+        Self {
+            cluster_uid: uid.to_owned(),
+            users: Vec::new(),
+        }
+    }
+
+    /// Whether the operator has ever managed this user, and so may delete it.
+    pub fn contains(&self, name: &str) -> bool {
+        self.users.iter().any(|entry| entry.name == name)
+    }
+
+    /// Whether the operator manages this user now. If not, an object must adopt it.
+    pub fn manages(&self, name: &str) -> bool {
+        self.current().any(|entry| entry.name == name)
+    }
+
+    /// Returns the name of the user that the object with this UID manages.
+    pub fn name_of(&self, uid: &str) -> Option<&str> {
+        let entry = self.current().find(|entry| entry.uid == uid)?;
+        Some(&entry.name)
+    }
+
+    /// Whether the object with this UID may replace an existing user's password with a random one.
+    /// An object that was deleted and recreated may, as if its user had been deleted in between.
+    pub fn may_generate_password(&self, name: &str, uid: &str) -> bool {
+        let entry = self.current().find(|entry| entry.name == name);
+        entry.is_some_and(|entry| entry.state == State::Created || entry.uid != uid)
+    }
+
+    /// Records that the object with this UID manages a user, which may already exist.
+    ///
+    /// # Errors
+    /// Fails if the record is full even without the deleted users, the oldest of which make room.
+    pub fn with_user(&self, name: &str, uid: &str, exists: bool) -> Result<Self, TooManyUsers> {
+        let is_adopted = exists && !self.may_generate_password(name, uid);
+        let entry = Entry {
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+            state: if is_adopted {
+                State::Adopted
+            } else {
+                State::Created
+            },
+        };
+
+        let mut record = self.clone();
+        if let Some(old) = record.users.iter_mut().find(|old| old.name == name) {
+            *old = entry;
+            return Ok(record);
+        }
+
+        record.users.push(entry);
+        while serde_json::to_vec(&record).map_or(0, |json| json.len()) > MAX_RECORD_BYTES {
+            let oldest = record.users.iter().position(Entry::is_deleted);
+            record.users.remove(oldest.ok_or(TooManyUsers)?);
+        }
+        Ok(record)
+    }
+
+    /// Records which users are gone.
+    #[must_use]
+    pub fn with_deleted(&self, is_gone: impl Fn(&str) -> bool) -> Self {
+        let mut record = self.clone();
+        for entry in record.users.iter_mut().filter(|it| is_gone(&it.name)) {
+            entry.state = State::Deleted;
+        }
+        record
+    }
+
+    fn current(&self) -> impl Iterator<Item = &Entry> {
+        self.users.iter().filter(|entry| !entry.is_deleted())
+    }
+}
+
+impl Entry {
+    fn is_deleted(&self) -> bool {
+        self.state == State::Deleted
+    }
+}

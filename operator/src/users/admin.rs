@@ -1,0 +1,396 @@
+//! Creates, adopts, changes and deletes the users of a cluster.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, bail};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
+use kube::api::{Api, ObjectMeta};
+use kube::core::PartialObjectMetaExt;
+use kube::runtime::events::EventType;
+use metastore_operator_api::conditions::reasons;
+use metastore_operator_api::{
+    Access, AppliedPassword, Authentication, MetaStoreCluster, MetaStoreUser, UserPermission, names,
+};
+use metastore_operator_core::{
+    KeyRange, ManagedUsers, USER_ROLE_PREFIX, UserChange, UserObservation, user_changes,
+};
+use metastore_operator_resources::{Cluster, string_map, to_json};
+use metastore_revision_model::prefix_end;
+
+use super::secrets::UserSecrets;
+use super::{UserAdmin, applied_password, rejection};
+use crate::apply::PASSWORD_LENGTH;
+use crate::context::Context;
+use crate::events::publish;
+use crate::kubernetes::{format_error_chain, merge, secret_string, uid_of};
+use crate::member_client::{CallError, MemberClient};
+use crate::persisted_state::{self, MANAGED_USERS_KEY};
+use crate::random::random_string;
+
+/// Changes one cluster's users during one sync.
+pub(super) struct AdminSession<'a> {
+    context: &'a Context,
+    cluster: &'a Cluster<'a>,
+    admin: UserAdmin<'a>,
+    secrets: &'a UserSecrets<'a>,
+    record: ManagedUsers,
+    /// The metadata of the identity ConfigMap that `record` is from. `None` if it is missing.
+    identity: Option<ObjectMeta>,
+    is_member_available: bool,
+}
+
+/// The password that a user should have.
+struct Login {
+    password: String,
+    /// What the status says once the password is in effect.
+    applied: AppliedPassword,
+    /// Whether the user's password needs no change.
+    is_current: bool,
+    /// A remark about the Secret, for the status.
+    remark: Option<String>,
+}
+
+impl<'a> AdminSession<'a> {
+    pub(super) async fn open(
+        context: &'a Context,
+        cluster: &'a Cluster<'a>,
+        admin: UserAdmin<'a>,
+        secrets: &'a UserSecrets<'a>,
+    ) -> anyhow::Result<Self> {
+        let maps: Api<ConfigMap> = context.api(cluster.namespace);
+        let identity = maps.get_opt(&names::identity(cluster.name)).await?;
+        let persisted = identity.as_ref().map(persisted_state::read).transpose()?;
+        let record = persisted.unwrap_or_default().managed_users;
+
+        Ok(Self {
+            context,
+            cluster,
+            admin,
+            secrets,
+            record: record.for_cluster(cluster.uid),
+            identity: identity.map(|map| map.metadata),
+            is_member_available: true,
+        })
+    }
+
+    pub(super) fn record(&self) -> &ManagedUsers {
+        &self.record
+    }
+
+    /// False once further calls would only wait for their timeouts.
+    pub(super) fn is_member_available(&self) -> bool {
+        self.is_member_available
+    }
+
+    /// Finds out whether a call has failed because the member is unavailable. The error's code does
+    /// not tell: as in etcd, a password that is too long gives `Unknown`, like a broken connection.
+    async fn check_member<T>(&mut self, result: Result<T, CallError>) -> Result<T, CallError> {
+        let is_suspect = matches!(
+            result,
+            Err(CallError::Transient(_) | CallError::UnknownOutcome(_))
+        );
+        if is_suspect {
+            self.is_member_available = self.admin.client.members().await.is_ok();
+        }
+        result
+    }
+
+    /// Fails if the identity ConfigMap has changed since it was read.
+    async fn save(&mut self, record: ManagedUsers) -> anyhow::Result<()> {
+        if record == self.record {
+            return Ok(());
+        }
+        let name = names::identity(self.cluster.name);
+        let Some(identity) = &self.identity else {
+            bail!("the ConfigMap {name} is missing");
+        };
+
+        let text = to_json(&record).to_string();
+        let patch = ConfigMap {
+            metadata: ObjectMeta {
+                resource_version: identity.resource_version.clone(),
+                ..Default::default()
+            },
+            data: Some(string_map([(MANAGED_USERS_KEY, &text)])),
+            ..Default::default()
+        };
+        let maps: Api<ConfigMap> = self.context.api(self.cluster.namespace);
+        let written = merge(&maps, &name, &patch).await;
+        let written =
+            written.with_context(|| format!("recording users in the ConfigMap {name}"))?;
+
+        (self.record, self.identity) = (record, Some(written.metadata));
+        Ok(())
+    }
+
+    /// Deletes the recorded users that have no object. A failure is only logged, because there is
+    /// no object left whose status could report it.
+    pub(super) async fn delete_users_except(&mut self, present: &BTreeSet<String>) {
+        if let Err(error) = self.try_delete_users(present).await {
+            let (namespace, cluster) = (self.cluster.namespace, self.cluster.name);
+            let error = format_error_chain(&error);
+            tracing::warn!(namespace, cluster, error, "failed to delete users");
+        }
+    }
+
+    async fn try_delete_users(&mut self, present: &BTreeSet<String>) -> anyhow::Result<()> {
+        let (namespace, cluster) = (self.cluster.namespace, self.cluster.name);
+        let client = self.admin.client;
+        let roles = client.roles().await;
+        let roles = self.check_member(roles).await?;
+
+        // A user without the role is an administrator's, even if it reuses a recorded name.
+        let (recorded, unmanaged): (BTreeSet<String>, BTreeSet<String>) = roles
+            .iter()
+            .filter_map(|role| role.strip_prefix(USER_ROLE_PREFIX))
+            .filter(|name| !present.contains(*name))
+            .map(str::to_owned)
+            .partition(|name| self.record.contains(name));
+
+        let mut remaining = BTreeSet::new();
+        for user in recorded {
+            if !self.is_member_available || !self.context.leadership.is_held() {
+                bail!("the member or the Lease was lost");
+            }
+            tracing::info!(namespace, cluster, user, "removing a user");
+            let result = client.remove_user(&user).await;
+            if let Err(error) = self.check_member(result).await {
+                tracing::warn!(namespace, cluster, user, %error, "failed to delete a user");
+                remaining.insert(user);
+            }
+        }
+
+        self.report_unmanaged(unmanaged).await;
+        let is_gone = |name: &str| !present.contains(name) && !remaining.contains(name);
+        let record = self.record.with_deleted(is_gone);
+        self.save(record).await
+    }
+
+    /// Publishes a Warning if there are users that no earlier one has named. Repeating it would
+    /// keep the cluster from being idle.
+    async fn report_unmanaged(&self, users: BTreeSet<String>) {
+        let Cluster {
+            namespace,
+            name,
+            uid,
+            ..
+        } = *self.cluster;
+        let key = (namespace.to_owned(), name.to_owned());
+        let reported = self.context.unmanaged_users.lock().get(&key).cloned();
+
+        if !users.is_subset(&reported.unwrap_or_default()) {
+            let metadata = ObjectMeta {
+                namespace: Some(namespace.to_owned()),
+                name: Some(name.to_owned()),
+                uid: Some(uid.to_owned()),
+                ..Default::default()
+            };
+            let cluster = metadata.into_response_partial::<MetaStoreCluster>();
+            let list: Vec<_> = users.iter().map(String::as_str).collect();
+            let note = format!(
+                "these users have no MetaStoreUser, and are kept because the operator has no \
+                 record of managing them for this cluster: {}",
+                list.join(", ")
+            );
+            let reason = reasons::UNMANAGED_USERS;
+            publish(self.context, &cluster, EventType::Warning, reason, &note).await;
+        }
+        self.context.unmanaged_users.lock().insert(key, users);
+    }
+
+    /// Syncs one user, and returns a remark for its status. `applied` is set once the password is
+    /// in effect, so that a later error does not cause it to be set again.
+    pub(super) async fn sync_user(
+        &mut self,
+        user: &MetaStoreUser,
+        applied: &mut Option<AppliedPassword>,
+    ) -> anyhow::Result<Option<String>> {
+        let name = user.login_name();
+        let observed = self.admin.client.user(&name).await;
+        let observed = self.check_member(observed).await?;
+        if observed.is_unmanaged() {
+            let message = format!(
+                "the cluster has a user {name} that the operator did not create. Delete it or \
+                 choose another name"
+            );
+            return Err(rejection(reasons::NAME_CONFLICT, message));
+        }
+
+        // Access is taken away even if there is no usable password.
+        let login = self.take_charge(user, observed.roles.is_some()).await;
+        let changed = self
+            .change_user(user, &observed, login.as_ref().ok(), applied)
+            .await;
+        let login = login?;
+        changed?;
+
+        // Only now is it certain that the name is this user's.
+        if user.spec.authentication == Authentication::Certificate {
+            let existing = self.secrets.read(user).await?;
+            self.secrets.sync_certificate(user, existing).await?;
+        }
+        Ok(login.remark)
+    }
+
+    /// Determines a user's password, and records the user. That comes before its creation, so that
+    /// no crash leaves a user that can never be deleted.
+    async fn take_charge(&mut self, user: &MetaStoreUser, exists: bool) -> anyhow::Result<Login> {
+        let (name, uid) = (user.login_name(), uid_of(user));
+        let is_adoption = exists && !self.record.manages(&name);
+        let may_generate = !exists || self.record.may_generate_password(&name, &uid);
+
+        let login = match user.spec.authentication {
+            Authentication::Password => {
+                self.login_from_secret(user, exists, is_adoption, may_generate)
+                    .await?
+            }
+            // A random password replaces that of an earlier user of this name. With etcd's
+            // `no_password`, a later user of this name could never get one.
+            Authentication::Certificate => {
+                let applied = self.applied_password(None);
+                Login {
+                    password: random_string(PASSWORD_LENGTH),
+                    is_current: exists
+                        && (!may_generate || applied_password(user) == Some(&applied)),
+                    applied,
+                    remark: None,
+                }
+            }
+        };
+
+        let record = self.record.with_user(&name, &uid, exists)?;
+        self.save(record).await?;
+
+        if is_adoption && !login.is_current {
+            let note = format!(
+                "the existing user {name} has another password: replacing it with the one in the \
+                 Secret {}",
+                names::user_secret(&user.name_any())
+            );
+            let reason = reasons::PASSWORD_REPLACED;
+            publish(self.context, user, EventType::Warning, reason, &note).await;
+        }
+        Ok(login)
+    }
+
+    async fn login_from_secret(
+        &self,
+        user: &MetaStoreUser,
+        exists: bool,
+        is_adoption: bool,
+        may_generate: bool,
+    ) -> anyhow::Result<Login> {
+        let (name, secret_name) = (user.login_name(), names::user_secret(&user.name_any()));
+        let existing = self.secrets.read(user).await?;
+        if existing.is_none() && !may_generate {
+            let message = format!(
+                "the user {name} already exists, and applications may be using its password. \
+                 Create the Secret {secret_name} with that password, or with a new one, in the key \
+                 `password`"
+            );
+            return Err(rejection(reasons::PASSWORD_REQUIRED, message));
+        }
+
+        let (secret, remark) = self.secrets.sync_password(user, existing).await?;
+        let password = secret_string(&secret, "password").unwrap_or_default();
+        let applied = self.applied_password(secret.resource_version());
+
+        // Setting a password invalidates the user's tokens, and a renewal also changes the Secret.
+        // The status of an object that is adopting its user describes another cluster.
+        let is_known = !is_adoption && applied_password(user) == Some(&applied);
+        let client = self.admin.client;
+        let is_current = exists && (is_known || accepts(client, &name, &password).await?);
+
+        let manager = secret.labels().get(names::MANAGED_BY_LABEL);
+        if is_adoption && !is_current && manager.is_some_and(|it| it == names::MANAGED_BY) {
+            let message = format!(
+                "the user {name} already exists, with another password than the one that was \
+                 generated in the Secret {secret_name}. Put its password into that Secret, or \
+                 replace the Secret with one of your own to set a new password"
+            );
+            return Err(rejection(reasons::PASSWORD_REQUIRED, message));
+        }
+
+        Ok(Login {
+            password,
+            applied,
+            is_current,
+            remark,
+        })
+    }
+
+    fn applied_password(&self, secret_version: Option<String>) -> AppliedPassword {
+        AppliedPassword {
+            secret_version: secret_version.unwrap_or_default(),
+            cluster_id: self.admin.cluster_id.to_owned(),
+        }
+    }
+
+    /// Makes all changes that it can, and returns the first error. Without `login`, it only takes
+    /// access away, because a grant might go to whoever knows an earlier password.
+    async fn change_user(
+        &mut self,
+        user: &MetaStoreUser,
+        observed: &UserObservation,
+        login: Option<&Login>,
+        applied: &mut Option<AppliedPassword>,
+    ) -> Result<(), CallError> {
+        let (name, roles) = (user.login_name(), &user.spec.roles);
+        let password = login.map_or("", |login| login.password.as_str());
+        let is_current = login.is_some_and(|login| login.is_current);
+        let in_effect = || login.map(|login| login.applied.clone());
+        *applied = in_effect().filter(|_| is_current);
+
+        let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
+        let (changes, mut not_made): (Vec<_>, Vec<_>) =
+            user_changes(&name, &permissions, roles, is_current, observed)
+                .into_iter()
+                .partition(|change| login.is_some() || change.restricts(observed));
+
+        let mut outcome = Ok(());
+        for change in changes {
+            if (not_made.iter()).any(|grant| change.is_replaced_by(grant, observed)) {
+                continue;
+            }
+
+            tracing::info!(user = name, ?change, "changing a user");
+            let client = self.admin.client;
+            let result = client.change_user(&name, password, &change).await;
+            let Err(error) = self.check_member(result).await else {
+                if matches!(change, UserChange::AddUser | UserChange::SetPassword) {
+                    *applied = in_effect();
+                }
+                continue;
+            };
+
+            outcome = outcome.and(Err(error));
+            // No revocation follows either of these, and everything that does follow needs them.
+            let is_needed = matches!(change, UserChange::AddRole | UserChange::AddUser);
+            if is_needed || !self.is_member_available {
+                break;
+            }
+            not_made.push(change);
+        }
+        outcome
+    }
+}
+
+/// Whether the user can log in with this password.
+async fn accepts(client: &MemberClient, name: &str, password: &str) -> Result<bool, CallError> {
+    match client.log_in(name, password).await {
+        Err(error) if error.is_password_rejected() => Ok(false),
+        result => result.map(|token| token.is_some()),
+    }
+}
+
+/// Converts a permission to the key range that the server's API expects.
+fn to_key_range(permission: &UserPermission) -> (KeyRange, Access) {
+    let bytes = |text: &Option<String>| text.clone().unwrap_or_default().into_bytes();
+    let range = match permission.prefix.as_deref() {
+        Some("") => (b"\0".to_vec(), b"\0".to_vec()),
+        Some(prefix) => (prefix.into(), prefix_end(prefix.as_bytes()).to_vec()),
+        None => (bytes(&permission.key), bytes(&permission.range_end)),
+    };
+    (range, permission.access)
+}
