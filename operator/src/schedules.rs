@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use futures::{FutureExt, future::BoxFuture};
 use jiff::Timestamp;
-use kube::api::{Api, ListParams};
+use kube::api::{Api, DynamicObject, ListParams};
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{Controller, watcher};
@@ -25,7 +26,8 @@ use crate::context::Context;
 use crate::controller;
 use crate::dry_run::reconcile_if_needed;
 use crate::kubernetes::{
-    apply, ignore_not_found, list_decodable, merge_annotations, scoped_api, uid_of, write_status,
+    apply, format_error_chain, ignore_not_found, list_decodable, list_with_undecodable,
+    merge_annotations, scoped_api, uid_of, write_status,
 };
 use crate::session::Session;
 
@@ -81,8 +83,10 @@ impl Related {
             ListParams::default(),
         );
         let backups = list_decodable(&context.api(namespace), &all).await?;
-        let tasks = list_decodable::<MetaStoreTask>(&context.api(namespace), &all).await?;
-        let clusters = list_decodable::<MetaStoreCluster>(&context.api(namespace), &all).await?;
+        let (tasks, undecodable_tasks) =
+            list_with_undecodable::<MetaStoreTask>(&context.client, namespace).await?;
+        let (clusters, undecodable_clusters) =
+            list_with_undecodable::<MetaStoreCluster>(&context.client, namespace).await?;
         let store = context
             .backup_store(namespace, &schedule.spec.store_ref.name)
             .await?;
@@ -105,6 +109,8 @@ impl Related {
             let name = backup.as_ref().map(|backup| backup.name.clone());
             name.or_else(|| source.as_ref()?.artifact.clone())
         });
+        let undecodable = undecodable_tasks.iter().chain(&undecodable_clusters);
+        let restoring = restoring.chain(undecodable.filter_map(backup_named_by));
         let restoring = restoring.collect();
 
         let cluster = clusters
@@ -137,6 +143,15 @@ impl Related {
     }
 }
 
+/// Returns the backup or artifact that an undecodable task or cluster will restore once corrected.
+fn backup_named_by(object: &DynamicObject) -> Option<String> {
+    let spec = &object.data["spec"];
+    [&spec["restoreInPlace"], &spec["bootstrap"]["restore"]]
+        .into_iter()
+        .flat_map(|it| [&it["backupRef"]["name"], &it["source"]["artifact"]])
+        .find_map(|name| name.as_str().map(str::to_owned))
+}
+
 /// Observes a schedule, creates a backup if one is due, and expires old ones.
 ///
 /// # Errors
@@ -153,20 +168,16 @@ pub async fn reconcile_schedule_once(
     let related = Related::read(context, schedule).await?;
     let observed = observe(schedule, &related);
     let now = Timestamp::now();
-    let decision = decide_schedule(&schedule.spec, &observed, now);
+    let mut decision = decide_schedule(&schedule.spec, &observed, now);
 
+    // A request that is rejected must not hold up the others.
+    let mut first_error = None;
     if let Some((name, run_now)) = &decision.new_backup {
-        apply(
-            &context.client,
-            &new_backup(schedule, name, run_now.as_deref(), now),
-        )
-        .await?;
+        let backup = new_backup(schedule, name, run_now.as_deref(), now);
+        let result = apply(&context.client, &backup).await;
+        first_error = result.context("creating a backup").err();
     }
-    // Skip no-op writes, which would needlessly wake this controller.
-    if schedule.status.as_ref() != Some(&decision.status) {
-        let api: Api<MetaStoreBackupSchedule> = context.api(&namespace);
-        write_status(&api, &observed.name, &decision.status).await?;
-    }
+    let is_backup_missing = first_error.is_some();
 
     let backups: Api<MetaStoreBackup> = context.api(&namespace);
     for name in &decision.expired {
@@ -174,9 +185,23 @@ pub async fn reconcile_schedule_once(
             break;
         }
         let annotations = string_map([(names::EXPIRED_ANNOTATION, "true")]);
-        ignore_not_found(merge_annotations(&backups, name, annotations).await)?;
+        let result = ignore_not_found(merge_annotations(&backups, name, annotations).await);
+        let result = result.with_context(|| format!("marking the backup {name} as expired"));
+        first_error = first_error.or(result.err());
     }
 
+    if let Some(error) = &first_error {
+        decision.record_failure(&observed, is_backup_missing, format_error_chain(error), now);
+    }
+    // Skip no-op writes, which would needlessly wake this controller.
+    if schedule.status.as_ref() != Some(&decision.status) {
+        let api: Api<MetaStoreBackupSchedule> = context.api(&namespace);
+        write_status(&api, &observed.name, &decision.status).await?;
+    }
+
+    if let Some(error) = first_error {
+        return Err(error);
+    }
     Ok(decision
         .requeue_after
         .map_or_else(Requeue::await_change, Requeue::requeue))

@@ -10,13 +10,16 @@ use metastore_operator_api::{
     BackupSpec, JobPhase, LocalReference, MetaStoreBackup, MetaStoreTask, RestoreSource, names,
 };
 use metastore_operator_core::{
-    TaskStep, task_start_record, task_status_after, task_success_record,
+    TaskStep, task_start_record, task_status_after, task_status_after_error, task_success_record,
 };
 use metastore_operator_resources::{JobBuilder, JobOwner, string_map};
 
 use super::{Applier, Progress};
 use crate::job_state::delete_lingering_job;
-use crate::kubernetes::{apply, merge_annotations, uid_of, write_status};
+use crate::kubernetes::{
+    apply, format_error_chain, is_rejection, merge_annotations, uid_of, write_status,
+    write_status_if_unchanged,
+};
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, KvHash, MemberClient};
 use crate::observe::{safety_backup_name, test_restore_job_name, undo_job_name};
@@ -50,6 +53,16 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
     Ok((phase, result))
 }
 
+/// Fails a task if the API server has rejected its only change, or the Job that would make it.
+/// Tasks run one at a time, so retrying forever would block all later ones.
+fn fail_if_rejected(error: anyhow::Error) -> Outcome {
+    if !error.downcast_ref().is_some_and(is_rejection) {
+        return Err(error);
+    }
+    let result = format!("{}; nothing was changed", format_error_chain(&error));
+    Ok((JobPhase::Failed, result))
+}
+
 impl Applier<'_> {
     pub(crate) async fn run_task_step(
         &self,
@@ -57,7 +70,31 @@ impl Applier<'_> {
         step: &TaskStep,
     ) -> anyhow::Result<Progress> {
         let api = self.api::<MetaStoreTask>();
+        let outcome = self.try_task_step(api.get(name).await?, step).await;
+
+        // If this fails too, the cluster's status still has the error.
+        if let Err(error) = &outcome {
+            let _ = self.report_task_error(name, error).await;
+        }
+        outcome
+    }
+
+    async fn report_task_error(&self, name: &str, error: &anyhow::Error) -> kube::Result<()> {
+        let api = self.api::<MetaStoreTask>();
         let task = api.get(name).await?;
+        let status = task_status_after_error(&task, &format_error_chain(error), self.now);
+        if status.phase != JobPhase::Running || task.status.as_ref() == Some(&status) {
+            return Ok(());
+        }
+        write_status_if_unchanged(&api, name, task.resource_version(), &status).await
+    }
+
+    async fn try_task_step(
+        &self,
+        task: MetaStoreTask,
+        step: &TaskStep,
+    ) -> anyhow::Result<Progress> {
+        let (api, name) = (self.api::<MetaStoreTask>(), &task.name_any());
 
         // Mark the task as started before its first step takes effect.
         if !task
@@ -65,7 +102,18 @@ impl Applier<'_> {
             .contains_key(names::ORIGINAL_UID_ANNOTATION)
         {
             let annotations = string_map([(names::ORIGINAL_UID_ANNOTATION, &uid_of(&task))]);
-            merge_annotations(&api, name, annotations).await?;
+            if let Err(error) = merge_annotations(&api, name, annotations).await {
+                let phase = task.status.as_ref().map(|status| status.phase);
+                if phase.unwrap_or_default() != JobPhase::Pending {
+                    return Err(error.into());
+                }
+
+                let result = Some(fail_if_rejected(error.into())?);
+                let observed = &self.observed.observation;
+                let status = task_status_after(&task, step, result, observed, self.now);
+                write_status(&api, name, &status).await?;
+                return Ok(Progress::Done);
+            }
         }
         if let Some(record) = task_start_record(&task, step, self.persisted()?) {
             self.update_state(&record).await?;
@@ -108,17 +156,27 @@ impl Applier<'_> {
                 result = Some(outcome?);
             }
             TaskStep::RedirectService(service) => {
-                result = Some(redirect(&self.api(), self.cluster, service).await?);
+                let outcome = redirect(&self.api(), self.cluster, service).await;
+                result = Some(outcome.or_else(|error| fail_if_rejected(error.into()))?);
             }
-            TaskStep::RevertService(service) => result = Some(revert(&self.api(), service).await?),
+            TaskStep::RevertService(service) => {
+                let outcome = revert(&self.api(), service).await;
+                result = Some(outcome.or_else(|error| fail_if_rejected(error.into()))?);
+            }
             TaskStep::CutOver => {
                 let Some(outcome) = self.cut_over(&call_name, &task).await? else {
                     return Ok(Progress::InProgress);
                 };
                 result = Some(outcome?);
             }
-            TaskStep::TestRestore => self.start_test_restore(&task).await?,
-            TaskStep::StartUndo => self.start_undo(&task).await?,
+            TaskStep::TestRestore => {
+                let error = self.start_test_restore(&task).await.err();
+                result = error.map(fail_if_rejected).transpose()?;
+            }
+            TaskStep::StartUndo => {
+                let error = self.start_undo(&task).await.err();
+                result = error.map(fail_if_rejected).transpose()?;
+            }
             TaskStep::Begin
             | TaskStep::SafetyBackup
             | TaskStep::ReportProgress(_)

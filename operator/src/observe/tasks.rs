@@ -2,6 +2,7 @@
 
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
+use kube::core::DeserializeGuard;
 use metastore_operator_api::{JobPhase, MetaStoreBackup, MetaStoreTask, conditions};
 use metastore_operator_core::{
     JobPurpose, JobReport, JobState, PersistedState, RestoreObservation, TaskObservation,
@@ -103,7 +104,7 @@ pub(crate) async fn observe_restore(
         request.backup_ref.as_ref(),
         request.source.as_ref(),
     );
-    let backups: Api<MetaStoreBackup> = context.api(cluster.namespace);
+    let backups: Api<DeserializeGuard<MetaStoreBackup>> = context.api(cluster.namespace);
     let backup = backups
         .get_opt(&safety_backup_name(cluster.name, &task.uid))
         .await?;
@@ -130,6 +131,9 @@ pub(crate) async fn observe_restore(
         source: source.await?,
         test_restore,
         claim_rejection: dry_run_error(client, &claim).await,
-        safety_backup: backup.map(|backup| backup.status.unwrap_or_default().phase),
+        safety_backup: backup.map(|backup| match backup.0 {
+            Ok(backup) => backup.status.unwrap_or_default().phase,
+            Err(_) => JobPhase::Failed,
+        }),
     }))
 }

@@ -83,6 +83,30 @@ pub struct ScheduleDecision {
     pub requeue_after: Option<Duration>,
 }
 
+impl ScheduleDecision {
+    /// Amends the status after a part of the decision has failed. If that was the creation of the
+    /// backup, it stays due.
+    pub fn record_failure(
+        &mut self,
+        observed: &ScheduleObservation,
+        is_backup_missing: bool,
+        message: String,
+        now: Timestamp,
+    ) {
+        let (status, old) = (&mut self.status, &observed.status);
+        if is_backup_missing {
+            status
+                .last_schedule_time
+                .clone_from(&old.last_schedule_time);
+            status.last_run_now.clone_from(&old.last_run_now);
+        }
+
+        let readiness = Readiness::reconciling(reasons::RECONCILE_FAILED, message);
+        let generation = observed.generation;
+        readiness.write(&mut status.conditions, generation, &old.conditions, now);
+    }
+}
+
 /// Decides the next step for a schedule. A pure function.
 pub fn decide_schedule(
     spec: &ScheduleSpec,

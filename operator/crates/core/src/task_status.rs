@@ -187,6 +187,16 @@ pub fn task_status_after(
     with_conditions(task, status, readiness, now)
 }
 
+/// Returns the status of a running task whose step has failed, and will be retried.
+pub fn task_status_after_error(task: &MetaStoreTask, error: &str, now: Timestamp) -> TaskStatus {
+    let mut status = task.status.clone().unwrap_or_default();
+    let result = format!("retrying: {error}");
+    status.result = Some(result.clone());
+
+    let readiness = Readiness::from_phase(status.phase, result);
+    with_conditions(task, status, readiness, now)
+}
+
 fn with_conditions(
     task: &MetaStoreTask,
     mut status: TaskStatus,

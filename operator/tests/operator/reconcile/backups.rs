@@ -11,7 +11,7 @@ fn hours_ago(hours: i64) -> Value {
     json!(Time(Timestamp::now() - SignedDuration::from_hours(hours)))
 }
 
-fn add_backup(harness: &Harness, name: &str, hours: i64) {
+pub(super) fn add_backup(harness: &Harness, name: &str, hours: i64) {
     let condition = |kind| json!({"type": kind, "status": "True", "reason": "", "message": "", "lastTransitionTime": hours_ago(hours)});
     let mut backup = backup_object(name, "c");
     backup["metadata"]["uid"] = json!("1");
@@ -25,7 +25,7 @@ fn add_backup(harness: &Harness, name: &str, hours: i64) {
 }
 
 /// Adds or resets an old schedule, whose backup `b` has just been verified.
-fn add_schedule(harness: &Harness) {
+pub(super) fn add_schedule(harness: &Harness) {
     let schedule = json!({
         "apiVersion": "metastore.io/v1alpha1",
         "kind": "MetaStoreBackupSchedule",
