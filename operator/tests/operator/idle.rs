@@ -27,6 +27,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+mod delegation;
 mod kubernetes;
 
 use kubernetes::{ApiServer, Node, TIMEOUT, repository};
@@ -213,6 +214,8 @@ async fn idle_cluster_is_cheap_and_no_action_rests_on_a_cache() {
     let Some(server) = ApiServer::start().await else {
         return;
     };
+    delegation::example_policy_confines_a_team(&server).await;
+
     let fixture = Fixture::new(server).await;
 
     caches_that_have_not_synced_are_bypassed(&fixture).await;

@@ -116,12 +116,24 @@ impl ApiServer {
     }
 
     pub(super) fn client(&self, user: &str) -> Client {
+        Client::try_from(self.config(user)).unwrap()
+    }
+
+    /// Returns the client of a person who belongs to `group`.
+    pub(super) fn client_in_group(&self, group: &str) -> Client {
+        let mut config = self.config("admin");
+        config.auth_info.impersonate = Some("someone".to_owned());
+        config.auth_info.impersonate_groups = Some(vec![group.to_owned()]);
+        Client::try_from(config).unwrap()
+    }
+
+    fn config(&self, user: &str) -> Config {
         let url = format!("https://127.0.0.1:{}", self.port);
         let mut config = Config::new(url.parse().unwrap());
         config.accept_invalid_certs = true;
         config.root_cert = Some(Vec::new());
         config.auth_info.token = Some(user.to_owned().into());
-        Client::try_from(config).unwrap()
+        config
     }
 
     /// Applies an object as soon as the API server serves its kind.
