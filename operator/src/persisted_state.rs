@@ -53,7 +53,14 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
         good_template: text("goodTemplate"),
         bad_template: json(map, "badTemplate")?,
         restore: json(map, "restore")?,
-        managed_users: json(map, MANAGED_USERS_KEY)?,
+        // A damaged record counts as lost, which deletes nobody. An error would stop all repairs.
+        managed_users: json(map, MANAGED_USERS_KEY).unwrap_or_else(|error| {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "ignoring the record of managed users"
+            );
+            Default::default()
+        }),
     })
 }
 

@@ -124,14 +124,35 @@ impl<'a> AdminSession<'a> {
         Ok(())
     }
 
-    /// Deletes the recorded users that have no object. A failure is only logged, because there is
-    /// no object left whose status could report it.
+    /// Deletes the recorded users that have no object. The next sync retries after a failure.
     pub(super) async fn delete_users_except(&mut self, present: &BTreeSet<String>) {
         if let Err(error) = self.try_delete_users(present).await {
             let (namespace, cluster) = (self.cluster.namespace, self.cluster.name);
             let error = format_error_chain(&error);
             tracing::warn!(namespace, cluster, error, "failed to delete users");
         }
+    }
+
+    /// Whether the MetaStoreCluster still exists, and is not being deleted. Uninstalling a chart
+    /// deletes it together with its users' objects, but the volumes may be retained, with all users.
+    async fn is_cluster_alive(&self) -> kube::Result<bool> {
+        let clusters: Api<MetaStoreCluster> = self.context.api(self.cluster.namespace);
+        let cluster = clusters.get_metadata_opt(self.cluster.name).await?;
+        Ok(cluster.is_some_and(|cluster| {
+            cluster.uid().as_deref() == Some(self.cluster.uid)
+                && cluster.metadata.deletion_timestamp.is_none()
+        }))
+    }
+
+    async fn warn_about_cluster(&self, reason: &'static str, note: &str) {
+        let metadata = ObjectMeta {
+            namespace: Some(self.cluster.namespace.to_owned()),
+            name: Some(self.cluster.name.to_owned()),
+            uid: Some(self.cluster.uid.to_owned()),
+            ..Default::default()
+        };
+        let cluster = metadata.into_response_partial::<MetaStoreCluster>();
+        publish(self.context, &cluster, EventType::Warning, reason, note).await;
     }
 
     async fn try_delete_users(&mut self, present: &BTreeSet<String>) -> anyhow::Result<()> {
@@ -148,6 +169,11 @@ impl<'a> AdminSession<'a> {
             .map(str::to_owned)
             .partition(|name| self.record.contains(name));
 
+        // The cluster was read before its users' objects were listed.
+        if !recorded.is_empty() && !self.is_cluster_alive().await? {
+            return Ok(());
+        }
+
         let mut remaining = BTreeSet::new();
         for user in recorded {
             if !self.is_member_available || !self.context.leadership.is_held() {
@@ -156,7 +182,12 @@ impl<'a> AdminSession<'a> {
             tracing::info!(namespace, cluster, user, "removing a user");
             let result = client.remove_user(&user).await;
             if let Err(error) = self.check_member(result).await {
+                // There is no object left whose status could report this.
+                let note =
+                    format!("cannot delete the user {user}, so it keeps its access: {error}");
                 tracing::warn!(namespace, cluster, user, %error, "failed to delete a user");
+                self.warn_about_cluster(reasons::RECONCILE_FAILED, &note)
+                    .await;
                 remaining.insert(user);
             }
         }
@@ -170,31 +201,21 @@ impl<'a> AdminSession<'a> {
     /// Publishes a Warning if there are users that no earlier one has named. Repeating it would
     /// keep the cluster from being idle.
     async fn report_unmanaged(&self, users: BTreeSet<String>) {
-        let Cluster {
-            namespace,
-            name,
-            uid,
-            ..
-        } = *self.cluster;
+        let (namespace, name) = (self.cluster.namespace, self.cluster.name);
         let key = (namespace.to_owned(), name.to_owned());
         let reported = self.context.unmanaged_users.lock().get(&key).cloned();
 
         if !users.is_subset(&reported.unwrap_or_default()) {
-            let metadata = ObjectMeta {
-                namespace: Some(namespace.to_owned()),
-                name: Some(name.to_owned()),
-                uid: Some(uid.to_owned()),
-                ..Default::default()
-            };
-            let cluster = metadata.into_response_partial::<MetaStoreCluster>();
             let list: Vec<_> = users.iter().map(String::as_str).collect();
             let note = format!(
                 "these users have no MetaStoreUser, and are kept because the operator has no \
                  record of managing them for this cluster: {}",
                 list.join(", ")
             );
-            let reason = reasons::UNMANAGED_USERS;
-            publish(self.context, &cluster, EventType::Warning, reason, &note).await;
+            // An Event holds only 1 KiB, so the log has the complete list.
+            tracing::warn!(namespace, cluster = name, "{note}");
+            self.warn_about_cluster(reasons::UNMANAGED_USERS, &note)
+                .await;
         }
         self.context.unmanaged_users.lock().insert(key, users);
     }
@@ -217,11 +238,27 @@ impl<'a> AdminSession<'a> {
             return Err(rejection(reasons::NAME_CONFLICT, message));
         }
 
+        // Unless this object has set or confirmed the password, someone else may know it.
+        let exists = observed.roles.is_some();
+        let is_takeover = exists && !self.owns_password(user);
+
         // Access is taken away even if there is no usable password.
-        let login = self.take_charge(user, observed.roles.is_some()).await;
+        let login = self.take_charge(user, exists).await;
         let changed = self
-            .change_user(user, &observed, login.as_ref().ok(), applied)
+            .change_user(user, &observed, login.as_ref().ok(), is_takeover, applied)
             .await;
+
+        // A certificate's user has a random password that nobody relies on.
+        let has_replaced = applied.is_some() && login.as_ref().is_ok_and(|it| !it.is_current);
+        if is_takeover && has_replaced && user.spec.authentication == Authentication::Password {
+            let note = format!(
+                "the existing user {name} had another password, which was replaced with the one in \
+                 the Secret {}",
+                names::user_secret(&user.name_any())
+            );
+            let reason = reasons::PASSWORD_REPLACED;
+            publish(self.context, user, EventType::Warning, reason, &note).await;
+        }
         let login = login?;
         changed?;
 
@@ -233,12 +270,18 @@ impl<'a> AdminSession<'a> {
         Ok(login.remark)
     }
 
+    /// Whether this object has put its password into effect in this cluster.
+    fn owns_password(&self, user: &MetaStoreUser) -> bool {
+        self.record.name_of(&uid_of(user)) == Some(&user.login_name())
+            && applied_password(user).is_some_and(|it| it.cluster_id == self.admin.cluster_id)
+    }
+
     /// Determines a user's password, and records the user. That comes before its creation, so that
     /// no crash leaves a user that can never be deleted.
     async fn take_charge(&mut self, user: &MetaStoreUser, exists: bool) -> anyhow::Result<Login> {
         let (name, uid) = (user.login_name(), uid_of(user));
         let is_adoption = exists && !self.record.manages(&name);
-        let may_generate = !exists || self.record.may_generate_password(&name, &uid);
+        let may_generate = !exists || self.record.may_generate_password(&name);
 
         let login = match user.spec.authentication {
             Authentication::Password => {
@@ -261,16 +304,6 @@ impl<'a> AdminSession<'a> {
 
         let record = self.record.with_user(&name, &uid, exists)?;
         self.save(record).await?;
-
-        if is_adoption && !login.is_current {
-            let note = format!(
-                "the existing user {name} has another password: replacing it with the one in the \
-                 Secret {}",
-                names::user_secret(&user.name_any())
-            );
-            let reason = reasons::PASSWORD_REPLACED;
-            publish(self.context, user, EventType::Warning, reason, &note).await;
-        }
         Ok(login)
     }
 
@@ -327,13 +360,15 @@ impl<'a> AdminSession<'a> {
         }
     }
 
-    /// Makes all changes that it can, and returns the first error. Without `login`, it only takes
-    /// access away, because a grant might go to whoever knows an earlier password.
+    /// Makes all changes that it can, and returns the first error. During a takeover, it only
+    /// takes access away until the password is in effect, because a grant would go to whoever knows
+    /// the earlier one.
     async fn change_user(
         &mut self,
         user: &MetaStoreUser,
         observed: &UserObservation,
         login: Option<&Login>,
+        is_takeover: bool,
         applied: &mut Option<AppliedPassword>,
     ) -> Result<(), CallError> {
         let (name, roles) = (user.login_name(), &user.spec.roles);
@@ -343,13 +378,20 @@ impl<'a> AdminSession<'a> {
         *applied = in_effect().filter(|_| is_current);
 
         let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
-        let (changes, mut not_made): (Vec<_>, Vec<_>) =
-            user_changes(&name, &permissions, roles, is_current, observed)
-                .into_iter()
-                .partition(|change| login.is_some() || change.restricts(observed));
+        let mut changes = user_changes(&name, &permissions, roles, is_current, observed);
+        if login.is_none() {
+            // A user cannot be created without a password, and has no access to take away.
+            changes.retain(|change| observed.roles.is_some() && *change != UserChange::SetPassword);
+        }
+        changes.sort_by_key(|change| *change != UserChange::SetPassword);
 
-        let mut outcome = Ok(());
+        let (mut outcome, mut not_made) = (Ok(()), Vec::new());
         for change in changes {
+            let may_widen = !is_takeover || applied.is_some();
+            if !may_widen && change != UserChange::SetPassword && !change.restricts(observed) {
+                not_made.push(change);
+                continue;
+            }
             if (not_made.iter()).any(|grant| change.is_replaced_by(grant, observed)) {
                 continue;
             }

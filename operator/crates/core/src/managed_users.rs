@@ -73,11 +73,11 @@ impl ManagedUsers {
         Some(&entry.name)
     }
 
-    /// Whether the object with this UID may replace an existing user's password with a random one.
-    /// An object that was deleted and recreated may, as if its user had been deleted in between.
-    pub fn may_generate_password(&self, name: &str, uid: &str) -> bool {
-        let entry = self.current().find(|entry| entry.name == name);
-        entry.is_some_and(|entry| entry.state == State::Created || entry.uid != uid)
+    /// Whether an existing user's password may be replaced with a random one. That is only so if the
+    /// operator has created the user: the password of an adopted user was chosen by someone else.
+    pub fn may_generate_password(&self, name: &str) -> bool {
+        let mut entries = self.current();
+        entries.any(|entry| entry.name == name && entry.state == State::Created)
     }
 
     /// Records that the object with this UID manages a user, which may already exist.
@@ -85,7 +85,7 @@ impl ManagedUsers {
     /// # Errors
     /// Fails if the record is full even without the deleted users, the oldest of which make room.
     pub fn with_user(&self, name: &str, uid: &str, exists: bool) -> Result<Self, TooManyUsers> {
-        let is_adopted = exists && !self.may_generate_password(name, uid);
+        let is_adopted = exists && !self.may_generate_password(name);
         let entry = Entry {
             name: name.to_owned(),
             uid: uid.to_owned(),

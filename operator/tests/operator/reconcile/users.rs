@@ -21,6 +21,7 @@ const SECRET: &str = "secrets/orders-user";
 const SHARED_SECRET: &str = "secrets/secure-client-tls";
 const SERVER_SECRET: &str = "secrets/secure-server-tls";
 const IDENTITY: &str = "configmaps/secure-identity";
+const CLUSTER_OBJECT: &str = "metastoreclusters/secure";
 const CERTIFICATE: &str = "certificates/orders-user-issued";
 const ISSUED_SECRET: &str = "secrets/orders-user-issued";
 const READY: &str = "True AsExpected";
@@ -147,6 +148,9 @@ impl Fixture {
             ca,
             directory,
         };
+        let mut object = example("secure-cluster.yaml");
+        object["metadata"] = json!({"name": "secure", "namespace": "n", "uid": fixture.uid});
+        fixture.harness.insert(CLUSTER_OBJECT, object);
         fixture.reset_identity();
         fixture.store_ca();
         fixture.client = fixture.connect(SHARED_SECRET);

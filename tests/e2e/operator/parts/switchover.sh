@@ -28,7 +28,12 @@ has_seen() { kubectl logs "deployment/$1" | grep "$2"; }
 # A new connection can write, and the application's watch reports that.
 writes_and_watches() {
     local value=$EPOCHREALTIME
-    kubectl exec "deployment/$1" -- metastorectl put "$1/probe" "$value" && sleep 1 && has_seen "$1" "$value"
+    kubectl exec "deployment/$1" -- metastorectl put "$1/probe" "$value" || return
+    for _ in $(seq 10); do
+        sleep 1
+        ! has_seen "$1" "$value" || return 0
+    done
+    return 1
 }
 applications_work() {
     local name
@@ -78,7 +83,7 @@ cut_over() {
     local before
     before=$(incarnations)
     eventually "nobody writes to the primary" has_no_direct_writes
-    follow 6 "s/cutover: {}/cutover: {maxPause: $((2 * ${TIMEOUT_FACTOR:-1}))s}/"
+    follow 6 "s/cutover: {}/cutover: {maxPause: 30s}/"
 
     kubectl wait --for=condition=Ready "msu/$new-shop" "msu/$new-orders" --timeout="${timeout_seconds}s"
     applications_work

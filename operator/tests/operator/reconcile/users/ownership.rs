@@ -178,3 +178,62 @@ async fn user_is_not_created_before_it_is_recorded() {
     fixture.assert_message_contains("rejected with 422");
     assert_eq!(fixture.log_in("chosen").await, None);
 }
+
+/// Uninstalling a chart deletes the cluster and its users' objects at once, but may retain the data.
+#[tokio::test]
+async fn users_survive_the_deletion_of_their_cluster_during_a_sync() {
+    let fixture = Fixture::new().await;
+    fixture.sync().await;
+
+    fixture.remove(USER);
+    fixture.edit_object(CLUSTER_OBJECT, |cluster| {
+        cluster["metadata"]["deletionTimestamp"] = json!("2027-01-01T00:00:00Z");
+    });
+    fixture.sync().await;
+    fixture.remove(CLUSTER_OBJECT);
+    fixture.sync().await;
+    assert!(fixture.log_in(&fixture.password()).await.is_some());
+}
+
+#[tokio::test]
+async fn damaged_record_deletes_nobody_and_stops_nothing() {
+    let fixture = Fixture::new().await;
+    fixture.sync().await;
+
+    fixture.edit_object(IDENTITY, |map| map["data"]["managedUsers"] = json!("{"));
+    fixture.remove(USER);
+    fixture.add_user("new", json!({}));
+    fixture.sync().await;
+    assert!(fixture.log_in(&fixture.password()).await.is_some());
+    let new = fixture.harness.get("metastoreusers/new");
+    assert_eq!(condition(&new, "Ready"), READY);
+}
+
+#[tokio::test]
+async fn renamed_object_does_not_replace_an_adopted_password() {
+    let (fixture, password) = cluster_with_inherited_user().await;
+    fixture.add_user("orders", json!({}));
+    fixture.choose_password("orders", &password);
+    fixture.sync().await;
+
+    fixture.remove(USER);
+    fixture.add_user("renamed", json!({"name": "orders"}));
+    fixture.sync().await;
+    let renamed = fixture.harness.get("metastoreusers/renamed");
+    assert_eq!(condition(&renamed, "Ready"), "False PasswordRequired");
+    assert!(fixture.log_in(&password).await.is_some());
+}
+
+#[tokio::test]
+async fn earlier_password_gains_nothing_if_the_new_one_is_rejected() {
+    let (fixture, password) = cluster_with_inherited_user().await;
+    fixture.add_user("orders", json!({"roles": ["root"]}));
+    fixture.choose_password("orders", &"a".repeat(73));
+
+    for _ in 0..2 {
+        fixture.sync().await;
+        let token = fixture.log_in(&password).await.unwrap();
+        assert!(!fixture.may_put(&token, "other").await);
+    }
+    assert_eq!(fixture.warnings(), [""; 0]);
+}

@@ -83,3 +83,15 @@ async fn access_is_revoked_although_the_user_cannot_be_recorded() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn access_is_widened_although_the_secret_is_unusable() {
+    let fixture = Fixture::new().await;
+    fixture.sync().await;
+    let token = fixture.log_in(&fixture.password()).await.unwrap();
+
+    fixture.harness.insert(SECRET, secret("orders-user", &[]));
+    fixture.edit_object(USER, |user| user["spec"]["roles"] = json!(["root"]));
+    fixture.sync().await;
+    assert!(fixture.may_put(&token, "other").await);
+}
