@@ -21,7 +21,7 @@ use metastore_proto::etcdserverpb::cluster_client::ClusterClient;
 use metastore_proto::etcdserverpb::kv_client::KvClient;
 use metastore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use metastore_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use metastore_proto::storage_status::{CORRUPT, REPAIRING};
+use metastore_proto::storage_status::StorageCode;
 use metastore_proto::v1::mirror_client::MirrorClient;
 use metastore_proto::v1::{CutoverRequest, MirrorStatusRequest};
 use metastore_proto::{SNAPSHOT_REVISION_KEY, mirror_stage};
@@ -89,16 +89,14 @@ impl From<Status> for CallError {
 }
 
 fn storage_state(errors: &[String]) -> StorageState {
-    let find = |prefix| {
-        errors
-            .iter()
-            .find(|error| error.starts_with(prefix))
-            .cloned()
-    };
-    let corrupt = find(CORRUPT).map(StorageState::Corrupt);
-    corrupt
-        .or_else(|| find(REPAIRING).map(StorageState::Repairing))
-        .unwrap_or(StorageState::Intact)
+    let state = errors.iter().find_map(|error| {
+        Some(match StorageCode::parse(error)? {
+            StorageCode::Corrupt => StorageState::Corrupt(error.clone()),
+            StorageCode::DiskFailing => StorageState::DiskFailing(error.clone()),
+            StorageCode::Repairing => StorageState::Repairing(error.clone()),
+        })
+    });
+    state.unwrap_or(StorageState::Intact)
 }
 
 /// Parses an entry of `Status.errors` such as `memberID:7 alarm:NOSPACE`. The server omits

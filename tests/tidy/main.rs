@@ -158,7 +158,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     // The operator uses the server only through its API.
     ("operator-api", ""),
-    ("operator-core", "proto operator-api"),
+    ("operator-core", "operator-api"),
     ("operator-resources", "operator-api"),
     (
         "operator",

@@ -6222,6 +6222,12 @@ spec:
                       minimum: 0.0
                       nullable: true
                       type: integer
+                    reason:
+                      description: The cause of a member's state.
+                      enum:
+                      - DiskFailing
+                      nullable: true
+                      type: string
                     revision:
                       description: Last reported revision.
                       format: int64

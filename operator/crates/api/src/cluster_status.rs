@@ -123,6 +123,9 @@ pub struct MemberStatus {
     /// Health state.
     #[serde(default)]
     pub state: MemberState,
+    /// The cause of this state, if it affects what the operator does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<MemberReason>,
     /// When the member entered this state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
@@ -185,6 +188,13 @@ pub enum MemberState {
     Stopped,
     /// Stopped until it is replaced.
     Fenced,
+}
+
+/// The cause of a member's state.
+#[derive(JsonSchema, Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum MemberReason {
+    /// The member has given up on repairing its storage, because it needed too many repairs.
+    DiskFailing,
 }
 
 /// The operation in progress.

@@ -1,7 +1,7 @@
 //! Members whose storage is corrupt or being repaired.
 
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{ClusterStatus, MemberState};
+use metastore_operator_api::{ClusterStatus, MemberReason, MemberState};
 
 use crate::observation::{MemberObservation, Observation, StorageState};
 
@@ -19,6 +19,8 @@ pub(crate) const FAILING_STATES: [MemberState; 3] = [
 pub(crate) struct StorageDamage<'a> {
     /// `Corrupt` or `Repairing`.
     pub(crate) state: MemberState,
+    /// Whether the member has given up on repairs.
+    pub(crate) is_disk_failing: bool,
     /// The message that the member reported.
     pub(crate) message: &'a str,
 }
@@ -45,9 +47,10 @@ pub(crate) fn damage<'a>(
     observed: &'a Observation,
     member: &'a MemberObservation,
 ) -> Option<StorageDamage<'a>> {
-    let (state, message) = match &member.storage {
-        StorageState::Corrupt(message) => (MemberState::Corrupt, message),
-        StorageState::Repairing(message) => (MemberState::Repairing, message),
+    let (state, is_disk_failing, message) = match &member.storage {
+        StorageState::Corrupt(message) => (MemberState::Corrupt, false, message),
+        StorageState::DiskFailing(message) => (MemberState::Corrupt, true, message),
+        StorageState::Repairing(message) => (MemberState::Repairing, false, message),
         StorageState::Intact | StorageState::Unknown => {
             let pod = member.pod.as_ref()?;
             let is_running = !pod.is_terminating && pod.waiting_reason.is_none();
@@ -59,10 +62,15 @@ pub(crate) fn damage<'a>(
             {
                 return None;
             }
-            (last.state, last.message.as_ref()?)
+            let is_disk_failing = last.reason == Some(MemberReason::DiskFailing);
+            (last.state, is_disk_failing, last.message.as_ref()?)
         }
     };
-    Some(StorageDamage { state, message })
+    Some(StorageDamage {
+        state,
+        is_disk_failing,
+        message,
+    })
 }
 
 /// An event about the storage of a member.

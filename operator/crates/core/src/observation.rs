@@ -383,6 +383,8 @@ pub enum StorageState {
     Intact,
     /// Corrupt, and the repair has not started. Holds the member's message.
     Corrupt(String),
+    /// Corrupt, and the member has given up on repairs. Holds the member's message.
+    DiskFailing(String),
     /// Being repaired. Holds the member's message.
     Repairing(String),
 }

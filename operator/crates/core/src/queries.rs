@@ -5,7 +5,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{MemberState, RetainPolicy, names};
-use metastore_proto::storage_status::FAILING_DISK_ADVICE;
 
 use crate::action::Action;
 use crate::classify::{is_healthy, list_entry_of, listed_name, observed_member};
@@ -378,7 +377,7 @@ pub(crate) fn slow_reason(
 /// as catching up a new member, so it gets the same timeout.
 pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;
-    if damage(observed, member).is_none_or(|damage| damage.message.contains(FAILING_DISK_ADVICE)) {
+    if damage(observed, member).is_none_or(|damage| damage.is_disk_failing) {
         return false;
     }
     let Some(since) = entered_state_at(observed, &member.name, &FAILING_STATES) else {

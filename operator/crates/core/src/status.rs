@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
-    CertificatesStatus, ClusterStatus, MemberRole, MemberState, MemberStatus, OperationStatus,
-    Phase, Spread, TlsMode, names,
+    CertificatesStatus, ClusterStatus, MemberReason, MemberRole, MemberState, MemberStatus,
+    OperationStatus, Phase, Spread, TlsMode, names,
 };
 
 use crate::capacity::capacity;
@@ -141,6 +141,9 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
             .map(|id| format!("{id:x}")),
         role,
         state,
+        reason: damage(observed, member)
+            .filter(|damage| damage.is_disk_failing)
+            .map(|_| MemberReason::DiskFailing),
         since,
         version: version(member).cloned(),
         node: member.pod.as_ref().and_then(|pod| pod.node.clone()),

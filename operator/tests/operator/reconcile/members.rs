@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use http_body_util::{BodyExt, Full};
 use metastore_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use metastore_proto::storage_status::REPAIRING;
+use metastore_proto::storage_status::StorageCode;
 use metastore_proto::v1::{CutoverResponse, MirrorStatusResponse};
 use prost::Message;
 use tokio::task::AbortHandle;
@@ -355,7 +355,8 @@ impl World {
             "Status" => match decode::<pb::StatusRequest>(body).member {
                 0 => Ok(self.status(id).encode_to_vec()),
                 other if self.repairing_member == Some(other) => {
-                    let errors = vec![format!("{REPAIRING}: catching up with a leader")];
+                    let errors =
+                        vec![StorageCode::Repairing.append_to("catching up with a leader")];
                     Ok(pb::StatusResponse {
                         errors,
                         ..self.status(other)

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use metastore_consensus::state_machine::LogPosition;
 use metastore_consensus::{Recovery, StorageHealth};
-use metastore_proto::storage_status::{CORRUPT, REPAIRING};
+use metastore_proto::storage_status::{CORRUPT, REPAIRING, StorageCode};
 use metastore_proto::{LogIndex, Term};
 use metastore_store::engine::{self, EngineError};
 use metastore_telemetry::log::Level;
@@ -516,27 +516,27 @@ impl Health {
     pub fn problem(&self) -> Option<String> {
         let record = self.record.lock();
         if let Some(Corruption { reason, state, .. }) = &record.corruption {
+            let mut code = StorageCode::Corrupt;
             let advice = if record.peers.is_empty() {
                 "no other member can repair the storage, and this member might not start again: stop all writers and save a snapshot now; \
                  then restore a snapshot, or salvage the data as docs/operations/self-healing.md describes"
             } else if *state != State::Damaged {
                 "a read has failed, and the member is verifying its files"
             } else if record.is_rate_limited() {
+                code = StorageCode::DiskFailing;
                 Obstacle::FailingDisk.advice()
             } else {
                 Obstacle::NoLeader.advice()
             };
-            return Some(format!("{CORRUPT}: {advice}; the cause: {reason}"));
+            return Some(code.append_to(&format!("{CORRUPT}: {advice}; the cause: {reason}")));
         }
         let repair = record.repair.as_ref()?;
         let advice = match repair.step {
             RepairStep::CatchUp => "waiting to catch up with a leader",
             _ => "waiting for a quorum of the other members to confirm the leader",
         };
-        Some(format!(
-            "{REPAIRING}: {advice}; the cause: {}",
-            repair.reason
-        ))
+        let message = format!("{REPAIRING}: {advice}; the cause: {}", repair.reason);
+        Some(StorageCode::Repairing.append_to(&message))
     }
 }
 
@@ -616,5 +616,39 @@ impl StorageHealth for Health {
     fn request_scrub(&self) {
         self.is_scrub_requested.store(true, Ordering::Relaxed);
         self.changes.send_replace(());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The operator depends on these codes, and on nothing else in the message.
+    #[test]
+    fn each_problem_ends_with_its_stable_code() {
+        let health = Health::default();
+        let assert_code = |text: &str, code: StorageCode| {
+            let problem = health.problem().expect("a problem");
+            assert!(problem.ends_with(text), "{problem}");
+            assert_eq!(StorageCode::parse(&problem), Some(code));
+        };
+        health.set_peers(vec![SeedMember {
+            id: metastore_proto::MemberId(2),
+            name: "peer".to_owned(),
+            peer_urls: Vec::new(),
+            is_learner: false,
+        }]);
+
+        health.set_recovery(Some(Recovery::Unconfirmed));
+        assert_code(" [storage:REPAIRING]", StorageCode::Repairing);
+
+        health.report(CorruptionKind::Store, "a cause like [storage:REPAIRING]");
+        assert_code(" [storage:CORRUPT]", StorageCode::Corrupt);
+
+        health.update_best_effort(|record| {
+            record.corruption.as_mut().expect("reported").state = State::Damaged;
+            record.recent_repairs = vec![now(); REPAIRS_MAX];
+        });
+        assert_code(" [storage:DISK_FAILING]", StorageCode::DiskFailing);
     }
 }

@@ -12,7 +12,6 @@
 //! [`State::after`] has the transitions, and [`decide`] chooses the action. While a member catches
 //! up after `RefillLog` or `Replace`, [`metastore_consensus::Recovery`] restricts its votes.
 
-use metastore_proto::storage_status::FAILING_DISK_ADVICE;
 use metastore_raft_log::LogPosition;
 use serde::{Deserialize, Serialize};
 
@@ -282,7 +281,10 @@ impl Obstacle {
                 "no other member can repair the storage, and nothing was deleted: restore a \
                  snapshot, or salvage the data as docs/operations/self-healing.md describes"
             }
-            Self::FailingDisk => FAILING_DISK_ADVICE,
+            Self::FailingDisk => {
+                "this member was repaired 3 times within an hour, so its disk keeps failing: \
+                 replace the disk, remove the member from the cluster and add it again"
+            }
             Self::NoLeader => {
                 "the repair begins when a member with intact storage is the leader; if there is \
                  none, salvage the data as docs/operations/self-healing.md describes"

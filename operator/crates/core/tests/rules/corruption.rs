@@ -6,7 +6,6 @@ use super::*;
 
 const AWAITING_REPAIR: &str =
     "metastore: storage is corrupt: the repair begins when an intact member leads";
-const DISK_FAILING: &str = metastore_proto::storage_status::FAILING_DISK_ADVICE;
 const CATCHING_UP: &str = "metastore: storage is being repaired: catching up with a leader";
 
 /// Drives a cluster through a sequence of reconcile passes.
@@ -62,6 +61,12 @@ impl Reconciler {
         let member = &mut self.observed.members[id - 1];
         member.storage = StorageState::Corrupt(message.into());
         member.pod.as_mut().unwrap().is_ready = false;
+    }
+
+    /// Like [`Self::corrupt`], but the member has given up on repairs.
+    fn fail_disk(&mut self, id: usize) {
+        self.corrupt(id, "");
+        self.observed.members[id - 1].storage = StorageState::DiskFailing("any wording".into());
     }
 
     /// Simulates a member whose client port is closed and whose storage state is relayed by its
@@ -167,10 +172,20 @@ fn a_member_that_crashes_in_each_repair_is_replaced() {
 #[test]
 fn members_with_failing_disks_do_not_block_each_others_replacement() {
     let mut reconciler = Reconciler::new(5);
-    reconciler.corrupt(4, DISK_FAILING);
-    reconciler.corrupt(5, DISK_FAILING);
+    reconciler.fail_disk(4);
+    reconciler.fail_disk(5);
     reconciler.assert_waits_after(0);
     reconciler.assert_replaces_after(300, "m4");
+}
+
+#[test]
+fn failing_disk_is_remembered_while_the_member_does_not_respond() {
+    let mut reconciler = Reconciler::new(3);
+    reconciler.fail_disk(3);
+    reconciler.assert_waits_after(0);
+    reconciler.set_relayed_state(3, StorageState::Unknown);
+    reconciler.assert_waits_after(299);
+    reconciler.assert_replaces_after(1, "m3");
 }
 
 #[test]
@@ -195,7 +210,7 @@ fn intact_member_is_kept_while_another_is_corrupt() {
         .as_mut()
         .unwrap()
         .member_to_replace = Some("m2".into());
-    reconciler.corrupt(4, DISK_FAILING);
+    reconciler.fail_disk(4);
     reconciler.assert_waits_after(0);
     reconciler.observed.members[3] = member(4);
     assert!(matches!(
