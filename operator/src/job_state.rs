@@ -8,7 +8,7 @@ use metastore_operator_api::names;
 use metastore_operator_core::{JobPurpose, JobReport, JobState};
 
 use crate::kubernetes::ignore_not_found;
-use crate::waiting::{detailed_waiting_reason, is_setup_reason, last_warning};
+use crate::waiting::{detailed_waiting_reason, last_warning};
 
 /// Returns the state of a Job, including the report in its latest termination message. A Job that
 /// belongs to another owner, such as a deleted object with the same name, counts as running until
@@ -92,10 +92,12 @@ pub(crate) async fn read_job_state(
         .iter()
         .max_by_key(|pod| pod.creation_timestamp().map(|time| time.0));
     let cause = match newest {
-        Some(pod) => detailed_waiting_reason(client, pod).await,
+        Some(pod) => detailed_waiting_reason(client, pod)
+            .await
+            .filter(|reason| !reason.is_routine())
+            .map(|reason| reason.to_string()),
         None => last_warning(client, &job).await,
     };
-    let cause = cause.filter(|cause| !is_setup_reason(cause));
     Ok(cause.map_or(JobState::Running, JobState::Waiting))
 }
 

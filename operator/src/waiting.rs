@@ -4,24 +4,19 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::api::events::v1::Event;
 use kube::Client;
 use kube::api::{Api, ListParams};
+use metastore_operator_core::WaitingReason;
 
 /// Maximum length of container output that is copied into the status.
 const MAX_MESSAGE_CHARS: usize = 400;
-/// Generic waiting reasons during container setup. Failures in this phase only show up in Events.
-const SETUP_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
-
-/// Whether the reason is just the normal setup that every new Pod goes through.
-pub(crate) fn is_setup_reason(reason: &str) -> bool {
-    SETUP_REASONS.contains(&reason)
-}
 
 /// Returns why a Pod is waiting. `None` if its containers are running or nothing is known yet.
-pub(crate) fn waiting_reason(pod: &Pod) -> Option<String> {
+pub(crate) fn waiting_reason(pod: &Pod) -> Option<WaitingReason> {
     let status = pod.status.as_ref()?;
     let conditions = status.conditions.iter().flatten();
     let mut unscheduled = conditions.filter(|c| c.type_ == "PodScheduled" && c.status == "False");
     if let Some(condition) = unscheduled.next() {
-        return condition.message.clone().or(condition.reason.clone());
+        let message = condition.message.clone().or(condition.reason.clone());
+        return message.map(WaitingReason::Unscheduled);
     }
     let init_containers = status.init_container_statuses.iter().flatten();
     let containers = status.container_statuses.iter().flatten();
@@ -30,22 +25,21 @@ pub(crate) fn waiting_reason(pod: &Pod) -> Option<String> {
         .find_map(container_waiting_reason)
 }
 
-/// Like [`waiting_reason`], but during container setup also appends the latest warning Event, such
-/// as a failed mount.
-pub(crate) async fn detailed_waiting_reason(client: &Client, pod: &Pod) -> Option<String> {
-    let reason = waiting_reason(pod)?;
-    if !is_setup_reason(&reason) {
-        return Some(reason);
+/// Like [`waiting_reason`], but during container setup also has the latest warning Event, such as
+/// a failed mount. Failures in that phase show up only in Events.
+pub(crate) async fn detailed_waiting_reason(client: &Client, pod: &Pod) -> Option<WaitingReason> {
+    let mut reason = waiting_reason(pod)?;
+    if reason.is_routine()
+        && let WaitingReason::Container { message, .. } = &mut reason
+    {
+        *message = last_warning(client, pod).await;
     }
-    Some(match last_warning(client, pod).await {
-        Some(warning) => format!("{reason}: {warning}"),
-        None => reason,
-    })
+    Some(reason)
 }
 
 /// Returns why a container is not running. Its last output is more useful than a bare
 /// `CrashLoopBackOff`.
-fn container_waiting_reason(container: &ContainerStatus) -> Option<String> {
+fn container_waiting_reason(container: &ContainerStatus) -> Option<WaitingReason> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.clone()?;
     let terminated = container.last_state.as_ref();
@@ -56,15 +50,12 @@ fn container_waiting_reason(container: &ContainerStatus) -> Option<String> {
         .filter(|reason| *reason != "Error");
     let output = cause.or(terminated.and_then(|exit| exit.message.as_deref()));
     let output = output.filter(|text| !text.is_empty());
-    let Some(text) = output.or(waiting.message.as_deref()) else {
-        return Some(reason);
-    };
-    let length = text.chars().count();
-    let tail: String = text
-        .chars()
-        .skip(length.saturating_sub(MAX_MESSAGE_CHARS))
-        .collect();
-    Some(format!("{reason}: {}", tail.trim()))
+    let message = output.or(waiting.message.as_deref()).map(|text| {
+        let excess = text.chars().count().saturating_sub(MAX_MESSAGE_CHARS);
+        let tail: String = text.chars().skip(excess).collect();
+        tail.trim().to_owned()
+    });
+    Some(WaitingReason::Container { reason, message })
 }
 
 /// Returns the latest warning Event for an object, such as a ResourceQuota rejecting a Job's Pods.

@@ -62,7 +62,7 @@ pub(crate) async fn observe(
             Ok(report) => observed.reports.push(report),
             Err(error) => {
                 let cause = detailed_waiting_reason(client, pod).await;
-                let cause = cause.unwrap_or_else(|| format!("{error:#}"));
+                let cause = cause.map_or_else(|| format!("{error:#}"), |it| it.to_string());
                 observed.problem = format!("the Pod {} is not responding: {cause}", pod.name_any());
             }
         }

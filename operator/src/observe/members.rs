@@ -134,23 +134,18 @@ pub(crate) async fn add_waiting_reasons(
     children: &Children,
     members: &mut [MemberObservation],
 ) {
-    let causes = members.iter().map(|member| async {
-        match children.pods.get(&names::pod(&member.name)) {
-            Some(pod) => detailed_waiting_reason(client, pod).await,
-            None if member.desired_replicas == 0 => None,
-            None => {
-                let mut sets = children.sets.iter();
-                last_warning(client, sets.find(|set| set.name_any() == member.name)?).await
-            }
+    let updates = members.iter_mut().map(|member| async move {
+        let pod = children.pods.get(&names::pod(&member.name));
+        let mut sets = children.sets.iter();
+        if let (Some(observed), Some(pod)) = (&mut member.pod, pod) {
+            observed.waiting_reason = detailed_waiting_reason(client, pod).await;
+        } else if member.desired_replicas != 0
+            && let Some(set) = sets.find(|set| set.name_any() == member.name)
+        {
+            member.pod_error = last_warning(client, set).await;
         }
     });
-    let causes = join_all(causes).await;
-    for (member, cause) in members.iter_mut().zip(causes) {
-        match &mut member.pod {
-            Some(pod) => pod.waiting_reason = cause,
-            None => member.pod_error = cause,
-        }
-    }
+    join_all(updates.collect::<Vec<_>>()).await;
 }
 
 pub(crate) fn observe_pod(pod: &Pod) -> PodObservation {

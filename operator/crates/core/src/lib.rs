@@ -50,6 +50,7 @@ mod task_status;
 mod topology;
 mod user;
 mod version;
+mod waiting;
 mod warnings;
 
 pub use action::*;
@@ -77,4 +78,5 @@ pub use status_change::StatusChange;
 pub use step::{Decision, Warning};
 pub use task_status::*;
 pub use user::*;
+pub use waiting::WaitingReason;
 pub use warnings::{lost_ca_note, new_warnings};

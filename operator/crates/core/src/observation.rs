@@ -17,6 +17,7 @@ use crate::action::Action;
 use crate::job::JobState;
 use crate::managed_users::ManagedUsers;
 pub use crate::records::{Alarm, AlarmKind, BadTemplate, RestoreRecord};
+use crate::waiting::WaitingReason;
 
 /// Namespace and name of a cluster.
 pub type ClusterName = (String, String);
@@ -421,7 +422,7 @@ pub struct PodObservation {
     /// Hash of the template it runs.
     pub template_hash: String,
     /// Why the Pod is not running, if Kubernetes reports a reason.
-    pub waiting_reason: Option<String>,
+    pub waiting_reason: Option<WaitingReason>,
     /// The message of the init container that restores a backup, once it has succeeded.
     pub restore_result: Option<String>,
     /// The deadline for the kubelet to start or terminate the Pod, which may be in the future.

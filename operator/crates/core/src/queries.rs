@@ -15,6 +15,7 @@ use crate::observation::{
 };
 use crate::quorum::{removal_keeps_quorum, stop_keeps_quorum};
 use crate::step::Context;
+use crate::waiting::WaitingReason;
 
 /// Rolling restarts wait while any member has more unapplied entries than this.
 const MAX_LAG_ENTRIES: u64 = 10_000;
@@ -27,17 +28,6 @@ const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 /// How much of the leader's log a learner needs before it can be promoted, as in etcd's
 /// `isLearnerReady`.
 const CAUGHT_UP_PERCENT: u64 = 90;
-/// Waiting reasons of a container that cannot start. A replacement member would fail the same way.
-const START_FAILURE_REASONS: [&str; 8] = [
-    "ErrImagePull",
-    "ImagePullBackOff",
-    "ErrImageNeverPull",
-    "InvalidImageName",
-    "ImageInspectError",
-    "RegistryUnavailable",
-    "SignatureValidationFailed",
-    "CreateContainerConfigError",
-];
 /// How long a kubelet may take to acknowledge a new or terminated Pod before its node is reported
 /// as unresponsive.
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -258,7 +248,9 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
             "its node {} is unresponsive",
             pod.node.as_deref().unwrap_or("(unknown)")
         )),
-        (_, Some(pod)) if pod.waiting_reason.is_some() => pod.waiting_reason.clone(),
+        (_, Some(pod)) if pod.waiting_reason.is_some() => {
+            pod.waiting_reason.as_ref().map(ToString::to_string)
+        }
         (_, None) => Some(match &member.pod_error {
             Some(rejection) => rejection.clone(),
             None => "it has no Pod".into(),
@@ -443,10 +435,10 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     if pod.template_hash != member.template_hash && !is_stuck {
         return None;
     }
-    let waiting_reason = pod.waiting_reason.as_deref().unwrap_or_default();
-    if START_FAILURE_REASONS
-        .iter()
-        .any(|reason| waiting_reason.starts_with(reason))
+    if pod
+        .waiting_reason
+        .as_ref()
+        .is_some_and(WaitingReason::is_start_failure)
     {
         return None;
     }

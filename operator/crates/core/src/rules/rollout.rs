@@ -20,6 +20,7 @@ use crate::quorum::stop_keeps_quorum;
 use crate::rules::storage::needs_higher_quota;
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
+use crate::waiting::WaitingReason;
 
 /// How long a member may take to serve again after restarting with a new spec.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,8 +30,6 @@ const POD_SETUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Reported while a cluster waits for other clusters to try the template of an upgraded operator.
 pub(crate) const ROLLOUT_DEFERRED_MESSAGE: &str =
     "the upgraded operator is restarting other clusters first";
-/// Waiting reasons of a container that is still being set up.
-const SETUP_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
 /// Gives the desired template to a member that is down.
 pub(crate) fn update_failed_member(context: &Context<'_>) -> Option<Step> {
@@ -206,9 +205,9 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
 }
 
 fn is_in_setup(pod: &PodObservation) -> bool {
-    let waiting_reason = pod.waiting_reason.as_deref().unwrap_or_default();
-    let mut reasons = SETUP_REASONS.iter();
-    reasons.any(|reason| waiting_reason.starts_with(reason))
+    pod.waiting_reason
+        .as_ref()
+        .is_some_and(WaitingReason::is_setup)
 }
 
 /// Whether all Pods match their StatefulSets and all members have caught up, so that one can

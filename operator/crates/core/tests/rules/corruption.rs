@@ -162,7 +162,7 @@ fn a_member_that_crashes_in_each_repair_is_replaced() {
         reconciler.assert_waits_after(10);
         reconciler.set_relayed_state(3, StorageState::Unknown);
         let pod = reconciler.observed.members[2].pod.as_mut().unwrap();
-        pod.waiting_reason = Some("CrashLoopBackOff".into());
+        pod.waiting_reason = Some(waiting("CrashLoopBackOff"));
         reconciler.assert_waits_after(130);
     }
     reconciler.assert_replaces_after(30, "m3");

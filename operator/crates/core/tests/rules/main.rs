@@ -19,7 +19,8 @@ use metastore_operator_core::{
     EffectiveSpec, JobReport, JobState, ListedMember, LoginState, MemberObservation, MemberPhase,
     Observation, PersistedState, PodObservation, Probe, ProbeResponse, RestoreObservation,
     RestoreRecord, RolloutLimiter, SpecContext, StartMode, StateUpdate, TaskObservation, TaskStep,
-    change_state, decide, force_new_cluster_hash, password_reset_hash, task_wait_reason,
+    WaitingReason, change_state, decide, force_new_cluster_hash, password_reset_hash,
+    task_wait_reason,
 };
 
 mod corruption;
@@ -117,6 +118,15 @@ fn fail_member(observed: &mut Observation, id: usize) {
     let member = &mut observed.members[id - 1];
     member.probe = Probe::Failed("no response".into());
     member.pod.as_mut().unwrap().is_ready = false;
+}
+
+/// A waiting container, from text such as `ErrImagePull` or `ErrImagePull: not found`.
+fn waiting(text: &str) -> WaitingReason {
+    let mut parts = text.splitn(2, ": ").map(str::to_owned);
+    WaitingReason::Container {
+        reason: parts.next().unwrap(),
+        message: parts.next(),
+    }
 }
 
 /// Fails m2 and m3 of a three-member cluster.
@@ -1266,7 +1276,7 @@ fn with_failing_canary(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Obse
     fail_member(&mut observed, 1);
     let pod = observed.members[0].pod.as_mut().unwrap();
     pod.node = Some("node-1".into());
-    pod.waiting_reason = Some(waiting_reason.into());
+    pod.waiting_reason = Some(waiting(waiting_reason));
     set_unhealthy_for(&mut observed, "m1", seconds);
     observed.previous_status.operation = Some(OperationStatus {
         operation: "RollingUpdate".into(),
@@ -1458,7 +1468,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
         "SignatureValidationFailed",
     ] {
         let pod = observed.members[2].pod.as_mut().unwrap();
-        pod.waiting_reason = Some(format!("{reason}: metastore:0.1.0"));
+        pod.waiting_reason = Some(waiting(&format!("{reason}: metastore:0.1.0")));
         let decision = decide(&spec, &observed, now());
         assert!(is_wait(&decision), "{reason}: {decision:?}");
     }
@@ -2320,7 +2330,7 @@ fn corrected_template_reaches_a_failed_member_during_any_wait() {
     let mut learner_is_down = with_learner_at(899);
     fail_member(&mut learner_is_down.1, 4);
     let pod = learner_is_down.1.members[3].pod.as_mut().unwrap();
-    pod.waiting_reason = Some("CrashLoopBackOff".into());
+    pod.waiting_reason = Some(waiting("CrashLoopBackOff"));
     let mut learner_is_behind = with_learner_at(899);
     fail_member(&mut learner_is_behind.1, 3);
 
