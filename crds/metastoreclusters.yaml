@@ -6175,6 +6175,13 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              lastingOutages:
+                description: |-
+                  The types of the conditions that report an outage which has lasted too long to be routine.
+                  The operator emits a Warning Event when it adds one.
+                items:
+                  type: string
+                type: array
               leader:
                 description: Name of the leader.
                 nullable: true

@@ -76,6 +76,10 @@ pub struct ClusterStatus {
     /// URL of the client Service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
+    /// The types of the conditions that report an outage which has lasted too long to be routine.
+    /// The operator emits a Warning Event when it adds one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lasting_outages: Vec<String>,
     /// The conditions. All of them are always present.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]

@@ -91,6 +91,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
                 next_expiry: observed.certificates.next_expiry.map(Time),
             }),
         endpoint: Some(endpoint(context)),
+        lasting_outages: Vec::new(),
         conditions: Vec::new(),
     };
 

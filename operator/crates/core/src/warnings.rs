@@ -17,11 +17,9 @@ use crate::topology::is_volume_stranded;
 const OUTAGE_GRACE: Duration = Duration::from_secs(60);
 /// A member may be down for this long, as during the reboot of its node.
 const MEMBER_DOWN_GRACE: Duration = Duration::from_secs(180);
-/// Starts the part of a condition's message that says that it has outlasted its grace period.
-const SINCE: &str = " (since ";
 
-/// Adds to the message of an outage when it began, once it has outlasted its grace period. That
-/// change of the status triggers the Event, so no restart of the operator loses or repeats it.
+/// Records each outage that has outlasted its grace period, and adds to its message when it began.
+/// That change of the status triggers the Event, so no restart of the operator loses or repeats it.
 pub(crate) fn mark_lasting_outages(context: &Context<'_>, status: &mut ClusterStatus) {
     let down = status.members.iter();
     let down = down.filter(|member| member.state == MemberState::Unhealthy);
@@ -39,12 +37,13 @@ pub(crate) fn mark_lasting_outages(context: &Context<'_>, status: &mut ClusterSt
             _ => continue,
         };
         if let Some(since) = since.filter(|since| context.has_elapsed(*since, grace)) {
-            condition.message += &format!("{SINCE}{since})");
+            condition.message += &format!(" (since {since})");
+            status.lasting_outages.push(condition.type_.clone());
         }
     }
 }
 
-fn is_trouble(condition: &&Condition) -> bool {
+fn is_trouble(status: &ClusterStatus, condition: &Condition) -> bool {
     match (condition.type_.as_str(), condition.reason.as_str()) {
         // `storage_events` reports damage for each member.
         (
@@ -57,7 +56,7 @@ fn is_trouble(condition: &&Condition) -> bool {
             | reasons::STORAGE_REPAIRING,
         ) => false,
         (conditions::AVAILABLE, _) | (conditions::ALL_MEMBERS_READY, reasons::MEMBER_DOWN) => {
-            condition.message.contains(SINCE)
+            status.lasting_outages.contains(&condition.type_)
         }
         (conditions::STALLED, reason) => reason == reasons::PROGRESS_DEADLINE_EXCEEDED,
         (
@@ -75,11 +74,14 @@ fn is_trouble(condition: &&Condition) -> bool {
 
 /// Returns a warning for each trouble that is in `status`, but was not in `previous`.
 pub fn new_warnings(previous: &ClusterStatus, status: &ClusterStatus) -> Vec<Warning> {
-    let old = previous.conditions.iter().filter(is_trouble);
+    let old = previous
+        .conditions
+        .iter()
+        .filter(|it| is_trouble(previous, it));
     let mut reported: Vec<_> = old.map(|condition| &condition.reason).collect();
 
     let mut warnings = Vec::new();
-    for condition in status.conditions.iter().filter(is_trouble) {
+    for condition in status.conditions.iter().filter(|it| is_trouble(status, it)) {
         if !reported.contains(&&condition.reason) {
             reported.push(&condition.reason);
             warnings.push(Warning {
