@@ -1421,8 +1421,13 @@ fn member_is_not_replaced_before_it_has_tried_its_new_template() {
 /// All members count as unhealthy during an outage, and one of them is the last to recover.
 #[test]
 fn outage_does_not_count_against_the_last_member_to_recover() {
-    let outages: [fn(&mut Observation); 3] = [
+    let outages: [fn(&mut Observation); 4] = [
         lose_quorum,
+        // A member reports the ID of another cluster.
+        |observed| {
+            response_mut(&mut observed.members[1]).cluster_id = 8;
+            fail_member(observed, 3);
+        },
         // The members are ready, but the operator cannot reach them.
         |observed| {
             observed.member_list = None;
@@ -1454,6 +1459,31 @@ fn outage_does_not_count_against_the_last_member_to_recover() {
             next_change(&spec, &observed),
             StateUpdate::ReplacementStarted("m3".into())
         );
+    }
+}
+
+/// The alarm keeps all Pods unready for as long as it lasts. If that counted as an outage which has
+/// just ended, the timeout of a failed member would never expire.
+#[test]
+fn corrupt_alarm_does_not_keep_a_failed_member_from_being_replaced() {
+    for has_alarm in [true, false] {
+        let (mut spec, mut observed) = with_member_down_for(301);
+        spec.recovery.alarms.corrupt = metastore_operator_api::CorruptPolicy::Manual;
+        observed.alarms.extend(has_alarm.then_some(Alarm {
+            member_id: 3,
+            kind: AlarmKind::Corrupt,
+        }));
+        observed.previous_status.conditions.push(Condition {
+            type_: "Available".into(),
+            status: "False".into(),
+            reason: "MembersNotReady".into(),
+            message: String::new(),
+            observed_generation: None,
+            last_transition_time: Time(ago(301)),
+        });
+
+        let replace = Action::UpdateState(StateUpdate::ReplacementStarted("m3".into()));
+        assert_eq!(next_action(&spec, &observed) == replace, has_alarm);
     }
 }
 
