@@ -61,7 +61,7 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
         return ClusterHealth::QuorumLost;
     };
 
-    let all_voters_healthy = list.iter().all(|m| m.is_learner || is_healthy(observed, m));
+    let all_voters_healthy = list.iter().all(|m| m.is_learner || is_serving(observed, m));
     // The member list comes from a linearizable read, so there is a quorum even if the operator
     // reaches only one member.
     if all_voters_healthy {
@@ -71,8 +71,8 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
     }
 }
 
-/// Whether a listed member is serving.
-pub(crate) fn is_healthy(observed: &Observation, listed: &ListedMember) -> bool {
+/// Whether a listed member is serving. Rules read this from the member's health.
+pub(crate) fn is_serving(observed: &Observation, listed: &ListedMember) -> bool {
     let Some(member) = observed_member(observed, listed) else {
         return false;
     };
@@ -83,7 +83,7 @@ pub(crate) fn is_healthy(observed: &Observation, listed: &ListedMember) -> bool 
         .pod
         .as_ref()
         .is_some_and(|pod| pod.is_terminating || (check_readiness && !pod.is_ready));
-    let is_serving = member
+    let has_leader = member
         .probe
         .response()
         .is_some_and(|response| response.member_id == listed.id && response.leader_id != 0);
@@ -91,7 +91,12 @@ pub(crate) fn is_healthy(observed: &Observation, listed: &ListedMember) -> bool 
         member_id: listed.id,
         kind: AlarmKind::Corrupt,
     });
-    is_serving && !is_unavailable && !is_corrupt && damage(observed, member).is_none()
+    has_leader && !is_unavailable && !is_corrupt && damage(observed, member).is_none()
+}
+
+pub(crate) fn voters(observed: &Observation) -> Vec<&ListedMember> {
+    let list = observed.member_list.iter().flatten();
+    list.filter(|listed| !listed.is_learner).collect()
 }
 
 /// Finds the StatefulSet of a listed member: by recorded id, then by name, or by peer URL if it has

@@ -1,11 +1,12 @@
 //! The operator's decision logic.
 //!
 //! ```text
-//! spec, observation, now ──► classify ──► rules ──► decide ──► one action, and the status
+//! spec, observation, now ──► classify, health ──► rules ──► decide ──► one action, and the status
 //! ```
 //!
 //! `effective_spec.rs` chooses between the user's spec and the last known good one, and
-//! `rejection.rs` validates specs. `decide.rs` lists the rules in priority order, and `rules/`
+//! `rejection.rs` validates specs. `classify.rs` computes the health of the cluster, and
+//! `health.rs` that of each member. `decide.rs` lists the rules in priority order, and `rules/`
 //! implements them. `backup.rs`, `backup_schedule.rs` and `user.rs` make the decisions about
 //! backups, schedules and users.
 //!
@@ -18,6 +19,7 @@
 
 mod action;
 mod assignment;
+mod availability;
 mod backoff;
 mod backup;
 mod backup_schedule;
@@ -28,10 +30,12 @@ mod decide;
 mod describe;
 mod effective_spec;
 mod failure;
+mod health;
 mod history;
 mod job;
 mod managed_users;
 mod manifest;
+mod member_facts;
 mod observation;
 mod persisted_state;
 mod queries;
@@ -47,6 +51,7 @@ mod status;
 mod status_change;
 mod step;
 mod task_status;
+mod timeouts;
 mod topology;
 mod user;
 mod version;

@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
-use metastore_operator_api::conditions::{self, reasons};
-use metastore_operator_api::{MemberState, RetainPolicy, names};
+use metastore_operator_api::conditions::reasons;
+use metastore_operator_api::{RetainPolicy, names};
 
 use crate::action::Action;
-use crate::classify::{is_healthy, list_entry_of, listed_name, observed_member};
-use crate::damage::{FAILING_STATES, damage};
+use crate::classify::{list_entry_of, listed_name, observed_member, voters};
+use crate::health::HealthState;
 use crate::observation::{
-    AlarmKind, ListedMember, MemberObservation, MemberPhase, Observation, PodObservation, Probe,
-    ProbeResponse,
+    ListedMember, MemberObservation, Observation, PodObservation, Probe, ProbeResponse,
 };
-use crate::quorum::{removal_keeps_quorum, stop_keeps_quorum};
+use crate::quorum::removal_keeps_quorum;
 use crate::step::Context;
-use crate::waiting::WaitingReason;
+use crate::timeouts::KUBELET_TIMEOUT;
 
 /// Rolling restarts wait while any member has more unapplied entries than this.
 const MAX_LAG_ENTRIES: u64 = 10_000;
@@ -28,16 +26,8 @@ const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 /// How much of the leader's log a learner needs before it can be promoted, as in etcd's
 /// `isLearnerReady`.
 const CAUGHT_UP_PERCENT: u64 = 90;
-/// How long a kubelet may take to acknowledge a new or terminated Pod before its node is reported
-/// as unresponsive.
-const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sliding window of the replacement rate limit.
 const REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
-
-pub(crate) fn voters(observed: &Observation) -> Vec<&ListedMember> {
-    let list = observed.member_list.iter().flatten();
-    list.filter(|listed| !listed.is_learner).collect()
-}
 
 /// Returns the voters that have a StatefulSet, sorted by name.
 pub(crate) fn voting_members(observed: &Observation) -> impl Iterator<Item = &MemberObservation> {
@@ -70,15 +60,10 @@ pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
 /// depends on it.
 pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
-    let healthy_others = healthy_others(observed, listed);
-    (listed.is_learner || removal_keeps_quorum(voters(observed).len(), healthy_others))
+    let others = voters(observed).into_iter();
+    let healthy_others = others.filter(|other| other.id != listed.id && context.is_serving(other));
+    (listed.is_learner || removal_keeps_quorum(voters(observed).len(), healthy_others.count()))
         && !corruption_blocks_removal(context, listed)
-}
-
-fn healthy_others(observed: &Observation, listed: &ListedMember) -> usize {
-    let voters = voters(observed).into_iter();
-    let others = voters.filter(|other| other.id != listed.id);
-    others.filter(|other| is_healthy(observed, other)).count()
 }
 
 /// Whether `listed` must not be removed because another voter is corrupt. If `listed` is failing
@@ -87,15 +72,16 @@ fn healthy_others(observed: &Observation, listed: &ListedMember) -> usize {
 pub(crate) fn corruption_blocks_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let has_intact_data = observed_member(observed, listed).is_some_and(|member| {
-        member.probe.response().is_some() && damage(observed, member).is_none()
+        member.probe.response().is_some() && context.health_of(member).damage.is_none()
     });
     let others = voters(observed)
         .into_iter()
         .filter(|other| other.id != listed.id);
     others
         .filter_map(|other| observed_member(observed, other))
+        .map(|other| context.health_of(other))
         .any(|other| {
-            is_repairing(context, other) || (has_intact_data && damage(observed, other).is_some())
+            other.state == HealthState::Repairing || (has_intact_data && other.damage.is_some())
         })
 }
 
@@ -149,7 +135,7 @@ pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
     let observed = context.observed;
     voters(observed)
         .into_iter()
-        .filter(|listed| listed.id != from && is_healthy(observed, listed))
+        .filter(|listed| listed.id != from && context.is_serving(listed))
         .max_by_key(|listed| {
             let member = observed_member(observed, listed);
             let response = member.and_then(|member| member.probe.response());
@@ -173,70 +159,9 @@ pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Ac
     Some(Action::MoveLeader { from, to })
 }
 
-/// Whether the member needs a template update. False if restarting it would lose its data.
-pub(crate) fn is_outdated(observed: &Observation, member: &MemberObservation) -> bool {
-    member.template_hash != observed.desired_template_hash
-        && !member.is_deleting
-        && !is_claim_terminating(member)
-        && member.phase != MemberPhase::Recovering
-}
-
-/// Whether the member runs, as far as its template is concerned. A bad template can also cut a
-/// member off from its peers. Such a voter responds, so it counts as down only when it would
-/// otherwise be replaced, and only if the quorum does not depend on it.
-fn is_up(context: &Context<'_>, member: &MemberObservation) -> bool {
-    let observed = context.observed;
-    let is_cut_off = |listed: &ListedMember| {
-        let timeout = context.unhealthy_after();
-        !listed.is_learner
-            && member.pod.as_ref().is_some_and(|pod| !pod.is_ready)
-            && damage(observed, member).is_none()
-            && observed.alarm(AlarmKind::Corrupt).is_none()
-            && stop_keeps_quorum(voters(observed).len(), healthy_others(observed, listed))
-            && failing_since(context, member)
-                .is_some_and(|since| has_elapsed_since_outage(context, since, timeout))
-    };
-
-    member.probe.response().is_some() && !list_entry_of(observed, member).is_some_and(is_cut_off)
-}
-
-/// Whether the member is down and has an outdated template. A member without a Pod counts as down:
-/// the old template may be why Kubernetes cannot create the Pod.
-pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObservation) -> bool {
-    // A learner is never ready, and one missed probe does not show that it is down.
-    let is_learner = list_entry_of(context.observed, member).is_some_and(|m| m.is_learner);
-    let is_down =
-        |pod: &PodObservation| !pod.is_ready && (!is_learner || pod.waiting_reason.is_some());
-
-    is_outdated(context.observed, member)
-        && !is_repairing(context, member)
-        && member.desired_replicas != 0
-        && !is_up(context, member)
-        && (member.pod.as_ref()).is_none_or(|pod| is_down(pod) && is_pod_current(member))
-}
-
-/// Whether the member is running a new template that has not yet worked on any member. A failure
-/// may then be caused by the template rather than the member, and `roll_back_bad_template` will
-/// handle it.
-pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bool {
-    let observed = context.observed;
-    let good = context.persisted.good_template.as_ref();
-    let is_template_new = observed.rollback.is_none()
-        && good.is_some_and(|good| *good != observed.serialized_template);
-    let has_template = |m: &MemberObservation| m.template_hash == observed.desired_template_hash;
-    let pod = member.pod.as_ref();
-    is_template_new
-        && has_template(member)
-        && !observed
-            .members
-            .iter()
-            .any(|m| has_template(m) && is_up(context, m))
-        && pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
-}
-
 /// Returns why a member is not serving, as reported by Kubernetes or by the member, if known.
 pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> Option<String> {
-    if let Some(damage) = damage(context.observed, member) {
+    if let Some(damage) = context.health_of(member).damage {
         return Some(damage.message.to_owned());
     }
     let is_node_unresponsive = |pod: &PodObservation| {
@@ -278,18 +203,6 @@ pub(crate) fn with_down_reason(
         Some(why) => format!("{message}: {why}"),
         None => message.to_string(),
     }
-}
-
-/// Whether the Pod is running its StatefulSet's current template.
-pub(crate) fn is_pod_current(member: &MemberObservation) -> bool {
-    let is_current =
-        |pod: &PodObservation| !pod.is_terminating && pod.template_hash == member.template_hash;
-    member.desired_replicas == 0 || member.pod.as_ref().is_some_and(is_current)
-}
-
-/// Whether the member's PVC was deleted. Kubernetes keeps the volume until the Pod terminates.
-pub(crate) fn is_claim_terminating(member: &MemberObservation) -> bool {
-    member.claim.as_ref().is_some_and(|claim| claim.is_deleting)
 }
 
 pub(crate) fn has_lost_volume(member: &MemberObservation) -> bool {
@@ -365,47 +278,10 @@ pub(crate) fn slow_reason(
     }
 }
 
-/// Whether a member is damaged but can still be expected to repair itself. A repair is as much work
-/// as catching up a new member, so it gets the same timeout.
-pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) -> bool {
-    let observed = context.observed;
-    if damage(observed, member).is_none_or(|damage| damage.is_disk_failing) {
-        return false;
-    }
-    let Some(since) = entered_state_at(observed, &member.name, &FAILING_STATES) else {
-        return true;
-    };
-    !has_elapsed_since_outage(context, since, context.catch_up_timeout())
-}
-
-/// Whether `timeout` has passed since `since`, and since the cluster's last outage. No member can
-/// serve or repair itself without a quorum, and they do not all recover at the same moment.
-fn has_elapsed_since_outage(context: &Context<'_>, since: Timestamp, timeout: Duration) -> bool {
-    let observed = context.observed;
-    let mut conditions = observed.previous_status.conditions.iter();
-    let Some(available) = conditions.find(|c| c.type_ == conditions::AVAILABLE) else {
-        return context.has_elapsed(since, timeout);
-    };
-
-    let was_outage = match available.reason.as_str() {
-        reasons::QUORUM_LOST
-        | reasons::NO_LEADER
-        | reasons::UNREACHABLE
-        | reasons::SPLIT_BRAIN_SUSPECTED => true,
-        // The CORRUPT alarm keeps all members unready until the corrupt one is gone.
-        reasons::MEMBERS_NOT_READY => observed.alarm(AlarmKind::Corrupt).is_none(),
-        _ => false,
-    };
-    let has_quorum_returned = was_outage && observed.member_list.is_some();
-
-    !has_quorum_returned
-        && context.has_elapsed(since.max(available.last_transition_time.0), timeout)
-}
-
 /// Returns why a voter is considered permanently failed, or `None` if it is healthy or may recover.
 pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Option<String> {
     let observed = context.observed;
-    if is_healthy(observed, voter) {
+    if context.is_serving(voter) {
         return None;
     }
 
@@ -421,68 +297,10 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
         return Some(format!("the volume of {name} is gone"));
     }
 
-    // If Kubernetes cannot create this member's Pod, it could not create a Pod for a replacement
-    // either.
-    let pod = member.pod.as_ref()?;
-    // The readiness probe does a quorum read, so a member with a ready Pod works, even if the
-    // operator cannot reach it.
-    if pod.is_ready || is_down_and_outdated(context, member) || is_canary(context, member) {
-        return None;
+    match context.health_of(member).state {
+        HealthState::Failed { since } => Some(format!("{name} has been unhealthy since {since}")),
+        _ => None,
     }
-    // A new template may fix the failure, unless the old Pod cannot make way for it.
-    let deadline = pod.node_unresponsive_since.filter(|_| pod.is_terminating);
-    let is_stuck = deadline.is_some_and(|at| context.has_elapsed(at, KUBELET_TIMEOUT));
-    if pod.template_hash != member.template_hash && !is_stuck {
-        return None;
-    }
-    if pod
-        .waiting_reason
-        .as_ref()
-        .is_some_and(WaitingReason::is_start_failure)
-    {
-        return None;
-    }
-
-    let since = failing_since(context, member)?;
-    let has_timed_out = has_elapsed_since_outage(context, since, context.unhealthy_after());
-    has_timed_out.then(|| format!("{name} has been unhealthy since {since}"))
-}
-
-/// Returns when a member entered its last reported state, if that is one of `states`.
-pub(crate) fn entered_state_at(
-    observed: &Observation,
-    name: &str,
-    states: &[MemberState],
-) -> Option<Timestamp> {
-    let member = observed.previous_member_status(name)?;
-    let since = member.since.as_ref()?;
-    states.contains(&member.state).then_some(since.0)
-}
-
-/// Returns when a voter stopped serving, or `None` if it is serving or repairing itself. A new
-/// template resets this time, because it may fix the failure. So does a new Pod, whose node may
-/// need to pull the image.
-pub(crate) fn failing_since(
-    context: &Context<'_>,
-    member: &MemberObservation,
-) -> Option<Timestamp> {
-    let observed = context.observed;
-    let since = match damage(observed, member) {
-        Some(_) if is_repairing(context, member) => return None,
-        Some(_) => entered_state_at(observed, &member.name, &FAILING_STATES)?,
-        None => entered_state_at(observed, &member.name, &[MemberState::Unhealthy])?,
-    };
-    let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
-    let started_at = started_at.max(member.template_applied_at);
-    Some(started_at.map_or(since, |at| at.max(since)))
-}
-
-/// Whether a learner has been starting or unhealthy for longer than `learnerStuckAfter`.
-pub(crate) fn is_learner_stuck(context: &Context<'_>, member: &MemberObservation) -> bool {
-    let limit = context.catch_up_timeout();
-    let states = [MemberState::Starting, MemberState::Unhealthy];
-    entered_state_at(context.observed, &member.name, &states)
-        .is_some_and(|since| context.has_elapsed(since, limit))
 }
 
 /// Whether a learner, or a first member that has not served, is on a lost node.
@@ -495,7 +313,7 @@ pub(crate) fn is_on_lost_node(context: &Context<'_>, member: &MemberObservation)
     member.probe.response().is_none()
         && pod
             .and_then(|pod| pod.node_unresponsive_since)
-            .is_some_and(|since| context.has_elapsed(since, context.unhealthy_after()))
+            .is_some_and(|since| context.has_elapsed(since, context.timeouts.unhealthy_after))
 }
 
 /// Returns the members whose replacement started within the last hour.

@@ -11,14 +11,16 @@ use metastore_operator_api::{
     OperationStatus, Phase, Spread, TlsMode, names,
 };
 
+use crate::availability::Availability;
 use crate::capacity::capacity;
-use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
-use crate::damage::{FAILING_STATES, damage, damage_reason, lacks_storage_report};
+use crate::classify::{ClusterHealth, list_entry_of, voters};
+use crate::damage::{FAILING_STATES, damage_reason, lacks_storage_report};
+use crate::health::HealthState;
 use crate::history;
+use crate::member_facts::is_claim_terminating;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    down_reason, has_lost_volume, has_other_storage_class, is_claim_terminating, slow_reason,
-    voters, voting_members,
+    down_reason, has_lost_volume, has_other_storage_class, slow_reason, voting_members,
 };
 use crate::readiness::{Readiness, condition, truncate_to_seconds};
 use crate::rules::rollout::{
@@ -142,7 +144,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
             .map(|id| format!("{id:x}")),
         role,
         state,
-        reason: damage(observed, member)
+        reason: (context.health_of(member).damage)
             .filter(|damage| damage.is_disk_failing)
             .map(|_| MemberReason::DiskFailing),
         since,
@@ -173,16 +175,19 @@ fn member_state(
     if member.desired_replicas == 0 {
         return (MemberState::Stopped, None);
     }
-    let listed = list_entry_of(observed, member);
-    if listed.is_some_and(|listed| is_healthy(observed, listed)) {
+    let health = context.health_of(member);
+    if health.state == HealthState::Serving {
         return match slow_reason(observed, member) {
             Some(why) => (MemberState::Slow, Some(why.into())),
             None => (MemberState::Ready, None),
         };
     }
     let message = down_reason(context, member);
+    let listed = list_entry_of(observed, member);
     let is_new = member.phase != MemberPhase::Running || listed.is_some_and(|m| m.is_learner);
-    let state = damage(observed, member).map_or(MemberState::Unhealthy, |damage| damage.state);
+    let state = health
+        .damage
+        .map_or(MemberState::Unhealthy, |damage| damage.state);
     (if is_new { MemberState::Starting } else { state }, message)
 }
 
@@ -495,12 +500,13 @@ fn is_placement_known(context: &Context<'_>) -> bool {
 
 fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -> ConditionDraft {
     let observed = context.observed;
-    match context.health {
-        _ if context.spec.hibernated => {
-            false_condition(reasons::HIBERNATED, "the cluster is hibernated")
-        }
+    let (availability, message) = match context.health {
+        _ if context.spec.hibernated => (
+            Availability::Hibernated,
+            "the cluster is hibernated".to_owned(),
+        ),
         ClusterHealth::Uninitialized | ClusterHealth::Bootstrapping => {
-            false_condition(reasons::BOOTSTRAPPING, why.text.clone())
+            (Availability::Bootstrapping, why.text.clone())
         }
         ClusterHealth::Healthy | ClusterHealth::Degraded => {
             let service = format!("Service/{}", observed.cluster);
@@ -508,21 +514,24 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
             if !observed.may_serve_clients(context.spec)
                 || observed.missing_objects.contains(&service)
             {
-                let message = "the Service for clients does not exist yet";
-                false_condition(reasons::BOOTSTRAPPING, message)
+                let message = "the Service for clients does not exist yet".to_owned();
+                (Availability::Bootstrapping, message)
             } else if status.ready_replicas == 0 {
-                false_condition(
-                    reasons::MEMBERS_NOT_READY,
-                    "the Service has no ready member",
+                (
+                    Availability::MembersNotReady,
+                    "the Service has no ready member".to_owned(),
                 )
             } else {
-                as_expected("the cluster has a quorum")
+                (
+                    Availability::Available,
+                    "the cluster has a quorum".to_owned(),
+                )
             }
         }
-        ClusterHealth::Unreachable => unknown_condition(reasons::UNREACHABLE, UNREACHABLE_MESSAGE),
-        ClusterHealth::SplitBrain => unknown_condition(
-            reasons::SPLIT_BRAIN_SUSPECTED,
-            "members belong to different clusters",
+        ClusterHealth::Unreachable => (Availability::Unreachable, UNREACHABLE_MESSAGE.to_owned()),
+        ClusterHealth::SplitBrain => (
+            Availability::SplitBrain,
+            "members belong to different clusters".to_owned(),
         ),
         ClusterHealth::QuorumLost
             if observed.members.is_empty()
@@ -534,24 +543,31 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
                  see \"All volumes are lost\" in the runbooks",
                 observed.cluster
             );
-            false_condition(reasons::QUORUM_LOST, message)
+            (Availability::QuorumLost, message)
         }
         ClusterHealth::QuorumLost => {
             let responses = observed.responses().count();
-            let reason = if responses * 2 > observed.members.len() && observed.leader_id().is_none()
-            {
-                reasons::NO_LEADER
-            } else {
-                reasons::QUORUM_LOST
-            };
-            false_condition(
-                reason,
+            let availability =
+                if responses * 2 > observed.members.len() && observed.leader_id().is_none() {
+                    Availability::NoLeader
+                } else {
+                    Availability::QuorumLost
+                };
+            (
+                availability,
                 format!(
                     "{responses} of {} members are responding",
                     observed.members.len()
                 ),
             )
         }
+    };
+
+    let (is_true, reason) = availability.to_condition();
+    ConditionDraft {
+        is_true,
+        reason: reason.to_owned(),
+        message,
     }
 }
 
@@ -625,7 +641,7 @@ fn member_problem(
     }
     let is_slow = |m: &&MemberStatus| {
         let since = m.since.as_ref().filter(|_| m.state == MemberState::Slow);
-        since.is_some_and(|since| context.has_elapsed(since.0, context.unhealthy_after()))
+        since.is_some_and(|since| context.has_elapsed(since.0, context.timeouts.unhealthy_after))
     };
     let slow = status
         .members

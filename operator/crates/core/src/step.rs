@@ -1,5 +1,6 @@
 //! The input and output of a rule.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -8,9 +9,11 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, ClusterStatus};
 
 use crate::action::{Action, StateUpdate, TaskStep};
-use crate::classify::{ClusterHealth, classify};
-use crate::observation::{Observation, PersistedState};
+use crate::classify::{ClusterHealth, classify, observed_member};
+use crate::health::{HealthState, MemberHealth, assess_members};
+use crate::observation::{ListedMember, MemberObservation, Observation, PersistedState};
 use crate::rejection::spec_rejection;
+use crate::timeouts::{Timeouts, has_elapsed};
 
 /// Requeue interval while an operation is in progress.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,10 +21,6 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Reported while the Pods are ready but no member responds to the operator.
 pub(crate) const UNREACHABLE_MESSAGE: &str = "members are ready, but the operator cannot reach any: check its network access and certificate";
-/// Fallback if `unhealthyAfter` is not a valid duration.
-const DEFAULT_UNHEALTHY_AFTER: Duration = Duration::from_secs(300);
-/// Fallback if `learnerStuckAfter` is not a valid duration.
-const DEFAULT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The next action, and the new status.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,7 +56,9 @@ pub(crate) struct Context<'a> {
     /// after `bootstrap_cluster` run only if that ConfigMap exists.
     pub(crate) persisted: &'a PersistedState,
     pub(crate) now: Timestamp,
+    pub(crate) timeouts: Timeouts,
     pub(crate) health: ClusterHealth,
+    member_health: BTreeMap<&'a str, MemberHealth<'a>>,
     /// Reason and message if the spec is rejected.
     pub(crate) rejection: Option<(String, String)>,
 }
@@ -65,12 +66,15 @@ pub(crate) struct Context<'a> {
 impl<'a> Context<'a> {
     pub(crate) fn new(spec: &'a ClusterSpec, observed: &'a Observation, now: Timestamp) -> Self {
         static EMPTY: LazyLock<PersistedState> = LazyLock::new(PersistedState::default);
+        let timeouts = Timeouts::new(spec);
         Self {
             spec,
             observed,
             persisted: observed.persisted.as_ref().unwrap_or(&EMPTY),
             now,
+            timeouts,
             health: classify(observed),
+            member_health: assess_members(observed, timeouts, now),
             rejection: spec_rejection(spec, observed),
         }
     }
@@ -78,19 +82,30 @@ impl<'a> Context<'a> {
     /// Whether `limit` has elapsed since `since`. False if the clock has jumped back before
     /// `since`.
     pub(crate) fn has_elapsed(&self, since: Timestamp, limit: Duration) -> bool {
-        self.now > since && self.now.duration_since(since).unsigned_abs() >= limit
+        has_elapsed(self.now, since, limit)
     }
 
-    /// How long a member may be unhealthy before it is replaced.
-    pub(crate) fn unhealthy_after(&self) -> Duration {
-        let policy = &self.spec.recovery.member_replacement;
-        policy.unhealthy_after.or(DEFAULT_UNHEALTHY_AFTER)
+    /// Returns the health of one of the observed members.
+    pub(crate) fn health_of(&self, member: &MemberObservation) -> MemberHealth<'a> {
+        let health = self.member_health.get(member.name.as_str());
+        health.copied().unwrap_or_default()
     }
 
-    /// How long a member may take to catch up.
-    pub(crate) fn catch_up_timeout(&self) -> Duration {
-        let policy = &self.spec.recovery.member_replacement;
-        policy.learner_stuck_after.or(DEFAULT_CATCH_UP_TIMEOUT)
+    /// Returns the first member that is in this state.
+    pub(crate) fn find_member(&self, state: HealthState) -> Option<&'a MemberObservation> {
+        let mut members = self.observed.members.iter();
+        members.find(|member| self.health_of(member).state == state)
+    }
+
+    /// Whether the member with this entry in the member list is serving.
+    pub(crate) fn is_serving(&self, listed: &ListedMember) -> bool {
+        observed_member(self.observed, listed).is_some_and(|member| {
+            self.health_of(member).state == HealthState::Serving
+                && member
+                    .probe
+                    .response()
+                    .is_some_and(|it| it.member_id == listed.id)
+        })
     }
 }
 

@@ -3,8 +3,9 @@
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, Taint, Toleration};
 use metastore_operator_api::{ClusterSpec, Spread};
 
+use crate::classify::voters;
 use crate::observation::{MemberObservation, NodeObservation, Observation};
-use crate::queries::{voters, voting_members};
+use crate::queries::voting_members;
 use crate::quorum::quorum;
 use crate::step::Context;
 
@@ -160,7 +161,7 @@ pub(crate) fn is_stranded(context: &Context<'_>, member: &MemberObservation) -> 
     let unscheduled = member.pod.as_ref().filter(|pod| pod.node.is_none());
     let since = unscheduled.and_then(|pod| pod.started_at);
 
-    since.is_some_and(|since| context.has_elapsed(since, context.unhealthy_after()))
+    since.is_some_and(|since| context.has_elapsed(since, context.timeouts.unhealthy_after))
         && is_volume_stranded(context.observed, member)
 }
 

@@ -5,13 +5,13 @@ use metastore_operator_api::{JobPhase, RetainPolicy};
 
 use crate::action::{Action, PASSWORD_RESET_TEMPLATE_PREFIX, password_reset_hash};
 use crate::classify::ClusterHealth;
+use crate::health::HealthState;
+use crate::member_facts::{is_claim_terminating, is_pod_current};
 use crate::observation::{LoginState, MemberObservation};
-use crate::queries::{
-    is_claim_terminating, is_down_and_outdated, is_pod_current, is_repairing, prefer_follower,
-};
+use crate::queries::prefer_follower;
 use crate::rules::recovery::recovery_tasks;
-use crate::rules::rollout::RESTART_TIMEOUT;
 use crate::step::{Context, Scope, Step, UNREACHABLE_MESSAGE};
+use crate::timeouts::RESTART_TIMEOUT;
 
 /// Deletes the data of a deleted cluster if the policy says so. Only clusters with the `Delete`
 /// policy get a finalizer, because a finalizer can block namespace deletion.
@@ -114,17 +114,13 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
             "the members reject all logins: {name} is restarting to reset the root password from its Secret"
         );
         if restarting_member.template_hash != reset_hash
-            && is_down_and_outdated(context, restarting_member)
+            && context.health_of(restarting_member).state == HealthState::NeedsTemplate
         {
             Step::act(Action::ResetRootPassword { name }, why)
         } else {
             Step::hold(Scope::Cluster, why)
         }
-    } else if observed
-        .members
-        .iter()
-        .any(|member| is_repairing(context, member))
-    {
+    } else if context.find_member(HealthState::Repairing).is_some() {
         let why = "the members reject all logins: a member will restart once the storage repair has finished";
         Step::hold(Scope::Cluster, why)
     } else {

@@ -7,16 +7,15 @@ use metastore_operator_api::MemberState;
 use metastore_operator_api::conditions::{MEMBERS_SPREAD, reasons};
 
 use crate::action::{Action, StartMode, StateUpdate};
-use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, observed_member};
-use crate::damage::damage;
+use crate::classify::{ClusterHealth, list_entry_of, listed_name, observed_member, voters};
+use crate::member_facts::{entered_state_at, is_claim_terminating};
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    corruption_blocks_removal, desired_voters, entered_state_at, failure_reason, has_lost_volume,
-    has_other_storage_class, initial_cluster_for_new_member, is_catching_up, is_claim_terminating,
-    is_learner_stuck, is_on_lost_node, is_pending_on_old_storage_class, is_replacement_counted,
-    is_under_replacement_limit, list_entry_by_name, may_remove, member_add_reason, peer_url,
-    prefer_follower, should_delete_claims, slow_reason, transfer_leadership, voters,
-    with_down_reason,
+    corruption_blocks_removal, desired_voters, failure_reason, has_lost_volume,
+    has_other_storage_class, initial_cluster_for_new_member, is_catching_up, is_on_lost_node,
+    is_pending_on_old_storage_class, is_replacement_counted, is_under_replacement_limit,
+    list_entry_by_name, may_remove, member_add_reason, peer_url, prefer_follower,
+    should_delete_claims, slow_reason, transfer_leadership, with_down_reason,
 };
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
@@ -129,7 +128,7 @@ fn wait_for_first_start(
             .degraded(reasons::NODE_LOST)
     } else if is_stranded(context, member) {
         remove("the volume of the new member is on a drained node: replacing the member")
-    } else if is_learner_stuck(context, member) {
+    } else if context.health_of(member).is_stuck {
         remove("the new member is failing to start").degraded(reasons::LEARNER_STUCK)
     } else if member.template_hash != observed.desired_template_hash {
         Step::act(
@@ -209,13 +208,13 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
         Some(member) if is_stranded(context, member) => {
             remove("the volume of the learner is on a drained node: replacing the learner")
         }
-        Some(member) if is_learner_stuck(context, member) => {
+        Some(member) if context.health_of(member).is_stuck => {
             remove("the learner is not catching up").degraded(reasons::LEARNER_STUCK)
         }
         Some(member) => match member
             .probe
             .response()
-            .filter(|_| !member.is_fenced && damage(observed, member).is_none())
+            .filter(|_| !member.is_fenced && context.health_of(member).damage.is_none())
         {
             Some(response) if is_catching_up(observed, response) => {
                 Step::hold(Scope::Members, "the learner is catching up")
@@ -323,7 +322,7 @@ fn may_relocate(context: &Context<'_>) -> bool {
     let abandoned_at = context.persisted.relocation_abandoned_at;
     policy.enabled
         && policy.max_per_hour > 0
-        && abandoned_at.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
+        && abandoned_at.is_none_or(|at| context.has_elapsed(at, context.timeouts.catch_up))
 }
 
 /// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then
@@ -349,7 +348,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
         .filter(|listed| listed.is_learner);
     if learners
         .filter_map(|m| observed_member(observed, m))
-        .any(|m| is_learner_stuck(context, m))
+        .any(|m| context.health_of(m).is_stuck)
     {
         let why = format!("the replacement of {name} is stuck: keeping {name} for now");
         let step = Step::update_state(StateUpdate::RelocationAbandoned, why);
@@ -549,7 +548,7 @@ fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
 
         (
             member_to_replace.is_none() || name != member_to_replace,
-            is_healthy(observed, voter),
+            context.is_serving(voter),
             !member.is_some_and(is_claim_terminating),
             Reverse(member.map(|member| voters_in_same_domains(context, member))),
             Some(voter.id) == leader,

@@ -9,11 +9,11 @@ use metastore_operator_api::{
 
 use crate::action::{Action, StartMode, StateUpdate, TaskStep, force_new_cluster_hash};
 use crate::classify::{ClusterHealth, observed_member};
-use crate::damage::damage;
+use crate::member_facts::{is_claim_terminating, is_pod_current};
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{
-    has_lost_volume, is_claim_terminating, is_pod_current, is_under_replacement_limit,
-    list_entry_by_name, may_remove, should_delete_claims,
+    has_lost_volume, is_under_replacement_limit, list_entry_by_name, may_remove,
+    should_delete_claims,
 };
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
@@ -279,8 +279,8 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
         ));
     }
 
-    let better = better_survivor(context.observed, survivor)?;
-    if damage(context.observed, survivor).is_some() {
+    let better = better_survivor(context, survivor)?;
+    if context.health_of(survivor).damage.is_some() {
         return Some(format!(
             "the storage of {name} is damaged: choose {better} as the survivor"
         ));
@@ -294,14 +294,15 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
 /// not responding. Recovering from the requested survivor could then lose data. Learners are
 /// skipped because their data may be incomplete. Damaged members are skipped because no peer would
 /// be left to repair them.
-fn better_survivor<'a>(observed: &'a Observation, survivor: &MemberObservation) -> Option<&'a str> {
+fn better_survivor<'a>(context: &Context<'a>, survivor: &MemberObservation) -> Option<&'a str> {
+    let observed = context.observed;
     let raft_index = |member: &MemberObservation| {
         let response = member
             .probe
             .response()
             .filter(|response| !response.is_learner);
         response
-            .filter(|_| damage(observed, member).is_none())
+            .filter(|_| context.health_of(member).damage.is_none())
             .map(|response| response.raft_index)
     };
     let best = observed

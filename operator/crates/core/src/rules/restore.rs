@@ -4,10 +4,11 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, names};
 
 use crate::action::{Action, StateUpdate, TaskStep};
-use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
+use crate::classify::ClusterHealth;
+use crate::health::HealthState;
 use crate::job::JobState;
+use crate::member_facts::is_pod_current;
 use crate::observation::{LoginState, MemberObservation, MemberPhase, Observation, RestoreRecord};
-use crate::queries::is_pod_current;
 use crate::rules::recovery::{QUORUM_LOSS_TIMEOUT, may_be_starting, retire_members, stop_members};
 use crate::step::{Context, Scope, Step};
 
@@ -37,7 +38,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
         }
         // The seed must restart with the regular template before the restore is complete.
         Some(_) if observed.members.iter().any(has_restored_but_not_restarted) => return None,
-        Some(record) if context.persisted.cluster_id.is_some() && has_seed_restarted(observed) => {
+        Some(record) if context.persisted.cluster_id.is_some() && has_seed_restarted(context) => {
             finish(observed, record)
         }
         _ => run_preflight_checks(context)?,
@@ -46,13 +47,9 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
 }
 
 /// Whether a member is serving from a Pod without the restore init container.
-fn has_seed_restarted(observed: &Observation) -> bool {
-    let is_healthy =
-        |member| list_entry_of(observed, member).is_some_and(|listed| is_healthy(observed, listed));
-    observed
-        .members
-        .iter()
-        .any(|member| is_pod_current(member) && is_healthy(member))
+fn has_seed_restarted(context: &Context<'_>) -> bool {
+    let mut members = context.observed.members.iter();
+    members.any(|it| is_pod_current(it) && context.health_of(it).state == HealthState::Serving)
 }
 
 fn has_restored_but_not_restarted(member: &MemberObservation) -> bool {

@@ -1,32 +1,23 @@
 //! Rolling restarts for a new template.
 
-use std::time::Duration;
-
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::names;
 
 use crate::action::{
     Action, FORCE_NEW_CLUSTER_TEMPLATE_PREFIX, PASSWORD_RESET_TEMPLATE_PREFIX, StateUpdate,
 };
-use crate::classify::ClusterHealth;
-use crate::observation::{
-    AlarmKind, BadTemplate, MemberObservation, MemberPhase, Observation, PodObservation,
-};
+use crate::classify::{ClusterHealth, voters};
+use crate::health::HealthState;
+use crate::member_facts::{is_outdated, is_pod_current};
+use crate::observation::{AlarmKind, BadTemplate, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    desired_voters, failing_since, is_canary, is_down_and_outdated, is_lagging, is_outdated,
-    is_pod_current, prefer_follower, transfer_leadership, voters, with_down_reason,
+    desired_voters, is_lagging, prefer_follower, transfer_leadership, with_down_reason,
 };
 use crate::quorum::stop_keeps_quorum;
 use crate::rules::storage::needs_higher_quota;
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
-use crate::waiting::WaitingReason;
 
-/// How long a member may take to serve again after restarting with a new spec.
-pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time allowed for scheduling a Pod (possibly onto a new node), pulling its image and mounting its
-/// volumes.
-const POD_SETUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Reported while a cluster waits for other clusters to try the template of an upgraded operator.
 pub(crate) const ROLLOUT_DEFERRED_MESSAGE: &str =
     "the upgraded operator is restarting other clusters first";
@@ -92,7 +83,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
 /// Returns the member that was just updated to the desired template and is not ready yet.
 fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation> {
     let observed = context.observed;
-    let limit = RESTART_TIMEOUT.min(context.unhealthy_after());
+    let limit = context.timeouts.restart;
     let is_restarting = |m: &&MemberObservation| {
         let pod = m.pod.as_ref();
         let started_at = pod.and_then(|pod| pod.started_at);
@@ -172,19 +163,7 @@ pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
 /// whether the mistake came from the user or from an operator upgrade.
 pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let timeout = |member: &MemberObservation| match &member.pod {
-        Some(pod) if pod.node.is_none() || is_in_setup(pod) => POD_SETUP_TIMEOUT,
-        _ => RESTART_TIMEOUT.min(context.unhealthy_after()),
-    };
-    let has_failed = |member: &&MemberObservation| {
-        let pod = member.pod.as_ref();
-        let since = failing_since(context, member);
-        is_canary(context, member)
-            && pod.is_none_or(|pod| !pod.is_ready && is_pod_current(member))
-            && since.is_some_and(|since| context.has_elapsed(since, timeout(member)))
-    };
-
-    let member = observed.members.iter().find(has_failed)?;
+    let member = context.find_member(HealthState::TemplateFailed)?;
     let name = &member.name;
     let previous = context.persisted.bad_template.as_ref();
     let previous = previous.filter(|bad| bad.matches_desired(observed));
@@ -204,12 +183,6 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
     Some(Step::update_state(change, why).member_operation(reasons::ROLLING_UPDATE, name))
 }
 
-fn is_in_setup(pod: &PodObservation) -> bool {
-    pod.waiting_reason
-        .as_ref()
-        .is_some_and(WaitingReason::is_setup)
-}
-
 /// Whether all Pods match their StatefulSets and all members have caught up, so that one can
 /// restart.
 fn can_restart_one_member(observed: &Observation) -> bool {
@@ -223,11 +196,7 @@ fn can_restart_one_member(observed: &Observation) -> bool {
 /// Restarts a member that is down and has an outdated template. Since the member is already down,
 /// the restart does not reduce availability. Rolling back a bad template relies on this rule.
 pub(crate) fn restart_failed_member(context: &Context<'_>) -> Option<Step> {
-    let observed = context.observed;
-    let member = observed
-        .members
-        .iter()
-        .find(|m| is_down_and_outdated(context, m))?;
+    let member = context.find_member(HealthState::NeedsTemplate)?;
     let name = &member.name;
     let why = format!("{name} is not serving and has an older template");
     Some(Step::act(Action::roll(name), why).member_operation(reasons::ROLLING_UPDATE, name))

@@ -8,8 +8,9 @@ use metastore_operator_api::conditions::reasons;
 use crate::action::{Action, StateUpdate};
 use crate::capacity::{FULL_PERCENT, capacity};
 use crate::classify::ClusterHealth;
+use crate::member_facts::is_pod_current;
 use crate::observation::{AlarmKind, MemberObservation, Observation, ProbeResponse};
-use crate::queries::{is_pod_current, prefer_follower, voting_members};
+use crate::queries::{prefer_follower, voting_members};
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
 

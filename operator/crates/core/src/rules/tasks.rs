@@ -6,11 +6,10 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, TaskSpec};
 
 use crate::action::{Action, StateUpdate, TaskStep};
-use crate::classify::{ClusterHealth, is_healthy, observed_member};
-use crate::damage::damage;
+use crate::classify::{ClusterHealth, observed_member};
 use crate::observation::{LoginState, MemberObservation, TaskObservation};
 use crate::queries::{
-    failing_since, failure_reason, list_entry_by_name, may_remove, pick_transferee, prefer_follower,
+    failure_reason, list_entry_by_name, may_remove, pick_transferee, prefer_follower,
 };
 use crate::step::{Context, Step};
 
@@ -67,14 +66,14 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     };
 
     let has_failed = || {
-        let member = observed_member(observed, voter);
-        let since = member.and_then(|member| failing_since(context, member));
+        let health = observed_member(observed, voter).map(|member| context.health_of(member));
+        let since = health.and_then(|health| health.failing_since);
         // An explicit request replaces a corrupt member without waiting for it to repair itself.
-        member.is_some_and(|member| damage(observed, member).is_some())
+        health.is_some_and(|health| health.damage.is_some())
             || failure_reason(context, voter).is_some()
             || since.is_some_and(|since| context.has_elapsed(since, RESTART_GRACE_PERIOD))
     };
-    if is_healthy(observed, voter) || !has_failed() || !may_remove(context, voter) {
+    if context.is_serving(voter) || !has_failed() || !may_remove(context, voter) {
         return None;
     }
 

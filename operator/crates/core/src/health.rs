@@ -1,0 +1,268 @@
+//! The health of each member.
+//!
+//! It is computed once in each reconcile pass, and both the rules and the status read it. So they
+//! cannot disagree about whether a member is down, or about what it is waiting for.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use metastore_operator_api::MemberState;
+
+use crate::availability::AvailabilityChange;
+use crate::classify::{is_serving, list_entry_of, voters};
+use crate::damage::{FAILING_STATES, StorageDamage, damage};
+use crate::member_facts::{entered_state_at, is_outdated, is_pod_current};
+use crate::observation::{AlarmKind, ListedMember, MemberObservation, Observation, PodObservation};
+use crate::quorum::stop_keeps_quorum;
+use crate::timeouts::{KUBELET_TIMEOUT, POD_SETUP_TIMEOUT, Timeouts, has_elapsed};
+use crate::waiting::WaitingReason;
+
+/// The state of a member. The first one that applies wins, so a member is `Failed` only if nothing
+/// else explains why it is not serving, and nothing less drastic than a replacement could help.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum HealthState {
+    /// It responds, has a leader and intact storage, and its Pod is ready.
+    Serving,
+    /// Its storage is damaged, but it can still be expected to repair itself.
+    Repairing,
+    /// It is down with an outdated template, which may be the cause. It gets the desired one.
+    NeedsTemplate,
+    /// It has a new template that has not worked on any member yet, and it still has time.
+    TryingTemplate,
+    /// Like `TryingTemplate`, but the time is up. The template is rolled back.
+    TemplateFailed,
+    /// It has no Pod, or its container cannot start. A replacement would fail the same way.
+    CannotStart,
+    /// Its Pod is ready. The readiness probe does a quorum read, so the member works, even if the
+    /// operator cannot confirm that.
+    PodReady,
+    /// Its Pod has yet to make way for one with a newer template, which may fix the failure.
+    WaitingForNewPod,
+    /// The cluster has no quorum, or has only just regained it. No member can serve without one.
+    WaitingForQuorum,
+    /// It has been down for `unhealthyAfter`. A voter in this state is replaced.
+    Failed { since: Timestamp },
+    /// It is joining, or has not been down for long.
+    #[default]
+    NotServing,
+}
+
+/// The health of one member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MemberHealth<'a> {
+    pub(crate) state: HealthState,
+    /// Known damage to its storage.
+    pub(crate) damage: Option<StorageDamage<'a>>,
+    /// When it stopped serving. `None` if it is repairing itself, or did not count as failing in
+    /// the last status.
+    pub(crate) failing_since: Option<Timestamp>,
+    /// Whether it has been starting or unhealthy for longer than a learner may take to catch up.
+    pub(crate) is_stuck: bool,
+}
+
+/// Returns the health of each member, by name.
+pub(crate) fn assess_members(
+    observed: &Observation,
+    timeouts: Timeouts,
+    now: Timestamp,
+) -> BTreeMap<&str, MemberHealth<'_>> {
+    let assessor = Assessor {
+        observed,
+        timeouts,
+        now,
+        availability_change: AvailabilityChange::new(observed),
+    };
+    let is_template_untested = assessor.is_template_untested();
+
+    let members = observed.members.iter();
+    let health = members.map(|member| {
+        let health = MemberHealth {
+            state: assessor.state(member, is_template_untested),
+            damage: damage(observed, member),
+            failing_since: assessor.failing_since(member),
+            is_stuck: assessor.is_stuck(member),
+        };
+        (member.name.as_str(), health)
+    });
+    health.collect()
+}
+
+struct Assessor<'a> {
+    observed: &'a Observation,
+    timeouts: Timeouts,
+    now: Timestamp,
+    availability_change: AvailabilityChange,
+}
+
+impl Assessor<'_> {
+    fn state(&self, member: &MemberObservation, is_template_untested: bool) -> HealthState {
+        let observed = self.observed;
+        if list_entry_of(observed, member).is_some_and(|listed| is_serving(observed, listed)) {
+            return HealthState::Serving;
+        }
+        if self.can_repair_itself(member) {
+            return HealthState::Repairing;
+        }
+        if self.needs_template(member) {
+            return HealthState::NeedsTemplate;
+        }
+
+        let pod = member.pod.as_ref();
+        let is_node_responsive = pod.is_none_or(|pod| pod.node_unresponsive_since.is_none());
+        if is_template_untested && self.has_desired_template(member) && is_node_responsive {
+            return self.state_with_untested_template(member);
+        }
+
+        let cannot_start = |pod: &PodObservation| {
+            (pod.waiting_reason.as_ref()).is_some_and(WaitingReason::is_start_failure)
+        };
+        let Some(pod) = pod.filter(|pod| !cannot_start(pod)) else {
+            return HealthState::CannotStart;
+        };
+        if pod.is_ready {
+            return HealthState::PodReady;
+        }
+        if pod.template_hash != member.template_hash && !self.is_stuck_terminating(pod) {
+            return HealthState::WaitingForNewPod;
+        }
+        if observed.member_list.is_none()
+            || self.availability_change == AvailabilityChange::QuorumHasJustReturned
+        {
+            return HealthState::WaitingForQuorum;
+        }
+
+        match self.timed_out_since(member) {
+            Some(since) => HealthState::Failed { since },
+            None => HealthState::NotServing,
+        }
+    }
+
+    fn state_with_untested_template(&self, member: &MemberObservation) -> HealthState {
+        let pod = member.pod.as_ref();
+        let is_in_setup = |pod: &PodObservation| {
+            pod.node.is_none() || (pod.waiting_reason.as_ref()).is_some_and(WaitingReason::is_setup)
+        };
+        let timeout = if pod.is_some_and(is_in_setup) {
+            POD_SETUP_TIMEOUT
+        } else {
+            self.timeouts.restart
+        };
+
+        let since = self.failing_since(member);
+        if pod.is_none_or(|pod| !pod.is_ready && is_pod_current(member))
+            && since.is_some_and(|since| has_elapsed(self.now, since, timeout))
+        {
+            HealthState::TemplateFailed
+        } else {
+            HealthState::TryingTemplate
+        }
+    }
+
+    fn has_desired_template(&self, member: &MemberObservation) -> bool {
+        member.template_hash == self.observed.desired_template_hash
+    }
+
+    /// Whether the desired template is new, and has not worked on any member yet. A failure may
+    /// then be caused by the template rather than by the member.
+    fn is_template_untested(&self) -> bool {
+        let observed = self.observed;
+        let persisted = observed.persisted.as_ref();
+        let good = persisted.and_then(|persisted| persisted.good_template.as_ref());
+        let mut members = observed.members.iter();
+
+        observed.rollback.is_none()
+            && good.is_some_and(|good| *good != observed.serialized_template)
+            && !members.any(|it| self.has_desired_template(it) && self.does_template_work(it))
+    }
+
+    /// Whether the member runs, as far as its template is concerned. A bad template can also cut a
+    /// member off from its peers. Such a voter responds, so it counts as down only when it would
+    /// otherwise be replaced, and only if the quorum does not depend on it.
+    fn does_template_work(&self, member: &MemberObservation) -> bool {
+        let observed = self.observed;
+        let is_cut_off = |listed: &ListedMember| {
+            !listed.is_learner
+                && member.pod.as_ref().is_some_and(|pod| !pod.is_ready)
+                && damage(observed, member).is_none()
+                && observed.alarm(AlarmKind::Corrupt).is_none()
+                && self.has_quorum_without(listed)
+                && self.timed_out_since(member).is_some()
+        };
+
+        member.probe.response().is_some()
+            && !list_entry_of(observed, member).is_some_and(is_cut_off)
+    }
+
+    fn has_quorum_without(&self, listed: &ListedMember) -> bool {
+        let voters = voters(self.observed);
+        let others = voters.iter().filter(|other| other.id != listed.id);
+        let serving = others.filter(|other| is_serving(self.observed, other));
+        stop_keeps_quorum(voters.len(), serving.count())
+    }
+
+    /// Whether the member is down and has an outdated template. A member without a Pod counts as
+    /// down: the old template may be why Kubernetes cannot create the Pod.
+    fn needs_template(&self, member: &MemberObservation) -> bool {
+        // A learner is never ready, and one missed probe does not show that it is down.
+        let is_learner = list_entry_of(self.observed, member).is_some_and(|it| it.is_learner);
+        let is_down =
+            |pod: &PodObservation| !pod.is_ready && (!is_learner || pod.waiting_reason.is_some());
+
+        is_outdated(self.observed, member)
+            && member.desired_replicas != 0
+            && !self.does_template_work(member)
+            && (member.pod.as_ref()).is_none_or(|pod| is_down(pod) && is_pod_current(member))
+    }
+
+    /// A Pod on a lost node terminates forever.
+    fn is_stuck_terminating(&self, pod: &PodObservation) -> bool {
+        let deadline = pod.node_unresponsive_since.filter(|_| pod.is_terminating);
+        deadline.is_some_and(|at| has_elapsed(self.now, at, KUBELET_TIMEOUT))
+    }
+
+    fn can_repair_itself(&self, member: &MemberObservation) -> bool {
+        if damage(self.observed, member).is_none_or(|damage| damage.is_disk_failing) {
+            return false;
+        }
+        entered_state_at(self.observed, &member.name, &FAILING_STATES)
+            .is_none_or(|since| !self.has_elapsed_since_outage(since, self.timeouts.catch_up))
+    }
+
+    fn is_stuck(&self, member: &MemberObservation) -> bool {
+        let states = [MemberState::Starting, MemberState::Unhealthy];
+        entered_state_at(self.observed, &member.name, &states)
+            .is_some_and(|since| has_elapsed(self.now, since, self.timeouts.catch_up))
+    }
+
+    /// Returns when the member stopped serving. A new template resets this time, because it may fix
+    /// the failure. So does a new Pod, whose node may need to pull the image.
+    fn failing_since(&self, member: &MemberObservation) -> Option<Timestamp> {
+        let states: &[MemberState] = match damage(self.observed, member) {
+            Some(_) if self.can_repair_itself(member) => return None,
+            Some(_) => &FAILING_STATES,
+            None => &[MemberState::Unhealthy],
+        };
+        let since = entered_state_at(self.observed, &member.name, states)?;
+
+        let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
+        let started_at = started_at.max(member.template_applied_at);
+        Some(started_at.map_or(since, |at| at.max(since)))
+    }
+
+    /// Returns when the member stopped serving, if it has been down for `unhealthyAfter`.
+    fn timed_out_since(&self, member: &MemberObservation) -> Option<Timestamp> {
+        self.failing_since(member)
+            .filter(|since| self.has_elapsed_since_outage(*since, self.timeouts.unhealthy_after))
+    }
+
+    /// Whether `timeout` has passed since `since`, and since the cluster's last outage. No member
+    /// can serve or repair itself without a quorum, and they do not all recover at the same moment.
+    fn has_elapsed_since_outage(&self, since: Timestamp, timeout: Duration) -> bool {
+        match self.availability_change {
+            AvailabilityChange::Never => has_elapsed(self.now, since, timeout),
+            AvailabilityChange::At(at) => has_elapsed(self.now, since.max(at), timeout),
+            AvailabilityChange::QuorumHasJustReturned => false,
+        }
+    }
+}
