@@ -61,7 +61,7 @@ pub mod testing {
     pub use crate::long_calls::LongCalls;
     pub use crate::manager::{capabilities, check_crds, make_context, missing_field, start_caches};
     pub use crate::member_client::{CallError, MemberClient, TlsFiles, mirror_phase};
-    pub use crate::observe::{image_tag, summarize_backups};
+    pub use crate::observe::{image_tag, observe_pod, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};
     pub use crate::reconcile::{reconcile, reconcile_once, should_write_counters};
     pub use crate::schedules::{reconcile_schedule, reconcile_schedule_once};

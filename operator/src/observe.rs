@@ -30,7 +30,7 @@ use metastore_operator_resources::{
 
 pub use self::backups::summarize as summarize_backups;
 pub(crate) use self::members::DEFRAGMENTED_ANNOTATION;
-pub use self::members::image_tag;
+pub use self::members::{image_tag, observe_pod};
 pub(crate) use self::objects::{desired_objects, obsolete_display_name, obsolete_objects};
 pub(crate) use self::secrets::{Passwords, missing_passwords};
 pub(crate) use self::tasks::{safety_backup_name, test_restore_job_name, undo_job_name};

@@ -148,18 +148,26 @@ pub(crate) async fn add_waiting_reasons(
     join_all(updates.collect::<Vec<_>>()).await;
 }
 
-pub(crate) fn observe_pod(pod: &Pod) -> PodObservation {
-    let status = pod.status.as_ref();
-    let is_ready = status
-        .and_then(|status| status.conditions.as_ref())
-        .is_some_and(|conditions| {
-            conditions
-                .iter()
-                .any(|condition| condition.type_ == "Ready" && condition.status == "True")
-        });
+/// Extracts what the rules need to know about a Pod.
+pub fn observe_pod(pod: &Pod) -> PodObservation {
+    let is_true = |kind: &str| {
+        let mut conditions = pod
+            .status
+            .iter()
+            .flat_map(|it| it.conditions.iter().flatten());
+        conditions.any(|condition| condition.type_ == kind && condition.status == "True")
+    };
+    // Apart from the node controller, only a readiness gate can make these two conditions differ.
+    let mut gates = pod
+        .spec
+        .iter()
+        .flat_map(|it| it.readiness_gates.iter().flatten());
+    let is_marked_not_ready =
+        is_true("ContainersReady") && !is_true("Ready") && gates.next().is_none();
 
     PodObservation {
-        is_ready,
+        is_ready: is_true("Ready"),
+        is_marked_not_ready,
         is_terminating: pod.metadata.deletion_timestamp.is_some(),
         image_tag: pod
             .spec

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator::testing::{
     Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset, mirror_phase,
-    missing_field, read_state, state_data, summarize_backups,
+    missing_field, observe_pod, read_state, state_data, summarize_backups,
 };
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
@@ -190,6 +190,28 @@ fn server_side_defaults_do_not_count_as_drift() {
     assert!(!is_superset(&other, &desired));
     let extra_port = json!({"spec": {"ports": [{"port": 1}, {"port": 2}], "clusterIP": "None"}});
     assert!(!is_superset(&extra_port, &desired));
+}
+
+/// The node controller changes only the Ready condition of the Pods on a lost node.
+#[test]
+fn pod_shows_that_its_node_is_down() {
+    let is_marked = |containers_ready: &str, gates: serde_json::Value| {
+        let pod = serde_json::json!({
+            "spec": {"containers": [], "readinessGates": gates},
+            "status": {"conditions": [
+                {"type": "Ready", "status": "False"},
+                {"type": "ContainersReady", "status": containers_ready},
+            ]},
+        });
+        observe_pod(&serde_json::from_value(pod).unwrap()).is_marked_not_ready
+    };
+
+    assert!(is_marked("True", serde_json::json!([])));
+    assert!(!is_marked("False", serde_json::json!([])));
+    assert!(!is_marked(
+        "True",
+        serde_json::json!([{"conditionType": "a"}])
+    ));
 }
 
 #[test]

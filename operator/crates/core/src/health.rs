@@ -18,6 +18,12 @@ use crate::quorum::stop_keeps_quorum;
 use crate::timeouts::{KUBELET_TIMEOUT, POD_SETUP_TIMEOUT, Timeouts, has_elapsed};
 use crate::waiting::WaitingReason;
 
+/// The taints that Kubernetes gives a node whose kubelet is silent, or reports a problem.
+const NODE_DOWN_TAINTS: [&str; 2] = [
+    "node.kubernetes.io/unreachable",
+    "node.kubernetes.io/not-ready",
+];
+
 /// The state of a member. The first one that applies wins, so a member is `Failed` only if nothing
 /// else explains why it is not serving, and nothing less drastic than a replacement could help.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -57,6 +63,8 @@ pub(crate) struct MemberHealth<'a> {
     /// When it stopped serving. `None` if it is repairing itself, or did not count as failing in
     /// the last status.
     pub(crate) failing_since: Option<Timestamp>,
+    /// Whether Kubernetes reports that its node is down or unreachable.
+    pub(crate) is_node_down: bool,
     /// Whether it has been starting or unhealthy for longer than a learner may take to catch up.
     pub(crate) is_stuck: bool,
 }
@@ -81,6 +89,7 @@ pub(crate) fn assess_members(
             state: assessor.state(member, is_template_untested),
             damage: damage(observed, member),
             failing_since: assessor.failing_since(member),
+            is_node_down: assessor.is_node_down(member),
             is_stuck: assessor.is_stuck(member),
         };
         (member.name.as_str(), health)
@@ -213,6 +222,18 @@ impl Assessor<'_> {
             && member.desired_replicas != 0
             && !self.does_template_work(member)
             && (member.pod.as_ref()).is_none_or(|pod| is_down(pod) && is_pod_current(member))
+    }
+
+    /// Kubernetes notices this within a minute, but evicts the Pod only five minutes later. The Pod
+    /// is a second source, because the operator may lack permission to read Nodes.
+    fn is_node_down(&self, member: &MemberObservation) -> bool {
+        member.pod.as_ref().is_some_and(|pod| {
+            let mut nodes = self.observed.nodes.iter();
+            let node = nodes.find(|node| Some(&node.name) == pod.node.as_ref());
+            let mut taints = node.into_iter().flat_map(|node| &node.taints);
+
+            pod.is_marked_not_ready || taints.any(|it| NODE_DOWN_TAINTS.contains(&it.key.as_str()))
+        })
     }
 
     /// A Pod on a lost node terminates forever.

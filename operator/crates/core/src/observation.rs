@@ -411,6 +411,9 @@ pub enum MemberPhase {
 pub struct PodObservation {
     /// The Pod is Ready.
     pub is_ready: bool,
+    /// Kubernetes has marked the Pod as not ready, although its kubelet last reported it as ready.
+    /// That happens when its node is down or unreachable.
+    pub is_marked_not_ready: bool,
     /// It is being deleted.
     pub is_terminating: bool,
     /// Its node, or `None` if it is not scheduled yet.

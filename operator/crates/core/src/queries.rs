@@ -173,6 +173,10 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
             "its node {} is unresponsive",
             pod.node.as_deref().unwrap_or("(unknown)")
         )),
+        (_, Some(pod)) if context.health_of(member).is_node_down => Some(format!(
+            "its node {} is down or unreachable",
+            pod.node.as_deref().unwrap_or("(unknown)")
+        )),
         (_, Some(pod)) if pod.waiting_reason.is_some() => {
             pod.waiting_reason.as_ref().map(ToString::to_string)
         }

@@ -13,7 +13,7 @@ use crate::member_facts::{is_claim_terminating, is_pod_current};
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{
     has_lost_volume, is_under_replacement_limit, list_entry_by_name, may_remove,
-    should_delete_claims,
+    should_delete_claims, with_down_reason,
 };
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
@@ -198,13 +198,25 @@ pub(crate) fn recover_quorum(context: &Context<'_>) -> Option<Step> {
     if let Some((task, request)) = recovery_tasks(context.observed).next() {
         return Some(begin_recovery(context, task, request));
     }
-    Some(restart_failed_member(context).unwrap_or_else(|| {
-        Step::hold(
-            Scope::Cluster,
-            "the cluster has no quorum: waiting for its members. If their data is permanently lost, recover from one of \
-             them: `kubectl metastore recover`",
-        )
-    }))
+    let wait = || Step::hold(Scope::Cluster, quorum_loss_advice(context));
+    Some(restart_failed_member(context).unwrap_or_else(wait))
+}
+
+fn quorum_loss_advice(context: &Context<'_>) -> String {
+    match &context.observed.members[..] {
+        // A recovery needs a survivor that runs, so it cannot help here.
+        [only] if only.probe.response().is_none() => {
+            let problem = format!("the only member, {}, is down", only.name);
+            format!(
+                "{}. The cluster resumes with its data when the member returns. If its volume is \
+                 permanently lost, restore a backup",
+                with_down_reason(context, problem, only)
+            )
+        }
+        _ => "the cluster has no quorum: waiting for its members. If their data is permanently \
+              lost, recover from one of them: `kubectl metastore recover`"
+            .to_owned(),
+    }
 }
 
 fn begin_recovery(

@@ -25,6 +25,7 @@ use metastore_operator_core::{
 
 mod corruption;
 mod evidence;
+mod health;
 mod history;
 mod nodes;
 mod readiness;
