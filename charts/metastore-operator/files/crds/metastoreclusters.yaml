@@ -6233,6 +6233,7 @@ spec:
                       description: The cause of a member's state.
                       enum:
                       - DiskFailing
+                      - NodeDown
                       nullable: true
                       type: string
                     revision:

@@ -199,6 +199,8 @@ pub enum MemberState {
 pub enum MemberReason {
     /// The member has given up on repairing its storage, because it needed too many repairs.
     DiskFailing,
+    /// The member's node is down or unreachable.
+    NodeDown,
 }
 
 /// The operation in progress.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use metastore_operator_api::MemberState;
+use metastore_operator_api::{MemberReason, MemberState};
 
 use crate::availability::AvailabilityChange;
 use crate::classify::{is_serving, list_entry_of, voters};
@@ -69,6 +69,19 @@ pub(crate) struct MemberHealth<'a> {
     pub(crate) is_stuck: bool,
 }
 
+impl MemberHealth<'_> {
+    /// Returns what the status must remember for the next pass.
+    pub(crate) fn reason(&self) -> Option<MemberReason> {
+        if self.damage.is_some_and(|damage| damage.is_disk_failing) {
+            Some(MemberReason::DiskFailing)
+        } else if self.is_node_down && self.state != HealthState::Serving {
+            Some(MemberReason::NodeDown)
+        } else {
+            None
+        }
+    }
+}
+
 /// Returns the health of each member, by name.
 pub(crate) fn assess_members(
     observed: &Observation,
@@ -118,7 +131,8 @@ impl Assessor<'_> {
         }
 
         let pod = member.pod.as_ref();
-        let is_node_responsive = pod.is_none_or(|pod| pod.node_unresponsive_since.is_none());
+        let is_node_responsive = pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
+            && !self.is_node_down(member);
         if is_template_untested && self.has_desired_template(member) && is_node_responsive {
             return self.state_with_untested_template(member);
         }
@@ -148,6 +162,13 @@ impl Assessor<'_> {
     }
 
     fn state_with_untested_template(&self, member: &MemberObservation) -> HealthState {
+        // The time on a node that was down says nothing about the template. The status restarts the
+        // timeout in this pass.
+        let previous = self.observed.previous_member_status(&member.name);
+        if previous.is_some_and(|it| it.reason == Some(MemberReason::NodeDown)) {
+            return HealthState::TryingTemplate;
+        }
+
         let pod = member.pod.as_ref();
         let is_in_setup = |pod: &PodObservation| {
             pod.node.is_none() || (pod.waiting_reason.as_ref()).is_some_and(WaitingReason::is_setup)

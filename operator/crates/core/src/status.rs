@@ -111,6 +111,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
     let observed = context.observed;
     let response = member.probe.response();
     let listed = list_entry_of(observed, member);
+    let health = context.health_of(member);
     let (state, message) = member_state(context, member);
     let previous = observed.previous_member_status(&member.name);
 
@@ -122,6 +123,11 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
         .filter(|previous| {
             previous.state == state
                 || (is_still_failing && FAILING_STATES.contains(&previous.state))
+        })
+        // A new template gets its full time again when the member's node returns.
+        .filter(|previous| {
+            previous.reason != Some(MemberReason::NodeDown)
+                || health.state != HealthState::TryingTemplate
         })
         .and_then(|previous| previous.since.clone())
         // Reset `since` if the clock has jumped back.
@@ -144,9 +150,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
             .map(|id| format!("{id:x}")),
         role,
         state,
-        reason: (context.health_of(member).damage)
-            .filter(|damage| damage.is_disk_failing)
-            .map(|_| MemberReason::DiskFailing),
+        reason: health.reason(),
         since,
         version: version(member).cloned(),
         node: member.pod.as_ref().and_then(|pod| pod.node.clone()),

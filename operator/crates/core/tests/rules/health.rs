@@ -40,3 +40,36 @@ fn single_member_on_a_lost_node_is_reported_without_advice_to_recover() {
         assert!(!decision.why.contains("recover"), "{}", decision.why);
     }
 }
+
+/// m1 has had a new template for `seconds`. Its container is running, but it does not respond.
+fn with_silent_canary(seconds: u64) -> (ClusterSpec, Observation) {
+    let (spec, mut observed) = with_failing_canary("", seconds);
+    pod_mut(&mut observed, 1).waiting_reason = None;
+    (spec, observed)
+}
+
+#[test]
+fn lost_node_does_not_get_a_template_rolled_back() {
+    let after = |seconds| now() + Duration::from_secs(seconds);
+    for fail_node in NODE_FAILURES {
+        let (spec, mut on_good_node) = with_silent_canary(200);
+        let mut observed = on_good_node.clone();
+        fail_node(&mut observed);
+        on_good_node.previous_status = assert_waits(&spec, &observed).status;
+
+        // If the node stays down, the member is replaced like any other.
+        let replace = Action::UpdateState(StateUpdate::ReplacementStarted("m1".into()));
+        assert_eq!(decide(&spec, &observed, after(100)).action, replace);
+
+        // If it returns, the template gets its two minutes again, but no more.
+        for (seconds, is_rolled_back) in [(10, false), (129, false), (130, true)] {
+            let decision = decide(&spec, &on_good_node, after(seconds));
+            assert_eq!(
+                bad_template_of(&decision).is_some(),
+                is_rolled_back,
+                "{seconds}"
+            );
+            on_good_node.previous_status = decision.status;
+        }
+    }
+}
