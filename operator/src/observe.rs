@@ -104,6 +104,9 @@ impl Children {
             maps.get_opt(&name),
         )?;
 
+        let mut claims = by_name(claims);
+        volumes::add_unlabelled_claims(client, namespace, &sets, &mut claims).await?;
+
         let unlabelled_members = match persisted {
             None => volumes::unlabelled_members(client, namespace, cluster).await?,
             Some(_) => Vec::new(),
@@ -113,7 +116,7 @@ impl Children {
             unlabelled_members,
             sets,
             pods: by_name(pods),
-            claims: by_name(claims),
+            claims,
             maps: by_name(config_maps),
             persisted: persisted
                 .as_ref()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
@@ -95,6 +96,29 @@ pub(crate) async fn read_node_affinity(
             Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => None,
             Err(error) => return Err(error),
         };
+    }
+    Ok(())
+}
+
+/// Adds the members' PVCs that a list by label has missed. A Pod mounts its PVC by name, so a PVC
+/// that has lost its labels still holds the member's data.
+pub(crate) async fn add_unlabelled_claims(
+    client: &Client,
+    namespace: &str,
+    sets: &[StatefulSet],
+    claims: &mut BTreeMap<String, PersistentVolumeClaim>,
+) -> kube::Result<()> {
+    let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
+    for set in sets {
+        let name = names::claim(&set.name_any());
+        if claims.contains_key(&name) {
+            continue;
+        }
+
+        // The operator's role may list PVCs, but not get them.
+        let params = ListParams::default().fields(&format!("metadata.name={name}"));
+        let mut found = api.list(&params).await?.into_iter();
+        claims.extend(found.find(|it| it.name_any() == name).map(|it| (name, it)));
     }
     Ok(())
 }

@@ -597,13 +597,16 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
     if parts.method == Method::GET {
         let Some(name) = segments.get(1) else {
             let mut list = server.list(segments[0]);
-            // Everything in the world belongs to the cluster `c`, unless it says otherwise.
+            // Everything in the world belongs to the cluster `c`, unless it says otherwise. A PVC
+            // must say so, because it can lose its labels.
             let selected = parts
                 .uri
                 .query()
                 .and_then(|query| query.split_once("cluster%3D"));
             let selected = selected.and_then(|(_, rest)| rest.split(['&', '%']).next());
-            if let Some(cluster) = selected.filter(|cluster| *cluster != "c") {
+            let needs_label =
+                |cluster: &&str| *cluster != "c" || segments[0] == "persistentvolumeclaims";
+            if let Some(cluster) = selected.filter(needs_label) {
                 let items = list["items"].as_array_mut().unwrap();
                 items.retain(|item| item["metadata"]["labels"][names::CLUSTER_LABEL] == cluster);
             }

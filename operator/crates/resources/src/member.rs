@@ -446,7 +446,6 @@ pub fn mount_root_password(cluster: &Cluster<'_>, set: &mut StatefulSet) {
 pub fn claim(cluster: &Cluster<'_>, member: &str) -> PersistentVolumeClaim {
     let storage = &cluster.spec.storage;
     let mut metadata = custom_claim_metadata(cluster, member);
-    label(&mut metadata, names::MEMBER_LABEL, member);
     if cluster.spec.tls.peer.mode == TlsMode::Required {
         annotate(&mut metadata, names::PEER_TLS_ANNOTATION, "true");
     }
@@ -466,6 +465,7 @@ fn custom_claim_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
     let storage = &cluster.spec.storage;
     let mut metadata = cluster.retained_metadata(&names::claim(member));
     add_metadata(&mut metadata, &storage.labels, &storage.annotations);
+    label(&mut metadata, names::MEMBER_LABEL, member);
 
     let mut custom = ObjectMeta::default();
     add_metadata(&mut custom, &storage.labels, &storage.annotations);
@@ -480,7 +480,8 @@ fn custom_claim_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
 }
 
 /// Returns the merge patch that updates the labels and annotations of a PVC, or `None` if they are
-/// up to date. It removes only those that an earlier spec has set.
+/// up to date. It removes only those that an earlier spec has set, and restores the labels by which
+/// the operator finds the PVC.
 pub fn claim_metadata_patch(
     cluster: &Cluster<'_>,
     member: &str,
@@ -494,7 +495,16 @@ pub fn claim_metadata_patch(
             .cloned()
     };
     let desired = custom_claim_metadata(cluster, member);
-    if record(live) == record(&desired) {
+    let has_label = |key: &str| {
+        let value = |metadata: &ObjectMeta| metadata.labels.as_ref()?.get(key).cloned();
+        value(live) == value(&desired)
+    };
+    let keys = [
+        names::MANAGED_BY_LABEL,
+        names::CLUSTER_LABEL,
+        names::MEMBER_LABEL,
+    ];
+    if record(live) == record(&desired) && keys.into_iter().all(has_label) {
         return None;
     }
 

@@ -127,3 +127,15 @@ async fn existing_claims_follow_the_spec_and_keep_foreign_metadata() {
         assert_eq!(actual, expected);
     }
 }
+
+#[tokio::test]
+async fn claim_that_has_lost_its_labels_gets_them_back() {
+    let harness = three_member_cluster().await;
+    let path = &harness.paths("persistentvolumeclaims")[0];
+    let labels = harness.world().object_mut(path)["metadata"]["labels"].take();
+
+    harness.settle().await;
+
+    assert_eq!(harness.condition("StorageHealthy"), "True AsExpected");
+    assert_eq!(harness.get(path)["metadata"]["labels"], labels);
+}

@@ -158,7 +158,7 @@ pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
         let name = &member.name;
         let action = Action::DeleteMember {
             name: name.clone(),
-            // A PVC that was not observed may only have lost its labels.
+            // Never delete a PVC that was not observed.
             deletes_claim: should_delete_claims(context) && member.claim.is_some(),
         };
         let why = format!("{name} is no longer a member");
