@@ -180,6 +180,7 @@ pub fn observe_pod(pod: &Pod) -> PodObservation {
             .map(ToOwned::to_owned),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
         started_at: first_start_time(pod).or_else(|| pod.creation_timestamp().map(|time| time.0)),
+        running_since: running_server(pod).map(|(since, _)| since),
         template_hash: pod
             .annotations()
             .get(names::TEMPLATE_HASH_ANNOTATION)
@@ -206,11 +207,16 @@ fn restore_result(pod: &Pod) -> Option<String> {
 
 /// When the server container started. `None` if it is not running or has restarted.
 fn first_start_time(pod: &Pod) -> Option<Timestamp> {
+    let (started_at, restarts) = running_server(pod)?;
+    (restarts == 0).then_some(started_at)
+}
+
+/// When the server container last started, and how often it has restarted, if it is running.
+fn running_server(pod: &Pod) -> Option<(Timestamp, i32)> {
     let mut containers = pod.status.as_ref()?.container_statuses.iter().flatten();
     let server = containers.find(|container| container.name == names::SERVER_CONTAINER)?;
     let running = server.state.as_ref()?.running.as_ref()?;
-    let started_at = running.started_at.as_ref()?.0;
-    (server.restart_count == 0).then_some(started_at)
+    Some((running.started_at.as_ref()?.0, server.restart_count))
 }
 
 /// Returns the time from which the kubelet counts as unresponsive: the deletion timestamp of a

@@ -5506,7 +5506,8 @@ spec:
                         default: 1h
                         description: |-
                           How long a learner may take to catch up, or a member to repair its storage, before it is
-                          replaced.
+                          replaced. Unless this is below the default, a running member gets at least 20 minutes for
+                          each GiB of the database.
                         maxLength: 32
                         minLength: 1
                         pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -6205,7 +6206,7 @@ spec:
                       nullable: true
                       type: integer
                     dbSizeBytes:
-                      description: Database size in bytes.
+                      description: Last reported database size in bytes.
                       format: int64
                       nullable: true
                       type: integer

@@ -931,7 +931,8 @@ pub struct MemberReplacement {
     /// while the other voters do not. The new member is added first. `0s` disables this.
     pub slow_after: DurationText,
     /// How long a learner may take to catch up, or a member to repair its storage, before it is
-    /// replaced.
+    /// replaced. Unless this is below the default, a running member gets at least 20 minutes for
+    /// each GiB of the database.
     pub learner_stuck_after: DurationText,
     /// Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned
     /// or deleted node does not count towards the limit, but a limit of 0 prevents those

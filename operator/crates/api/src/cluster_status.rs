@@ -145,7 +145,7 @@ pub struct MemberStatus {
     /// Number of Raft log entries not yet applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raft_lag: Option<u64>,
-    /// Database size in bytes.
+    /// Last reported database size in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub db_size_bytes: Option<i64>,
     /// Database bytes in use.

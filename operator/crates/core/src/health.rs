@@ -65,6 +65,8 @@ pub(crate) struct MemberHealth<'a> {
     pub(crate) failing_since: Option<Timestamp>,
     /// Whether Kubernetes reports that its node is down or unreachable.
     pub(crate) is_node_down: bool,
+    /// Whether it may still be loading a large store. No timeout expires while it is.
+    pub(crate) is_loading: bool,
     /// Whether it has been starting or unhealthy for longer than a learner may take to catch up.
     pub(crate) is_stuck: bool,
 }
@@ -103,6 +105,7 @@ pub(crate) fn assess_members(
             damage: damage(observed, member),
             failing_since: assessor.failing_since(member),
             is_node_down: assessor.is_node_down(member),
+            is_loading: assessor.is_loading(member),
             is_stuck: assessor.is_stuck(member),
         };
         (member.name.as_str(), health)
@@ -182,6 +185,7 @@ impl Assessor<'_> {
         let since = self.failing_since(member);
         if pod.is_none_or(|pod| !pod.is_ready && is_pod_current(member))
             && since.is_some_and(|since| has_elapsed(self.now, since, timeout))
+            && !self.is_loading(member)
         {
             HealthState::TemplateFailed
         } else {
@@ -267,14 +271,50 @@ impl Assessor<'_> {
         if damage(self.observed, member).is_none_or(|damage| damage.is_disk_failing) {
             return false;
         }
-        entered_state_at(self.observed, &member.name, &FAILING_STATES)
-            .is_none_or(|since| !self.has_elapsed_since_outage(since, self.timeouts.catch_up))
+        entered_state_at(self.observed, &member.name, &FAILING_STATES).is_none_or(|since| {
+            !self.has_elapsed_since_outage(since, self.catch_up_timeout(member))
+        })
     }
 
     fn is_stuck(&self, member: &MemberObservation) -> bool {
         let states = [MemberState::Starting, MemberState::Unhealthy];
         entered_state_at(self.observed, &member.name, &states)
-            .is_some_and(|since| has_elapsed(self.now, since, self.timeouts.catch_up))
+            .is_some_and(|since| has_elapsed(self.now, since, self.catch_up_timeout(member)))
+    }
+
+    /// Only a member that runs can be receiving a snapshot.
+    fn catch_up_timeout(&self, member: &MemberObservation) -> Duration {
+        match self.running_since(member) {
+            Some(_) => self.timeouts.copy,
+            None => self.timeouts.catch_up,
+        }
+    }
+
+    /// Whether the member has started so recently that it may still be reading its store. This does
+    /// not depend on the probe, because the member responds a little before its Pod is ready.
+    fn is_loading(&self, member: &MemberObservation) -> bool {
+        let load = self.timeouts.load;
+        let is_recent = |since: Timestamp, limit| !has_elapsed(self.now, since, limit);
+        // Otherwise, a member that crashes before it has finished would be loading forever.
+        let total = load.saturating_add(self.timeouts.unhealthy_after);
+
+        !load.is_zero()
+            && member.pod.as_ref().is_some_and(|pod| !pod.is_ready)
+            && damage(self.observed, member).is_none()
+            && self
+                .running_since(member)
+                .is_some_and(|at| is_recent(at, load))
+            && self
+                .failing_since(member)
+                .is_none_or(|at| is_recent(at, total))
+    }
+
+    /// Returns when the member's process started, if it is known to be running. The status of a Pod
+    /// on a lost node is stale.
+    fn running_since(&self, member: &MemberObservation) -> Option<Timestamp> {
+        let pod = member.pod.as_ref()?;
+        pod.running_since
+            .filter(|_| !pod.is_terminating && !self.is_node_down(member))
     }
 
     /// Returns when the member stopped serving. A new template resets this time, because it may fix
@@ -295,6 +335,7 @@ impl Assessor<'_> {
     /// Returns when the member stopped serving, if it has been down for `unhealthyAfter`.
     fn timed_out_since(&self, member: &MemberObservation) -> Option<Timestamp> {
         self.failing_since(member)
+            .filter(|_| !self.is_loading(member))
             .filter(|since| self.has_elapsed_since_outage(*since, self.timeouts.unhealthy_after))
     }
 

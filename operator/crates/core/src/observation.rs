@@ -420,6 +420,8 @@ pub struct PodObservation {
     pub node: Option<String>,
     /// When the server first started or, until then, when the Pod was created.
     pub started_at: Option<Timestamp>,
+    /// When the server's container last started, or `None` if it is not running.
+    pub running_since: Option<Timestamp>,
     /// The server's image tag, or `None` if the image is pinned by digest.
     pub image_tag: Option<String>,
     /// Hash of the template it runs.

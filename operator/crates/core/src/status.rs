@@ -159,7 +159,10 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
             .map(|response| response.revision)
             .or(previous.and_then(|previous| previous.revision)),
         raft_lag: response.map(|r| r.raft_index.saturating_sub(r.raft_applied_index)),
-        db_size_bytes: response.map(|response| response.db_size_bytes),
+        // Keep the last reported size: the time that the member gets to start depends on it.
+        db_size_bytes: response
+            .map(|response| response.db_size_bytes)
+            .or(previous.and_then(|previous| previous.db_size_bytes)),
         db_in_use_bytes: response.map(|response| response.db_in_use_bytes),
         message,
     }

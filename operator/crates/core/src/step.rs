@@ -66,7 +66,7 @@ pub(crate) struct Context<'a> {
 impl<'a> Context<'a> {
     pub(crate) fn new(spec: &'a ClusterSpec, observed: &'a Observation, now: Timestamp) -> Self {
         static EMPTY: LazyLock<PersistedState> = LazyLock::new(PersistedState::default);
-        let timeouts = Timeouts::new(spec);
+        let timeouts = Timeouts::new(spec, observed);
         Self {
             spec,
             observed,

@@ -85,6 +85,7 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
         let started_at = started_at.max(member.template_applied_at);
         started_at.is_some_and(|at| !context.has_elapsed(at, RESTART_TIMEOUT))
+            || context.health_of(member).is_loading
     };
 
     // A new spec does not move the reset to a second member, which could cost the quorum. A new

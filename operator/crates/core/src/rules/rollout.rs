@@ -91,7 +91,8 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
             && m.phase == MemberPhase::Running
             && m.desired_replicas != 0
             && !pod.is_some_and(|pod| pod.is_ready && !pod.is_terminating)
-            && started_at.is_none_or(|at| !context.has_elapsed(at, limit))
+            && (started_at.is_none_or(|at| !context.has_elapsed(at, limit))
+                || context.health_of(m).is_loading)
             && pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
     };
     let is_rollout = observed

@@ -1,6 +1,6 @@
 //! Members that are not serving, but have not failed.
 
-use metastore_operator_core::NodeObservation;
+use metastore_operator_core::{NodeObservation, StorageState};
 use serde_json::{from_value, json};
 
 use super::*;
@@ -71,5 +71,116 @@ fn lost_node_does_not_get_a_template_rolled_back() {
             );
             on_good_node.previous_status = decision.status;
         }
+    }
+}
+
+/// With this size, a member gets 40 minutes to start, and 160 minutes to receive a snapshot.
+const LARGE_STORE_BYTES: i64 = 8 << 30;
+const MINUTE: u64 = 60;
+
+/// Lets m2 report a large store, and the process of the member `id` run for `seconds`.
+fn run_with_large_store(observed: &mut Observation, id: usize, seconds: u64) {
+    response_mut(&mut observed.members[1]).db_size_bytes = LARGE_STORE_BYTES;
+    pod_mut(observed, id).running_since = Some(ago(seconds));
+}
+
+#[test]
+fn template_is_not_rolled_back_while_its_member_may_be_loading_a_large_store() {
+    for (seconds, is_rolled_back) in [(40 * MINUTE - 1, false), (40 * MINUTE, true)] {
+        // A member responds a little before its Pod is ready.
+        for probe in [Probe::Failed("no response".into()), member(1).probe] {
+            let (spec, mut observed) = with_silent_canary(seconds);
+            run_with_large_store(&mut observed, 1, seconds);
+            observed.members[0].probe = probe;
+
+            let decision = decide(&spec, &observed, now());
+            assert_eq!(bad_template_of(&decision).is_some(), is_rolled_back);
+            assert_eq!(is_wait(&decision), !is_rolled_back, "{decision:?}");
+        }
+    }
+
+    // A container that is not running gets no extra time.
+    let (spec, mut observed) = with_failing_canary("CrashLoopBackOff", 121);
+    response_mut(&mut observed.members[1]).db_size_bytes = LARGE_STORE_BYTES;
+    assert!(bad_template_of(&decide(&spec, &observed, now())).is_some());
+}
+
+#[test]
+fn size_of_a_single_member_is_remembered_while_it_restarts() {
+    let (spec, mut observed) = healthy_cluster(1);
+    response_mut(&mut observed.members[0]).db_size_bytes = LARGE_STORE_BYTES;
+    observed.previous_status = decide(&spec, &observed, ago(1)).status;
+
+    observed.serialized_template = "new".into();
+    observed.member_list = None;
+    fail_member(&mut observed, 1);
+    pod_mut(&mut observed, 1).running_since = Some(now());
+    for minutes in [0, 1, 39, 40] {
+        let decision = decide(
+            &spec,
+            &observed,
+            now() + Duration::from_secs(minutes * MINUTE),
+        );
+        assert_eq!(bad_template_of(&decision).is_some(), minutes == 40);
+        observed.previous_status = decision.status;
+    }
+}
+
+#[test]
+fn voter_is_not_replaced_while_it_may_be_loading_a_large_store() {
+    let is_replaced = |down_minutes: u64, running_minutes: u64, unhealthy_after: &str| {
+        let (mut spec, mut observed) = with_member_down_for(down_minutes * MINUTE);
+        spec.recovery.member_replacement.unhealthy_after = unhealthy_after.into();
+        run_with_large_store(&mut observed, 3, running_minutes * MINUTE);
+        !is_wait(&decide(&spec, &observed, now()))
+    };
+
+    assert!(!is_replaced(39, 39, "5m"));
+    assert!(is_replaced(40, 40, "5m"));
+    assert!(is_replaced(5, 600, "5m"), "it failed long after its start");
+    assert!(is_replaced(45, 1, "5m"), "it keeps crashing");
+    assert!(is_replaced(2, 2, "2m"), "the user wants a shorter timeout");
+}
+
+#[test]
+fn learner_gets_more_time_to_receive_a_large_store() {
+    let is_removed = |minutes: u64, is_running: bool, stuck_after: &str| {
+        let (mut spec, mut observed) = with_learner_at(0);
+        spec.recovery.member_replacement.learner_stuck_after = stuck_after.into();
+        set_state_for(&mut observed, "m4", MemberState::Starting, minutes * MINUTE);
+        run_with_large_store(&mut observed, 4, minutes * MINUTE);
+        let pod = pod_mut(&mut observed, 4);
+        pod.is_ready = false;
+        pod.running_since = pod.running_since.filter(|_| is_running);
+        matches!(
+            next_action(&spec, &observed),
+            Action::RemoveMember { id: 4, .. }
+        )
+    };
+
+    assert!(!is_removed(159, true, "1h"));
+    assert!(is_removed(160, true, "1h"));
+    assert!(is_removed(60, false, "1h"), "it is not running");
+    assert!(
+        is_removed(10, true, "10m"),
+        "the user wants a shorter timeout"
+    );
+    assert!(!is_removed(179, true, "3h"), "the user wants a longer one");
+}
+
+#[test]
+fn repair_gets_more_time_with_a_large_store() {
+    for (minutes, should_wait) in [(159, true), (160, false)] {
+        let (spec, mut observed) = healthy_cluster(3);
+        fail_member(&mut observed, 3);
+        observed.members[2].storage = StorageState::Repairing("catching up".into());
+        set_state_for(
+            &mut observed,
+            "m3",
+            MemberState::Repairing,
+            minutes * MINUTE,
+        );
+        run_with_large_store(&mut observed, 3, minutes * MINUTE);
+        assert_eq!(is_wait(&decide(&spec, &observed, now())), should_wait);
     }
 }
