@@ -5534,8 +5534,11 @@ spec:
                       unhealthyAfter:
                         default: 5m
                         description: |-
-                          How long a member may be down before it is replaced. Also the timeout for a new member's
-                          Pod to start.
+                          How long a member may be down before it is replaced. The time restarts with a new Pod, with
+                          a new template, and after an outage of the cluster. A new member is replaced after this time
+                          if its node is lost. A value below 2 minutes also shortens the time until a bad template is
+                          rolled back. Unless this is below the default, a member that has just started gets at least
+                          5 minutes for each GiB of the database.
                         maxLength: 32
                         minLength: 1
                         pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$

@@ -103,7 +103,8 @@ spec:
               recoverQuorum:
                 description: |-
                   Recovers from permanent quorum loss using one surviving member. Writes it has not received
-                  are lost.
+                  are lost. The task waits until no member's state has changed for a minute. It is rejected if
+                  the cluster has a quorum or is hibernated, or if another member is a better survivor.
                 nullable: true
                 properties:
                   acceptDataLoss:

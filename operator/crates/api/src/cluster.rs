@@ -923,8 +923,11 @@ pub struct RecoverySpec {
 pub struct MemberReplacement {
     /// Whether the operator replaces failed members.
     pub enabled: bool,
-    /// How long a member may be down before it is replaced. Also the timeout for a new member's
-    /// Pod to start.
+    /// How long a member may be down before it is replaced. The time restarts with a new Pod, with
+    /// a new template, and after an outage of the cluster. A new member is replaced after this time
+    /// if its node is lost. A value below 2 minutes also shortens the time until a bad template is
+    /// rolled back. Unless this is below the default, a member that has just started gets at least
+    /// 5 minutes for each GiB of the database.
     pub unhealthy_after: DurationText,
     /// How long a member may stay slow before it is replaced. A member is slow if, at every check,
     /// it lags by more than 50000 log entries or takes over a second to report its status,

@@ -60,7 +60,8 @@ pub struct TaskSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replace_member: Option<ReplaceMemberTask>,
     /// Recovers from permanent quorum loss using one surviving member. Writes it has not received
-    /// are lost.
+    /// are lost. The task waits until no member's state has changed for a minute. It is rejected if
+    /// the cluster has a quorum or is hibernated, or if another member is a better survivor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recover_quorum: Option<RecoverQuorumTask>,
     /// Restores a backup into this cluster. Names, addresses, certificates and the root password
