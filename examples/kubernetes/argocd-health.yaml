@@ -4,6 +4,10 @@ data:
   resource.customizations: |
     "metastore.io/*":
       health.lua: |
+        -- A backup store only holds settings, and has no status to wait for.
+        if obj.kind == "MetaStoreBackupStore" then
+          return { status = "Healthy" }
+        end
         local status = obj.status or {}
         local health = { status = "Progressing", message = "Waiting for the operator" }
         if status.observedGeneration ~= obj.metadata.generation then

@@ -12,7 +12,7 @@ warn_skipped() {
 source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 cd "$(dirname "${BASH_SOURCE[0]}")"
 ensure_packages jq=jq
-for script in install install-clients install-haproxy install-nginx install-promtool install-strace; do
+for script in install install-clients install-haproxy install-lua install-nginx install-promtool install-strace; do
     "./$script.sh"
 done
 ./install-browser.sh || warn_skipped "the web UI is not tested: there is no Chromium"

@@ -70,6 +70,11 @@ pub fn promtool() -> PathBuf {
     run_installer("tools/install-promtool.sh").join("promtool")
 }
 
+/// Returns the path of Lua 5.1, which `tests/tools/install-lua.sh` finds or installs on first use.
+pub fn lua() -> PathBuf {
+    run_installer("tools/install-lua.sh").join("lua5.1")
+}
+
 /// Returns the path of HAProxy, which `tests/tools/install-haproxy.sh` finds or installs on first
 /// use.
 pub fn haproxy() -> PathBuf {
