@@ -159,6 +159,9 @@ fn read_only_options() -> Options {
     let mut options = Options::default();
     // Otherwise RocksDB creates a LOG file in the directory.
     options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
+    // RocksDB divides the limit on open files among the shards of its table cache. With its 64
+    // shards, two files that share one would evict each other, and be reopened for every read.
+    options.set_table_cache_num_shard_bits(0);
     options
 }
 

@@ -35,6 +35,9 @@ use crate::spill::SPILLED_ROW;
 const LOOKUP_BATCH: usize = 1 << 18;
 /// What a lookup adds to the bytes that are reported to the throttle, for the rest of its block.
 const LOOKUP_BYTES: usize = 512;
+/// What it adds on top in a store that needs several batches. The records of one batch are then so
+/// far apart that each lookup reads a block of its own.
+const SCATTERED_LOOKUP_BYTES: usize = 4096;
 
 /// What [`verify`] has checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -323,7 +326,12 @@ impl Verifier<'_> {
     fn run_lookups(&mut self) -> Result<(), EngineError> {
         let mut lookups = std::mem::take(&mut self.lookups);
         lookups.sort_unstable_by_key(|lookup| lookup.revision);
+        let are_scattered = lookups.len() == LOOKUP_BATCH;
+
         for lookup in lookups {
+            if are_scattered {
+                (self.throttle)(SCATTERED_LOOKUP_BYTES)?;
+            }
             let expected = self.get_put(lookup.revision)?.map(|record| {
                 checksum((
                     record.previous,
