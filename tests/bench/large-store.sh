@@ -30,6 +30,7 @@ esac
 if [ -z "${BIN_DIR:-}" ]; then
     BIN_DIR=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$here/../../target}/release")
     if [ "${options[0]}" != --metastore= ]; then
+        # shellcheck source=.ci/scripts/environment.sh
         source "$here/../../.ci/scripts/environment.sh"
         (cd "$here/../.." && cargo build --release --workspace --bin={metastore,metastorectl,metastoreutl,metastore-operator})
     fi

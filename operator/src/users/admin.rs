@@ -134,7 +134,7 @@ impl<'a> AdminSession<'a> {
     }
 
     /// Whether the MetaStoreCluster still exists, and is not being deleted. Uninstalling a chart
-    /// deletes it together with its users' objects, but the volumes may be retained, with all users.
+    /// deletes it together with its users' objects, but may retain the volumes with all users.
     async fn is_cluster_alive(&self) -> kube::Result<bool> {
         let clusters: Api<MetaStoreCluster> = self.context.api(self.cluster.namespace);
         let cluster = clusters.get_metadata_opt(self.cluster.name).await?;

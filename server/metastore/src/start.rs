@@ -423,8 +423,8 @@ struct MemberData {
     log: RaftLog,
     state_machine: Arc<StateMachine>,
     should_bootstrap: bool,
-    /// The KV hash for the initial corruption check and how long it took, or `None` if that check is
-    /// skipped.
+    /// The KV hash for the initial corruption check and how long it took, or `None` if that check
+    /// is skipped.
     hash_at_start: Option<(HashKv, Duration)>,
 }
 

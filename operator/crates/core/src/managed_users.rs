@@ -73,8 +73,8 @@ impl ManagedUsers {
         Some(&entry.name)
     }
 
-    /// Whether an existing user's password may be replaced with a random one. That is only so if the
-    /// operator has created the user: the password of an adopted user was chosen by someone else.
+    /// Whether an existing user's password may be replaced with a random one. That is only so if
+    /// the operator has created the user: someone else chose the password of an adopted user.
     pub fn may_generate_password(&self, name: &str) -> bool {
         let mut entries = self.current();
         entries.any(|entry| entry.name == name && entry.state == State::Created)

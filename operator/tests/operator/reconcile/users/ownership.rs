@@ -179,7 +179,7 @@ async fn user_is_not_created_before_it_is_recorded() {
     assert_eq!(fixture.log_in("chosen").await, None);
 }
 
-/// Uninstalling a chart deletes the cluster and its users' objects at once, but may retain the data.
+/// Uninstalling a chart deletes the cluster and its users' objects at once, but may keep the data.
 #[tokio::test]
 async fn users_survive_the_deletion_of_their_cluster_during_a_sync() {
     let fixture = Fixture::new().await;
