@@ -136,8 +136,13 @@ impl Assessor<'_> {
         let pod = member.pod.as_ref();
         let is_node_responsive = pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
             && !self.is_node_down(member);
-        if is_template_untested && self.has_desired_template(member) && is_node_responsive {
-            return self.state_with_untested_template(member);
+        if is_template_untested && self.has_desired_template(member) {
+            if self.has_learner_failed(member) {
+                return HealthState::TemplateFailed;
+            }
+            if is_node_responsive {
+                return self.state_with_untested_template(member);
+            }
         }
 
         let cannot_start = |pod: &PodObservation| {
@@ -190,6 +195,37 @@ impl Assessor<'_> {
             HealthState::TemplateFailed
         } else {
             HealthState::TryingTemplate
+        }
+    }
+
+    /// Whether the member is a learner that has failed in a way that its template can explain.
+    ///
+    /// A lost node is not held against a new template, so its member is replaced, and the learner
+    /// is the second member to try the template. If the learner's node goes down too, the template
+    /// is the likely cause, for example because it lets the Pod exhaust the node's memory. Without
+    /// a rollback, each further replacement would take down another node.
+    fn has_learner_failed(&self, member: &MemberObservation) -> bool {
+        let is_learner = list_entry_of(self.observed, member).is_some_and(|it| it.is_learner);
+        let Some(pod) = (member.pod.as_ref()).filter(|_| is_learner && is_pod_current(member))
+        else {
+            return false;
+        };
+        if self.is_node_down(member) {
+            return true;
+        }
+
+        // A learner that runs may be receiving a snapshot. One that waits for a node or a volume
+        // says nothing about the template, because that is common after a node has been lost.
+        match &pod.waiting_reason {
+            None => pod.running_since.is_some() && self.is_stuck(member),
+            Some(WaitingReason::Unscheduled(_)) => false,
+            Some(reason) if reason.is_setup() => false,
+            Some(_) => {
+                let added_at =
+                    entered_state_at(self.observed, &member.name, &[MemberState::Starting]);
+                let since = added_at.max(pod.started_at).max(member.template_applied_at);
+                since.is_some_and(|since| has_elapsed(self.now, since, self.timeouts.restart))
+            }
         }
     }
 

@@ -74,6 +74,69 @@ fn lost_node_does_not_get_a_template_rolled_back() {
     }
 }
 
+/// The member that first got a new template has been removed. Its replacement, the learner m1, has
+/// that template too, and has not responded since it was added `seconds` ago.
+fn with_silent_replacement(seconds: u64) -> (ClusterSpec, Observation) {
+    let (spec, mut observed) = with_silent_canary(seconds);
+    observed.member_list.as_mut().unwrap()[0].is_learner = true;
+    observed.previous_status.members[0].state = MemberState::Starting;
+    observed.previous_status.operation = None;
+    for member in &mut observed.members[1..] {
+        response_mut(member).leader_id = 2;
+    }
+    (spec, observed)
+}
+
+fn rolls_back(spec: &ClusterSpec, observed: &Observation) -> bool {
+    bad_template_of(&decide(spec, observed, now())).is_some()
+}
+
+#[test]
+fn template_is_rolled_back_if_the_replacement_loses_its_node_too() {
+    for fail_node in NODE_FAILURES {
+        let (spec, mut observed) = with_silent_replacement(60);
+        fail_node(&mut observed);
+        assert!(rolls_back(&spec, &observed));
+
+        // A template that has worked before is not to blame.
+        observed.serialized_template = String::new();
+        assert!(!rolls_back(&spec, &observed));
+    }
+}
+
+#[test]
+fn template_is_rolled_back_if_the_replacement_cannot_run_with_it() {
+    for reason in ["CrashLoopBackOff", "ImagePullBackOff"] {
+        for (seconds, expected) in [(119, false), (120, true)] {
+            let (spec, mut observed) = with_silent_replacement(seconds);
+            pod_mut(&mut observed, 1).waiting_reason = Some(waiting(reason));
+            assert_eq!(rolls_back(&spec, &observed), expected, "{reason}");
+        }
+    }
+
+    // A learner that runs may be receiving a snapshot, so it gets all the time for that.
+    for (minutes, expected) in [(59, false), (60, true)] {
+        let (spec, mut observed) = with_silent_replacement(minutes * MINUTE);
+        pod_mut(&mut observed, 1).running_since = Some(ago(minutes * MINUTE));
+        assert_eq!(rolls_back(&spec, &observed), expected, "{minutes}");
+    }
+}
+
+/// After a node is lost, there is often no other node or volume for the replacement.
+#[test]
+fn template_is_not_rolled_back_while_the_replacement_waits_for_a_node_or_a_volume() {
+    let unscheduled = WaitingReason::Unscheduled("0/3 nodes are available".into());
+    for (node, reason) in [
+        (None, unscheduled),
+        (Some("node-1".into()), waiting("ContainerCreating")),
+    ] {
+        let (spec, mut observed) = with_silent_replacement(600 * MINUTE);
+        pod_mut(&mut observed, 1).node = node;
+        pod_mut(&mut observed, 1).waiting_reason = Some(reason);
+        assert!(!rolls_back(&spec, &observed));
+    }
+}
+
 /// With this size, a member gets 40 minutes to start, and 160 minutes to receive a snapshot.
 const LARGE_STORE_BYTES: i64 = 8 << 30;
 const MINUTE: u64 = 60;
