@@ -87,10 +87,7 @@ impl Applier<'_> {
                 name,
                 deletes_claim,
             } => self.delete_member(name, *deletes_claim).await,
-            Action::RetireClaim {
-                name,
-                deletes_claim,
-            } => self.retire_claim(name, *deletes_claim).await,
+            Action::RetireClaim { name } => self.retire_claim(name, false).await,
             Action::ExpandVolume { name, bytes } => self.expand_volume(name, *bytes).await,
             Action::AddLearner { peer_url, .. } => Ok(self.leader()?.add_learner(peer_url).await?),
             Action::Promote { id, .. } => Ok(self.leader()?.promote(*id).await?),

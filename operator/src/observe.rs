@@ -338,7 +338,11 @@ fn orphan_claims(
         .values()
         .filter(|claim| claim.metadata.deletion_timestamp.is_none())
         .filter(|claim| !volumes::is_retired(claim))
-        .filter_map(|claim| claim.labels().get(names::MEMBER_LABEL).cloned())
+        .filter_map(|claim| {
+            // A copy of a member's PVC has the same labels, but another name.
+            let member = claim.labels().get(names::MEMBER_LABEL)?;
+            (claim.name_any() == names::claim(member)).then(|| member.clone())
+        })
         .filter(|name| !members.iter().any(|member| &member.name == name))
         .collect()
 }

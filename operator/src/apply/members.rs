@@ -92,9 +92,26 @@ impl Applier<'_> {
         };
         let mut annotations = string_map([(names::PHASE_ANNOTATION, phase.into())]);
         if let Some(id) = member_id {
+            self.record_cluster_id_on_claim(name).await?;
             annotations.insert(names::MEMBER_ID_ANNOTATION.to_owned(), format!("{id:x}"));
         }
         self.annotate(name, annotations).await
+    }
+
+    /// Records on a member's PVC which cluster it belongs to. The first member responds before the
+    /// identity ConfigMap has the ID.
+    async fn record_cluster_id_on_claim(&self, name: &str) -> anyhow::Result<()> {
+        let response = self.member(name).and_then(|member| member.probe.response());
+        let persisted = self.observed.observation.persisted.as_ref();
+        let id = response.map(|response| response.cluster_id);
+        let Some(id) = id.or_else(|| persisted?.cluster_id) else {
+            return Ok(());
+        };
+
+        let annotations = string_map([(names::CLUSTER_ID_ANNOTATION, &format!("{id:x}"))]);
+        let api = self.api::<PersistentVolumeClaim>();
+        ignore_not_found(merge_annotations(&api, &names::claim(name), annotations).await)?;
+        Ok(())
     }
 
     pub(crate) async fn annotate(&self, name: &str, annotations: StringMap) -> anyhow::Result<()> {

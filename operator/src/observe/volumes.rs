@@ -48,6 +48,8 @@ pub(crate) fn observe_claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
         has_default_class: claim
             .annotations()
             .contains_key(names::DEFAULT_CLASS_ANNOTATION),
+        cluster_id: (claim.annotations().get(names::CLUSTER_ID_ANNOTATION))
+            .and_then(|id| u64::from_str_radix(id, 16).ok()),
         requires_peer_tls: claim.annotations().contains_key(names::PEER_TLS_ANNOTATION),
         node_affinity: None,
         is_lost: phase == Some("Lost"),

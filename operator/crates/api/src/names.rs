@@ -29,6 +29,10 @@ pub const RESTARTED_ANNOTATION: &str = "metastore.io/restarted-at";
 /// Annotation on a PVC: its member has run with peer TLS `Required`. The operator falls back on
 /// this annotation if the `<cluster>-identity` ConfigMap is lost.
 pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
+/// Annotation on a PVC: the ID of the cluster whose data it holds, in hexadecimal. It is set when
+/// the member has first started. The operator never deletes a PVC of another cluster ID when it
+/// cleans up after a member.
+pub const CLUSTER_ID_ANNOTATION: &str = "metastore.io/cluster-id";
 /// Annotation on a PVC: the spec named no storage class, so the PVC uses the default class.
 pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
 /// Annotation on a PVC: the labels and annotations that it got from `spec.storage`, as JSON.

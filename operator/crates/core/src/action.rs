@@ -95,12 +95,10 @@ pub enum Action {
         /// again).
         deletes_claim: bool,
     },
-    /// Delete the PVC of a removed member, or mark it as retired.
+    /// Mark a PVC that belongs to no member as retired.
     RetireClaim {
         /// Member name.
         name: String,
-        /// Whether to delete the PVC.
-        deletes_claim: bool,
     },
     /// Expand a member's volume.
     ExpandVolume {

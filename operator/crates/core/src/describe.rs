@@ -37,15 +37,8 @@ impl Display for Action {
                     claim_verb(deletes_claim)
                 )
             }
-            Self::RetireClaim {
-                name,
-                deletes_claim,
-            } => {
-                write!(
-                    f,
-                    "{} the volume of the former member {name}",
-                    claim_verb(deletes_claim)
-                )
+            Self::RetireClaim { name } => {
+                write!(f, "retain the volume of the former member {name}")
             }
             Self::ExpandVolume { name, bytes } => {
                 write!(f, "expand the volume of {name} to {}Mi", bytes >> 20)

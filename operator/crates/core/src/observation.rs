@@ -448,6 +448,8 @@ pub struct ClaimObservation {
     pub storage_class: Option<String>,
     /// The class is the Kubernetes default, because the spec named none.
     pub has_default_class: bool,
+    /// The ID of the cluster whose data it holds, or `None` if its member has never started.
+    pub cluster_id: Option<u64>,
     /// The member that uses this PVC has run in the peer TLS mode `Required`.
     pub requires_peer_tls: bool,
     /// The volume's node affinity, if any and known. It is fetched only in a single-member

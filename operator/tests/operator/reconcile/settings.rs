@@ -139,3 +139,51 @@ async fn claim_that_has_lost_its_labels_gets_them_back() {
     assert_eq!(harness.condition("StorageHealthy"), "True AsExpected");
     assert_eq!(harness.get(path)["metadata"]["labels"], labels);
 }
+
+/// Velero restores a member of an earlier cluster of the same name, with or without its
+/// StatefulSet.
+#[tokio::test]
+async fn restored_claim_of_an_earlier_cluster_is_kept() {
+    for kinds in [
+        &["persistentvolumeclaims"][..],
+        &["persistentvolumeclaims", "statefulsets"],
+    ] {
+        let harness = three_member_cluster().await;
+        let path = &harness.paths("statefulsets")[0];
+        let member = path.strip_prefix("statefulsets/").unwrap();
+        let claim = harness.get(&format!("persistentvolumeclaims/{}", names::claim(member)));
+        let annotations = &claim["metadata"]["annotations"];
+        assert_eq!(annotations[names::CLUSTER_ID_ANNOTATION], "7777");
+
+        let paths = kinds.iter().flat_map(|kind| harness.paths(kind));
+        for path in paths.filter(|path| path.contains(member)) {
+            let copy = harness.get(&path).to_string().replace(member, "c-old");
+            let mut copy: Value = serde_json::from_str(&copy).unwrap();
+            let annotations = &mut copy["metadata"]["annotations"];
+            annotations[names::CLUSTER_ID_ANNOTATION] = json!("1234");
+            annotations[names::MEMBER_ID_ANNOTATION] = json!("5678");
+            if path.starts_with("statefulsets") {
+                copy["spec"]["replicas"] = json!(0);
+            }
+            harness.insert(&path.replace(member, "c-old"), copy);
+        }
+        harness.settle().await;
+
+        let claim = harness.get(&format!("persistentvolumeclaims/{}", names::claim("c-old")));
+        assert_eq!(claim["metadata"]["labels"]["metastore.io/retired"], "true");
+        assert_eq!(harness.paths("statefulsets").len(), 3);
+    }
+}
+
+#[tokio::test]
+async fn copy_of_a_former_members_claim_is_left_alone() {
+    let harness = three_member_cluster().await;
+    let mut copy = harness.get(&harness.paths("persistentvolumeclaims")[0]);
+    copy["metadata"]["name"] = json!("copy");
+    copy["metadata"]["labels"][names::MEMBER_LABEL] = json!("c-former");
+    harness.insert("persistentvolumeclaims/copy", copy.clone());
+
+    harness.settle().await;
+
+    assert_eq!(harness.get("persistentvolumeclaims/copy"), copy);
+}

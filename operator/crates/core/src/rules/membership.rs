@@ -156,10 +156,14 @@ pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     let mut members = observed.members.iter();
     if let Some(member) = members.find(|m| !m.is_deleting && list_entry_of(observed, m).is_none()) {
         let name = &member.name;
+        // Never delete a PVC that was not observed, or one with another cluster's data. A tool such
+        // as Velero may have restored the members of an earlier cluster of the same name.
+        let is_own_claim = member.claim.as_ref().is_some_and(|claim| {
+            claim.cluster_id.is_none() || claim.cluster_id == context.persisted.cluster_id
+        });
         let action = Action::DeleteMember {
             name: name.clone(),
-            // Never delete a PVC that was not observed.
-            deletes_claim: should_delete_claims(context) && member.claim.is_some(),
+            deletes_claim: should_delete_claims(context) && is_own_claim,
         };
         let why = format!("{name} is no longer a member");
         return Some(Step::act(action, why).member_operation(reasons::SCALING_IN, name));

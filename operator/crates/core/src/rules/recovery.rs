@@ -12,8 +12,7 @@ use crate::classify::{ClusterHealth, observed_member};
 use crate::member_facts::{is_claim_terminating, is_pod_current};
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{
-    has_lost_volume, is_under_replacement_limit, list_entry_by_name, may_remove,
-    should_delete_claims, with_down_reason,
+    has_lost_volume, is_under_replacement_limit, list_entry_by_name, may_remove, with_down_reason,
 };
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
@@ -88,10 +87,7 @@ pub(crate) fn retire_members(observed: &Observation, survivor: Option<&str>) -> 
     }
     let mut claims = observed.orphan_claims.iter();
     let name = claims.find(|name| Some(name.as_str()) != survivor)?;
-    let action = Action::RetireClaim {
-        name: name.clone(),
-        deletes_claim: false,
-    };
+    let action = Action::RetireClaim { name: name.clone() };
     let why = format!("retiring the volume of {name}");
     Some(Step::act(action, why))
 }
@@ -182,11 +178,12 @@ pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
             format!("{name} has a volume but no StatefulSet"),
         ));
     }
-    let action = Action::RetireClaim {
-        name: name.clone(),
-        deletes_claim: should_delete_claims(context),
-    };
-    Some(Step::act(action, format!("{name} is no longer a member")))
+
+    // The PVC of a member that the operator removes goes before its StatefulSet. So someone else
+    // has probably put this one here, for example by restoring it, and it must not be deleted.
+    let action = Action::RetireClaim { name: name.clone() };
+    let why = format!("{name} is not a member; its volume is kept");
+    Some(Step::act(action, why))
 }
 
 /// Blocks destructive changes while there is no quorum. A user may still name a survivor, and a

@@ -575,12 +575,9 @@ impl World {
                     self.sets.remove(name);
                 }
             }
-            Action::RetireClaim {
-                name,
-                deletes_claim,
-            } => {
-                self.assert_not_a_member(name, *deletes_claim);
-                self.retire(name, *deletes_claim);
+            Action::RetireClaim { name } => {
+                self.assert_not_a_member(name, false);
+                self.retire(name, false);
             }
 
             Action::AddLearner { peer_url, .. } => {
