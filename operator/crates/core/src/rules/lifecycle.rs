@@ -28,6 +28,9 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
             Scope::Cluster,
             "the cluster is being deleted; Kubernetes garbage-collects its child objects",
         ),
+        // A rejected cluster may never have used the data under its name. That can be what an
+        // earlier cluster has retained, and the rejection may advise deleting this object.
+        (false, false) if context.rejection.is_some() => return None,
         (false, present) if present != deletes_data => Step::act(
             set_finalizer(deletes_data),
             "the finalizer must match the deletion policy",

@@ -306,6 +306,23 @@ fn deleted_cluster_keeps_its_data_unless_the_policy_is_delete() {
     );
 }
 
+/// Without the finalizer, deleting the object deletes no data.
+#[test]
+fn cluster_that_was_never_accepted_does_not_delete_its_predecessors_data() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.deletion.policy = RetainPolicy::Delete;
+    observed.uid = "recreated".into();
+    observed.persisted.as_mut().unwrap().restored_from = Some(String::new());
+    observed.bootstrap_artifact = Some(Ok("a-backup".into()));
+
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Accepted", "False", "InvalidSpec");
+
+    observed.bootstrap_artifact = None;
+    let add_finalizer = Action::SetFinalizer { present: true };
+    assert_eq!(next_action(&spec, &observed), add_finalizer);
+}
+
 #[test]
 fn paused_and_rejected_clusters_are_only_observed() {
     let (mut spec, mut observed) = healthy_cluster(1);
