@@ -22,7 +22,8 @@ use metastore_operator_api::{
     BackupStore, ClusterSpec, DEFAULT_BUMP_REVISION, MetaStoreCluster, names,
 };
 use metastore_operator_core::{
-    MemberObservation, NodeObservation, Observation, PersistedState, SpecContext,
+    MAX_PASSWORD_BYTES, MemberObservation, NodeObservation, Observation, PersistedState,
+    SpecContext,
 };
 use metastore_operator_resources::{
     Cluster, SeedRestore, claim_metadata_patch, member_template, template_hash,
@@ -217,6 +218,8 @@ pub(crate) async fn observe(
         login,
         root_secret_version: passwords.root_secret_version.clone(),
         has_root_password: passwords.desired_root.is_some(),
+        is_root_password_too_long: (passwords.desired_root.as_ref())
+            .is_some_and(|password| password.len() > MAX_PASSWORD_BYTES),
         has_cert_manager: context.capabilities().cert_manager,
         bootstrap_artifact: bootstrap_restore.as_ref().map(|restore| {
             let artifact = restore

@@ -48,6 +48,8 @@ pub struct Observation {
     pub has_cert_manager: bool,
     /// The root Secret contains a password.
     pub has_root_password: bool,
+    /// That password is longer than members accept.
+    pub is_root_password_too_long: bool,
     /// Objects that the operator did not create, but whose names the cluster needs.
     pub name_conflicts: Vec<String>,
     /// Durable operator state. Absent until bootstrapping starts, or if its ConfigMap is lost.

@@ -6,6 +6,7 @@ use metastore_operator_api::{ClusterSpec, names};
 use crate::capacity::{FULL_PERCENT, capacity};
 use crate::observation::{MemberPhase, Observation};
 use crate::schedule::Schedule;
+use crate::user::MAX_PASSWORD_BYTES;
 use crate::version::{Version, is_version_change_allowed};
 
 /// Returns the reason and message for rejecting the spec, or `None` if it is valid.
@@ -41,6 +42,17 @@ pub(crate) fn spec_rejection(
     if let Some(secret) = secret.filter(|_| spec.auth.enabled && !observed.has_root_password) {
         let message = format!("the Secret {} has no `password` key", secret.name);
         return reject(reasons::SECRET_NOT_FOUND, message);
+    }
+    if spec.auth.enabled && observed.is_root_password_too_long {
+        let name = secret.map_or_else(
+            || names::root_secret(&observed.cluster),
+            |it| it.name.clone(),
+        );
+        let message = format!(
+            "the password in the Secret {name} is longer than {MAX_PASSWORD_BYTES} bytes: choose a \
+             shorter one"
+        );
+        return reject(reasons::INVALID_SPEC, message);
     }
     if let Some(message) = version_change_error(spec, observed) {
         return reject(reasons::UNSUPPORTED_VERSION_CHANGE, message);

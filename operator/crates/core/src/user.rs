@@ -108,12 +108,18 @@ fn covers(outer: (&KeyRange, Access), inner: (&KeyRange, Access)) -> bool {
     key <= inner_key && reaches_the_end && access.union(inner_access) == access
 }
 
+/// The longest password that members accept. As in etcd, this is the limit of bcrypt.
+pub const MAX_PASSWORD_BYTES: usize = 72;
+
 /// Whether the operator may manage this cluster's users right now. Always false during a live
 /// migration, because the source cluster then controls the users.
 pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
     let is_paused = spec.paused || observed.is_paused_by_annotation;
     spec.auth.enabled
-        && observed.login == LoginState::Operator
+        && matches!(
+            observed.login,
+            LoginState::Operator | LoginState::RootPasswordChanged
+        )
         && classify(observed).has_quorum()
         && !observed.is_mirroring()
         && !observed.is_deleting

@@ -324,6 +324,26 @@ fn cluster_that_was_never_accepted_does_not_delete_its_predecessors_data() {
 }
 
 #[test]
+fn root_password_that_cannot_be_set_blocks_neither_users_nor_members() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.auth.enabled = true;
+    spec.replicas = 5;
+    observed.is_auth_enabled = Some(true);
+    observed.login = LoginState::RootPasswordChanged;
+    observed.is_root_password_too_long = true;
+
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Accepted", "False", "InvalidSpec");
+    assert!(decision.why.contains("c-root is longer than 72 bytes"));
+    assert!(metastore_operator_core::may_change_users(&spec, &observed));
+
+    // After a rejection, the operator goes on with the last good spec.
+    observed.rollback = Some(("InvalidSpec".into(), "too long".into()));
+    let add_member = StateUpdate::SetPendingMember(Some("c-fresh".into()));
+    assert_eq!(next_change(&spec, &observed), add_member);
+}
+
+#[test]
 fn paused_and_rejected_clusters_are_only_observed() {
     let (mut spec, mut observed) = healthy_cluster(1);
     spec.replicas = 3;
