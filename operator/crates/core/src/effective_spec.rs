@@ -166,6 +166,12 @@ impl EffectiveSpec {
         };
         rollback_spec.storage.retain = self.spec.storage.retain.clone();
 
+        // A scale-out can finish without a good spec being recorded, while a restart waits for the
+        // maintenance window. Rolling it back would delete the volumes of healthy members.
+        if i32::try_from(observed.members.len()).is_ok_and(|it| it > rollback_spec.replicas) {
+            rollback_spec.replicas = rollback_spec.replicas.max(self.spec.replicas);
+        }
+
         // Rolling back must not disable authentication. If no member responds, assume that it is
         // enabled.
         if !rollback_spec.auth.enabled && observed.is_auth_enabled != Some(false) {

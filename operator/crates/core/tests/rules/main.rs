@@ -2508,6 +2508,29 @@ fn rate_limited_replacement_does_not_block_volume_expansion() {
     assert!(matches!(action, Action::ExpandVolume { .. }), "{action:?}");
 }
 
+#[test]
+fn rollback_does_not_undo_a_scale_out() {
+    // Of five members, one may just be missing because it is being replaced.
+    for (members, desired, expected) in [(5, 5, 5), (4, 5, 5), (3, 5, 3), (5, 1, 3)] {
+        let (mut spec, mut observed) = healthy_cluster(members);
+        let good = ClusterSpec {
+            replicas: 3,
+            ..spec.clone()
+        };
+        observed.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&good).ok();
+        spec.replicas = desired;
+        spec.maintenance.window = Some(one_hour_window("not a schedule"));
+
+        let context = SpecContext {
+            persisted: observed.persisted.clone(),
+            ..SpecContext::default()
+        };
+        let effective = EffectiveSpec::new(&spec, &context);
+        let (_, rolled_back) = effective.roll_back(&observed, &context, now()).unwrap();
+        assert_eq!(rolled_back.spec.replicas, expected, "{members}, {desired}");
+    }
+}
+
 /// The generation restarts at 1 when an object is deleted and recreated.
 #[test]
 fn bad_template_is_identified_by_generation_and_hash() {
