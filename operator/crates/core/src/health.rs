@@ -12,6 +12,7 @@ use metastore_operator_api::{MemberReason, MemberState};
 use crate::availability::AvailabilityChange;
 use crate::classify::{is_serving, list_entry_of, voters};
 use crate::damage::{FAILING_STATES, StorageDamage, damage};
+use crate::effective_spec::good_spec;
 use crate::member_facts::{entered_state_at, is_outdated, is_pod_current};
 use crate::observation::{AlarmKind, ListedMember, MemberObservation, Observation, PodObservation};
 use crate::quorum::stop_keeps_quorum;
@@ -211,7 +212,7 @@ impl Assessor<'_> {
             return false;
         };
         if self.is_node_down(member) {
-            return true;
+            return self.has_lost_a_voter();
         }
 
         // A learner that runs may be receiving a snapshot. One that waits for a node or a volume
@@ -227,6 +228,14 @@ impl Assessor<'_> {
                 since.is_some_and(|since| has_elapsed(self.now, since, self.timeouts.restart))
             }
         }
+    }
+
+    /// Whether the cluster has fewer voters than with the last good spec. Otherwise a learner is
+    /// not a replacement, but comes from a scale-out or a relocation.
+    fn has_lost_a_voter(&self) -> bool {
+        let good = self.observed.persisted.as_ref().and_then(good_spec);
+        let replicas = good.and_then(|spec| usize::try_from(spec.replicas).ok());
+        replicas.is_some_and(|replicas| voters(self.observed).len() < replicas)
     }
 
     fn has_desired_template(&self, member: &MemberObservation) -> bool {

@@ -81,6 +81,7 @@ fn with_silent_replacement(seconds: u64) -> (ClusterSpec, Observation) {
     observed.member_list.as_mut().unwrap()[0].is_learner = true;
     observed.previous_status.members[0].state = MemberState::Starting;
     observed.previous_status.operation = None;
+    observed.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&spec).ok();
     for member in &mut observed.members[1..] {
         response_mut(member).leader_id = 2;
     }
@@ -97,6 +98,12 @@ fn template_is_rolled_back_if_the_replacement_loses_its_node_too() {
         let (spec, mut observed) = with_silent_replacement(60);
         fail_node(&mut observed);
         assert!(rolls_back(&spec, &observed));
+
+        // In a scale-out, this would be the first node that is lost.
+        let mut growing = observed.clone();
+        let smaller = healthy_cluster(1).0;
+        growing.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&smaller).ok();
+        assert!(!rolls_back(&spec, &growing));
 
         // A template that has worked before is not to blame.
         observed.serialized_template = String::new();
