@@ -12,6 +12,7 @@ use metastore_operator_api::{
     BackupSummary, JobPhase, LocalReference, MetaStoreBackup, MetaStoreBackupSchedule,
     RestoreSource, RestoreSourceSpec, names,
 };
+use metastore_operator_core::retention::is_from_the_future;
 use metastore_operator_core::schedule::Schedule;
 use metastore_operator_core::{BackupUnavailable, BackupsObservation, PersistedState};
 use metastore_operator_resources::{Cluster, SeedRestore};
@@ -188,6 +189,7 @@ impl Outcomes {
 
             match status.phase {
                 _ if is_expired || status.unconfirmed => continue,
+                _ if is_from_the_future(taken_at, now) => continue,
                 JobPhase::Succeeded => {
                     outcomes.succeeded_at = Some(taken_at);
                     (outcomes.last_failed, outcomes.verification_failed) = (None, None);

@@ -9,7 +9,7 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ConcurrencyPolicy, JobPhase, ScheduleSpec, ScheduleStatus};
 
 use crate::readiness::Readiness;
-use crate::retention::{RetentionCandidate, expired_backups};
+use crate::retention::{RetentionCandidate, expired_backups, is_from_the_future};
 use crate::schedule::Schedule;
 
 /// Maximum time between reconciles.
@@ -136,7 +136,7 @@ pub fn decide_schedule(
         }
     };
 
-    let retry = pending_retry(spec, observed);
+    let retry = pending_retry(spec, observed, now);
     let retry_at = retry.map(|(_, at)| at);
     let new_backup = match observed.missing {
         Some(_) => None,
@@ -171,18 +171,24 @@ pub fn decide_schedule(
     let until_next = next.map(|next| next.0.duration_since(now).unsigned_abs() + DUE_MARGIN);
     ScheduleDecision {
         new_backup,
-        expired: expired(spec, observed),
+        expired: expired(spec, observed, now),
         requeue_after: Some(until_next.unwrap_or(interval).min(interval)),
         status,
     }
 }
 
-fn is_finished(backup: &&ScheduledBackup) -> bool {
-    matches!(backup.phase, JobPhase::Succeeded | JobPhase::Failed)
+fn finished_backups(
+    observed: &ScheduleObservation,
+    now: Timestamp,
+) -> impl Iterator<Item = &ScheduledBackup> {
+    observed.backups.iter().filter(move |backup| {
+        matches!(backup.phase, JobPhase::Succeeded | JobPhase::Failed)
+            && !is_from_the_future(backup.record.taken_at, now)
+    })
 }
 
-fn expired(spec: &ScheduleSpec, observed: &ScheduleObservation) -> Vec<String> {
-    let finished = observed.backups.iter().filter(is_finished);
+fn expired(spec: &ScheduleSpec, observed: &ScheduleObservation, now: Timestamp) -> Vec<String> {
+    let finished = finished_backups(observed, now);
     let own = finished.filter(|backup| backup.is_own);
     let candidates: Vec<_> = own.map(|backup| backup.record.clone()).collect();
 
@@ -196,8 +202,9 @@ fn expired(spec: &ScheduleSpec, observed: &ScheduleObservation) -> Vec<String> {
 fn pending_retry<'a>(
     spec: &ScheduleSpec,
     observed: &'a ScheduleObservation,
+    now: Timestamp,
 ) -> Option<(&'a str, Timestamp)> {
-    let mut finished: Vec<_> = observed.backups.iter().filter(is_finished).collect();
+    let mut finished: Vec<_> = finished_backups(observed, now).collect();
     finished.sort_by_key(|backup| std::cmp::Reverse(backup.record.taken_at));
     let has_failed = |backup: &&&ScheduledBackup| {
         backup.phase == JobPhase::Failed || (spec.verify && !backup.record.is_verified)

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::RetentionSpec;
 
 /// The fields of a backup that retention needs.
@@ -19,6 +19,14 @@ pub struct RetentionCandidate {
     pub has_failed_verification: bool,
     /// The backup passed a test restore.
     pub is_verified: bool,
+}
+
+/// Whether a backup was taken while the clock was ahead. Until that time comes, it would pass for
+/// the newest backup, so that every later one expired at once, and none were ever overdue.
+pub fn is_from_the_future(taken_at: Timestamp, now: Timestamp) -> bool {
+    // The replicas of the operator do not have exactly the same time.
+    const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
+    taken_at.duration_since(now) > MAX_CLOCK_SKEW
 }
 
 /// Returns the names of the backups that no rule keeps.

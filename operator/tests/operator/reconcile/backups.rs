@@ -237,6 +237,18 @@ async fn a_cluster_prunes_only_the_backups_that_it_has_taken_itself() {
 }
 
 #[tokio::test]
+async fn backup_from_a_clock_that_was_ahead_displaces_no_other() {
+    let harness = three_member_cluster().await;
+    add_schedule(&harness);
+    add_backup(&harness, "future", -1000);
+    add_backup(&harness, "old", 24);
+
+    assert_eq!(expired_backups(&harness).await, ["metastorebackups/old"]);
+    harness.settle().await;
+    assert!(!harness.status().to_string().contains("future"));
+}
+
+#[tokio::test]
 async fn no_backup_expires_while_the_cluster_is_gone() {
     let harness = three_member_cluster().await;
     add_schedule(&harness);
