@@ -17,6 +17,7 @@ use metastore_operator_core::schedule::Schedule;
 use metastore_operator_core::{BackupUnavailable, BackupsObservation, PersistedState};
 use metastore_operator_resources::{Cluster, SeedRestore};
 
+use crate::backups::is_expired;
 use crate::context::Context;
 use crate::kubernetes::list_decodable;
 
@@ -181,14 +182,10 @@ impl Outcomes {
             let Some(status) = &backup.status else {
                 continue;
             };
-            let is_expired = backup
-                .annotations()
-                .get(names::EXPIRED_ANNOTATION)
-                .is_some_and(|value| value == "true");
             let taken_at = status.finished_at.as_ref().map_or(now, |time| time.0);
 
             match status.phase {
-                _ if is_expired || status.unconfirmed => continue,
+                _ if is_expired(backup) || status.unconfirmed => continue,
                 _ if is_from_the_future(taken_at, now) => continue,
                 JobPhase::Succeeded => {
                     outcomes.succeeded_at = Some(taken_at);
@@ -267,6 +264,9 @@ pub(crate) async fn resolve_source(
             let Some(DeserializeGuard(Ok(backup))) = api.get_opt(name).await? else {
                 return Ok(Err(BackupUnavailable::NotFound(name.clone())));
             };
+            if is_expired(&backup) {
+                return Ok(Err(BackupUnavailable::Expired(name.clone())));
+            }
             let artifact @ Some(_) = backup.status.unwrap_or_default().artifact else {
                 return Ok(Err(BackupUnavailable::Incomplete(name.clone())));
             };

@@ -280,6 +280,9 @@ pub enum BackupUnavailable {
     /// The named MetaStoreBackup has no artifact.
     #[error("the backup {0} is not complete")]
     Incomplete(String),
+    /// The named MetaStoreBackup is marked as expired, so its artifact may disappear at any time.
+    #[error("the backup {0} has expired, and is being deleted")]
+    Expired(String),
     /// The named MetaStoreBackupStore does not exist.
     #[error("there is no MetaStoreBackupStore {0}")]
     StoreNotFound(String),

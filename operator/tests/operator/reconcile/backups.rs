@@ -249,6 +249,25 @@ async fn backup_from_a_clock_that_was_ahead_displaces_no_other() {
 }
 
 #[tokio::test]
+async fn expired_backup_is_not_restored() {
+    let harness = three_member_cluster().await;
+    add_schedule(&harness);
+    add_backup(&harness, "old", 24);
+    assert_eq!(expired_backups(&harness).await, ["metastorebackups/old"]);
+
+    let restore = json!({"backupRef": {"name": "old"}, "acceptDataLoss": "7777"});
+    add_task(
+        &mut harness.world(),
+        "t",
+        json!({"restoreInPlace": restore}),
+    );
+    harness.settle().await;
+
+    let status = harness.get("metastoretasks/t")["status"].to_string();
+    assert!(status.contains("the backup old has expired"), "{status}");
+}
+
+#[tokio::test]
 async fn no_backup_expires_while_the_cluster_is_gone() {
     let harness = three_member_cluster().await;
     add_schedule(&harness);
