@@ -29,17 +29,25 @@ spec:
           'system:serviceaccount:kube-system:generic-garbage-collector',
           'system:serviceaccount:kube-system:namespace-controller'])
   variables:
-    - name: name
-      expression: "string((object != null ? object : oldObject).metadata.name)"
+    - name: target
+      expression: "object != null ? object : oldObject"
+    # The user's name in the cluster. The API server lets nobody change it.
+    - name: user
+      expression: >-
+        string(variables.target.spec.?name.orValue('') != ''
+          ? variables.target.spec.name : variables.target.metadata.name)
     - name: team
-      expression: "variables.name.split('.')[0]"
+      expression: "variables.user.split('.')[0]"
     - name: prefix
       expression: "variables.team + '/'"
   validations:
+    # The object's name is also that of its Secret, so it must not pass for another team's.
+    - expression: >-
+        object == null || object.metadata.name in
+          [variables.user, string(object.spec.clusterRef.name) + '-' + variables.user]
+      message: "spec.name must be empty, unless the object is named CLUSTER-USER"
     - expression: "('metastore:team:' + variables.team) in request.userInfo.groups"
       messageExpression: "'this user belongs to the group metastore:team:' + variables.team"
-    - expression: "object == null || object.spec.?name.orValue('') in ['', variables.name]"
-      message: "spec.name must be empty, because it could name another team's user"
     - expression: "object == null || object.spec.?roles.orValue([]).size() == 0"
       message: "only an administrator may grant roles"
     - expression: >-

@@ -75,6 +75,11 @@ pub(super) async fn example_policy_confines_a_team(server: &ApiServer) {
         apply(&team, "shop", spec.clone()).await.unwrap();
         apply(&team, "shop.api", spec).await.unwrap();
     }
+    // The chart and a move to another cluster put the cluster's name first.
+    apply(&team, "c-shop.web", json!({"name": "shop.web"}))
+        .await
+        .unwrap();
+
     let root = json!({"roles": ["root"]});
     apply(&admin, "bank", root.clone()).await.unwrap();
 
@@ -96,6 +101,8 @@ pub(super) async fn example_policy_confines_a_team(server: &ApiServer) {
             outside,
         ),
         ("shop.new", json!({"name": "bank"}), "spec.name must be"),
+        ("c-bank", json!({"name": "bank"}), "metastore:team:bank"),
+        ("bank.api", json!({"name": "shop"}), "spec.name must be"),
         ("shopping", json!({}), "metastore:team:shopping"),
         ("bank", json!({}), "metastore:team:bank"),
     ] {
