@@ -232,8 +232,8 @@ impl<'a> AdminSession<'a> {
         let observed = self.check_member(observed).await?;
         if observed.is_unmanaged() {
             let message = format!(
-                "the cluster has a user {name} that the operator did not create. Delete it or \
-                 choose another name"
+                "the cluster has a user {name} that the operator did not create. Choose another \
+                 name, or hand the user over as the guide \"Connect an application\" describes"
             );
             return Err(rejection(reasons::NAME_CONFLICT, message));
         }

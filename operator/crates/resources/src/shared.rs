@@ -343,6 +343,8 @@ fn operator_pods(cluster: &Cluster<'_>) -> Option<NetworkPolicyPeer> {
 pub fn server_alt_names(cluster: &Cluster<'_>) -> Vec<String> {
     let mut alt_names = vec!["localhost".to_owned(), cluster.name.to_owned()];
     alt_names.extend(qualified_names(cluster, cluster.name));
+    // A warm standby connects to the headless Service, which also has members that are not ready.
+    alt_names.extend(qualified_names(cluster, &names::peer_service(cluster.name)));
     alt_names.extend(peer_alt_names(cluster));
     alt_names.extend(cluster.spec.tls.client.alt_names.iter().cloned());
     alt_names

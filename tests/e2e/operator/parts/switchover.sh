@@ -6,21 +6,22 @@
 examples=$root/examples/kubernetes
 applications=(shop orders)
 
-# guide_step NUMBER: prints the commands of a step of the guide.
+# guide_step STEP: prints the commands of a step of the guide. `3:1,3` selects the first and the
+# third code block of step 3.
 guide_step() {
-    awk -v step="$1." '/^## / { in_section = /Move to another cluster/ }
+    awk -v step="${1%:*}." -v blocks="${1#*:}" -v all="$([[ $1 == *:* ]] || echo 1)" '
+        /^## / { in_section = /Move to another cluster/ }
         in_section && /^[0-9]\./ { in_step = ($1 == step) }
-        in_section && in_step && /^ *```/ { in_block = !in_block; next }
-        in_block { print substr($0, 4) }' "$root/docs/guides/applications.md" | grep .
+        in_section && in_step && /^ *```/ { in_block = !in_block; block += in_block; next }
+        in_block && (all || index(blocks, block)) { print substr($0, 4) }
+    ' "$root/docs/guides/applications.md" | grep .
 }
-# follow NUMBER [SED_SCRIPT]: runs a step, after adapting it.
+# follow STEP [SED_SCRIPT]: runs a step, after adapting it.
 follow() {
     local commands
     commands=$(guide_step "$1" | sed "${2:-}")
     env old="$old" new="$new" bash -euo pipefail -c "$commands"
 }
-# The namespace admits only Pods with limits.
-with_resources="s|^  replicas: 1|&\n  pods: {resources: $resources}|"
 
 has_one_pod() { output_is 1 eval "kubectl get pods -l app=$1 -o name | wc -l"; }
 pod_of() { kubectl get pods -l "app=$1" -o jsonpath='{.items[0].metadata.name}'; }
@@ -42,7 +43,7 @@ applications_work() {
         eventually "$name works" writes_and_watches "$name"
     done
 }
-# for_applications NUMBER: runs a step for each application.
+# for_applications STEP: runs a step for each application.
 for_applications() {
     local name
     for name in "${applications[@]}"; do follow "$1" "s/shop/$name/g"; done
@@ -70,10 +71,10 @@ step "two applications use a cluster" start_applications
 # --- a warm standby
 create_standby() {
     follow 2
-    follow 3 "$with_resources"
+    follow 3:1,3
     follow 4
     kubectl delete msu "$new-forgotten"
-    for_applications 5
+    for_applications 5:1
 }
 step "the applications move to a standby" create_standby
 
@@ -88,6 +89,15 @@ cut_over() {
     kubectl wait --for=condition=Ready "msu/$new-shop" "msu/$new-orders" --timeout="${timeout_seconds}s"
     applications_work
     output_is "$before" incarnations
+
+    # A standby that restarts during the cutover must still reach the primary, to lift the fence.
+    eventually "the fenced primary is not ready" output_is False \
+        field pod "$(members "$old")-0" '{.status.conditions[?(@.type=="Ready")].status}'
+    create_pod prober "image: 'metastore:0.1.0', volumeMounts: [{name: tls, mountPath: /tls}],
+        command: [metastorectl, member, list, --cacert=/tls/ca.crt, --cert=/tls/tls.crt, --key=/tls/tls.key,
+            '--endpoints=$(field msc "$new" '{.spec.bootstrap.mirror.endpoints[0]}')', --dial-timeout=30s]" \
+        "volumes: [{name: tls, secret: {secretName: $new-shop-user}}]"
+    eventually "the standby's endpoint still leads to the primary" output_is Succeeded field pod prober '{.status.phase}'
 
     eventually "a Warning names the user without an object" has_warning
     in_shell "$new" metastorectl user get forgotten
@@ -107,16 +117,14 @@ old=$new new=restored
 
 restore() {
     create_volume_store backups
-    kubectl create -f - <<YAML
-{apiVersion: metastore.io/v1alpha1, kind: MetaStoreBackup, metadata: {name: moving},
- spec: {clusterRef: {name: $old}, storeRef: {name: backups}, verify: false}}
-YAML
-    eventually "the backup has succeeded" output_is Succeeded field msb moving '{.status.phase}'
+    kubectl exec deployment/shop -- metastorectl put shop/last write
 
     follow 2
-    follow 3 "$with_resources; s/mirror: .*/restore: {backupRef: {name: moving}}/"
+    follow 3:2,3 "s|deployment/shop|& deployment/orders|; s|app=shop|'app in (shop, orders)'|"
     follow 4
     for_applications 5
+    output_is write value "$new" shop/last
+    eventually "the old cluster has stopped" output_is Hibernated field msc "$old" '{.status.phase}'
 }
 step "the applications move to a restored cluster" restore
 step "the applications get their new Secrets, and the standby is deleted" finish_move
