@@ -7,6 +7,7 @@
 mod authentication;
 mod credentials;
 mod discovery;
+mod expiry;
 mod guide;
 mod listeners;
 mod openssl;

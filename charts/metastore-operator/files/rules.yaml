@@ -246,6 +246,26 @@ groups:
           summary: '{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors.'
           description: 'When they run out, clients cannot connect, and the member exits if it cannot open its own files.'
           runbook: docs/operations/runbooks.md#file-descriptors
+      # Fires in the last tenth of a certificate's life, but at most four weeks ahead. A trusted CA that has signed none of the
+      # member's certificates is ignored if its file has one that lives longer. While the operator is running, it watches the
+      # members' own certificates instead, because it knows when they are due for renewal.
+      - alert: MetaStoreCertificateExpiring
+        expr: |
+          metastore_certificate_expiration_timestamp_seconds{job=~".*(etcd|metastore).*"} - time()
+          < clamp_max((metastore_certificate_expiration_timestamp_seconds - metastore_certificate_not_before_timestamp_seconds) / 10, 28 * 86400)
+          unless metastore_certificate_expiration_timestamp_seconds{role="trusted"}
+            < ignoring (index, role, subject) group_left max without (index, role, subject) (metastore_certificate_expiration_timestamp_seconds)
+          unless (
+            metastore_certificate_expiration_timestamp_seconds{role="own"}
+            and on (namespace, metastore_cluster) last_over_time(metastore_operator_cluster_condition{condition="CertificatesReady"}[15m])
+          )
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The certificate {{ $labels.subject }} in {{ $labels.file }} on {{ $labels.instance }} {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}.'
+          description: 'Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.'
+          runbook: docs/operations/runbooks.md#a-certificate-is-expiring
   - name: metastore-corruption
     rules:
       - alert: MetaStoreStorageCorrupt

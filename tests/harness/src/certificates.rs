@@ -27,7 +27,8 @@ pub struct Request {
     common_name: String,
     hosts: Vec<String>,
     serial: u64,
-    expired: bool,
+    not_before: SystemTime,
+    not_after: SystemTime,
     usages: Vec<ExtendedKeyUsagePurpose>,
 }
 
@@ -47,7 +48,8 @@ pub fn request(common_name: &str) -> Request {
         common_name: common_name.to_owned(),
         hosts: vec!["127.0.0.1".into(), "localhost".into()],
         serial: rand::random::<u32>().into(),
-        expired: false,
+        not_before: SystemTime::now() - 10 * DAY,
+        not_after: SystemTime::now() + 10 * DAY,
         usages: vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
@@ -64,7 +66,13 @@ impl Request {
 
     /// Backdates the certificate so that it expired yesterday.
     pub fn expired(mut self) -> Self {
-        self.expired = true;
+        self.not_after = SystemTime::now() - DAY;
+        self
+    }
+
+    /// Sets the validity period.
+    pub fn valid(mut self, not_before: SystemTime, not_after: SystemTime) -> Self {
+        (self.not_before, self.not_after) = (not_before, not_after);
         self
     }
 
@@ -93,7 +101,13 @@ fn params_for(common_name: &str) -> CertificateParams {
 impl TestCa {
     /// Creates a self-signed CA with this common name.
     pub fn new(name: &str) -> Self {
+        Self::valid_until(name, SystemTime::now() + 3650 * DAY)
+    }
+
+    /// Creates a self-signed CA that expires at `not_after`.
+    pub fn valid_until(name: &str, not_after: SystemTime) -> Self {
         let mut params = params_for(name);
+        params.not_after = not_after.into();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().expect("a key");
@@ -129,13 +143,8 @@ impl TestCa {
                 Err(_) => SanType::DnsName(host.as_str().try_into().expect("a name")),
             })
             .collect();
-        let now = SystemTime::now();
-        params.not_before = (now - 10 * DAY).into();
-        params.not_after = if request.expired {
-            (now - DAY).into()
-        } else {
-            (now + 10 * DAY).into()
-        };
+        params.not_before = request.not_before.into();
+        params.not_after = request.not_after.into();
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let pair = CertPair {

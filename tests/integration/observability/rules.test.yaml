@@ -595,3 +595,181 @@ tests:
       - series: etcd_server_quota_backend_bytes{job="metastore",instance="b"}
         values: "1000x180"
     promql_expr_test: *silent
+  # The tests start at the Unix epoch, so earlier dates are negative.
+  - name: a certificate of one year has four weeks left after half an hour, and is renewed after two hours
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="server.crt",index="0",role="own",subject="CN=x"}
+        values: "-29115000x120 7200x60"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="server.crt",index="0",role="own",subject="CN=x"}
+        values: "2421000x120 31543200x60"
+    alert_rule_test:
+      - eval_time: 29m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts: []
+      - eval_time: 90m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, job: metastore, instance: a, file: server.crt, index: "0", role: own, subject: CN=x}
+            exp_annotations:
+              summary: The certificate CN=x in server.crt on a expires in 27d 23h 0m 0s.
+              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+      - eval_time: 122m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts: []
+  - name: a certificate of one hour is not renewed
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="tls.crt",index="0",role="own",subject="CN=x"}
+        values: "0x70"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="tls.crt",index="0",role="own",subject="CN=x"}
+        values: "3600x70"
+    alert_rule_test:
+      - eval_time: 53m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts: []
+      - eval_time: 56m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, job: metastore, instance: a, file: tls.crt, index: "0", role: own, subject: CN=x}
+            exp_annotations:
+              summary: The certificate CN=x in tls.crt on a expires in 4m 0s.
+              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+      - eval_time: 70m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, job: metastore, instance: a, file: tls.crt, index: "0", role: own, subject: CN=x}
+            exp_annotations:
+              summary: The certificate CN=x in tls.crt on a has expired.
+              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+  - name: certificates of one hour and of one day are renewed at two thirds of their life, and loaded two minutes later
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="hour.crt",index="0",role="own",subject="CN=x"}
+        values: "0x41 2400x39 4800x39 7200x39 9600x39"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="hour.crt",index="0",role="own",subject="CN=x"}
+        values: "3600x41 6000x39 8400x39 10800x39 13200x39"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="day.crt",index="0",role="own",subject="CN=x"}
+        values: "-54000x61 3600x120"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="day.crt",index="0",role="own",subject="CN=x"}
+        values: "32400x61 90000x120"
+    promql_expr_test: *silent
+  - name: an expired CA and an expiring one stay in their bundles, next to their successors
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="0",role="trusted",subject="CN=x"}
+        values: "-315360000x180"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="0",role="trusted",subject="CN=x"}
+        values: "-86400x180"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="1",role="issuer",subject="CN=x"}
+        values: "-31536000x180"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="1",role="issuer",subject="CN=x"}
+        values: "283824000x180"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="clients.crt",index="0",role="trusted",subject="CN=x"}
+        values: "-31536000x180"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="clients.crt",index="0",role="trusted",subject="CN=x"}
+        values: "283824000x180"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="clients.crt",index="1",role="trusted",subject="CN=x"}
+        values: "-315360000x180"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="clients.crt",index="1",role="trusted",subject="CN=x"}
+        values: "86400x180"
+    promql_expr_test: *silent
+  - name: a member still depends on a CA that has a successor, and another CA has none
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="0",role="issuer",subject="CN=x"}
+        values: "-315360000x10"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="0",role="issuer",subject="CN=x"}
+        values: "87000x10"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="1",role="trusted",subject="CN=x"}
+        values: "0x10"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="1",role="trusted",subject="CN=x"}
+        values: "315360000x10"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="clients.crt",index="0",role="trusted",subject="CN=x"}
+        values: "-315360000x10"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="clients.crt",index="0",role="trusted",subject="CN=x"}
+        values: "87000x10"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="b",file="clients.crt",index="0",role="trusted",subject="CN=x"}
+        values: "0x10"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="b",file="clients.crt",index="0",role="trusted",subject="CN=x"}
+        values: "315360000x10"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, job: metastore, instance: a, file: ca.crt, index: "0", role: issuer, subject: CN=x}
+            exp_annotations:
+              summary: The certificate CN=x in ca.crt on a expires in 1d 0h 0m 0s.
+              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+          - exp_labels: {severity: warning, job: metastore, instance: a, file: clients.crt, index: "0", role: trusted, subject: CN=x}
+            exp_annotations:
+              summary: The certificate CN=x in clients.crt on a expires in 1d 0h 0m 0s.
+              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+  # The operator backdates its certificates by a day, so one of an hour is always in its last tenth.
+  - name: the operator renews certificates of one hour, and restarts for five minutes
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="tls.crt",index="0",role="own",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "-86400x41 -84000x39 -81600x39 -79200x39 -76800x39"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="tls.crt",index="0",role="own",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "3600x41 6000x39 8400x39 10800x39 13200x39"
+      - series: metastore_operator_cluster_condition{namespace="shop",metastore_cluster="c",condition="CertificatesReady",pod="old"}
+        values: "1x60 stale"
+      - series: metastore_operator_cluster_condition{namespace="shop",metastore_cluster="c",condition="CertificatesReady",pod="new"}
+        values: "_x66 1x120"
+    promql_expr_test: *silent
+  - name: the operator is gone after ten minutes, and has never managed member b
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="tls.crt",index="0",role="own",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "-86400x60"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="tls.crt",index="0",role="own",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "3600x60"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="b",file="tls.crt",index="0",role="own",subject="CN=x"}
+        values: "-86400x60"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="b",file="tls.crt",index="0",role="own",subject="CN=x"}
+        values: "3600x60"
+      - series: metastore_operator_cluster_condition{namespace="shop",metastore_cluster="c",condition="CertificatesReady",pod="old"}
+        values: "1x10 stale"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, job: metastore, instance: b, file: tls.crt, index: "0", role: own, subject: CN=x}
+            exp_annotations:
+              summary: The certificate CN=x in tls.crt on b expires in 50m 0s.
+              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+      - eval_time: 30m
+        alertname: MetaStoreCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, job: metastore, instance: a, file: tls.crt, index: "0", role: own, subject: CN=x, namespace: shop, metastore_cluster: c}
+            exp_annotations:
+              summary: The certificate CN=x in tls.crt on a expires in 30m 0s.
+              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+          - exp_labels: {severity: warning, job: metastore, instance: b, file: tls.crt, index: "0", role: own, subject: CN=x}
+            exp_annotations:
+              summary: The certificate CN=x in tls.crt on b expires in 30m 0s.
+              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+  - name: the operator does not watch the CA that a user has provided
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="0",role="issuer",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "-315360000x10"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="ca.crt",index="0",role="issuer",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "87000x10"
+      - series: metastore_operator_cluster_condition{namespace="shop",metastore_cluster="c",condition="CertificatesReady"}
+        values: "1x10"
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - labels: '{alertname="MetaStoreCertificateExpiring"}'
+            value: 1

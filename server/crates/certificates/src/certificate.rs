@@ -16,11 +16,13 @@ pub struct Certificate {
     pub common_name: String,
     /// Serial number, big endian without leading zeros.
     pub serial: Vec<u8>,
+    /// The start of the validity period, in seconds since the Unix epoch.
+    pub not_before: i64,
+    /// The end of the validity period, in seconds since the Unix epoch.
+    pub not_after: i64,
     pub(crate) der: CertificateDer<'static>,
     pub(crate) raw_subject: Vec<u8>,
     pub(crate) raw_issuer: Vec<u8>,
-    pub(crate) not_before: i64,
-    pub(crate) not_after: i64,
     pub(crate) key: PublicKey,
     pub(crate) subject_key_id: Option<Vec<u8>>,
     pub(crate) authority_key_id: Option<Vec<u8>>,

@@ -52,6 +52,23 @@ impl TrustStore {
         Self { certificates }
     }
 
+    /// The certificates, in the order of the bundle.
+    #[must_use]
+    pub fn certificates(&self) -> &[Certificate] {
+        &self.certificates
+    }
+
+    /// The position in the bundle of the CA that has signed `certificate`, regardless of dates. If
+    /// that CA was renewed with the same key, this is the version that expires last.
+    #[must_use]
+    pub fn position_of_issuer(&self, certificate: &Certificate) -> Option<usize> {
+        let cas = self.certificates.iter().enumerate();
+        cas.filter(|(_, ca)| ca.raw_subject == certificate.raw_issuer)
+            .filter(|(_, ca)| certificate.check_signed_by(ca, true).is_ok())
+            .max_by_key(|(_, ca)| ca.not_after)
+            .map(|(position, _)| position)
+    }
+
     /// Verifies a peer's certificate and its intermediates.
     ///
     /// # Errors

@@ -74,5 +74,6 @@ fn render(member: &Member) -> Result<Vec<u8>, EngineError> {
     counters::collect(&mut families);
     client_versions::collect(&mut families);
     runtimes::collect(&mut families);
+    metastore_network::tls::collect_metrics(&mut families);
     Ok(metrics::render(families, METRICS.registry()))
 }

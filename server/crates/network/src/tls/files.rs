@@ -1,7 +1,7 @@
 //! Files that are reloaded when they change.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -88,6 +88,11 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
             }),
             reload_lock: Mutex::new(()),
         })
+    }
+
+    /// The first of the paths that the files were opened with.
+    pub(super) fn first_path(&self) -> &Path {
+        &self.paths[0]
     }
 
     /// Returns the current value, or the last good one if the files are now invalid.

@@ -11,19 +11,20 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::TlsError;
+use super::expiry::IDENTITIES;
 use super::files::WatchedFiles;
 
 /// A certificate and its key, reloaded when their files change.
-pub(super) struct Identity(WatchedFiles<CertifiedKey>);
+pub(super) struct Identity(Arc<WatchedFiles<CertifiedKey>>);
 
 impl Identity {
     /// Fails if a file is unreadable or the key does not match the certificate.
     pub(super) fn open(cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
         let paths = vec![cert_file.to_owned(), key_file.to_owned()];
-        WatchedFiles::open(paths, |contents| {
+        let files = WatchedFiles::open(paths, |contents| {
             Ok(certified_key(&contents[0], &contents[1])?)
-        })
-        .map(Self)
+        })?;
+        Ok(Self(IDENTITIES.register(files)))
     }
 }
 

@@ -9,6 +9,7 @@
 mod addresses;
 mod cipher_suites;
 mod client;
+mod expiry;
 mod files;
 mod identity;
 mod peer_certificate;
@@ -27,6 +28,7 @@ use rustls::pki_types::pem::PemObject;
 
 pub use cipher_suites::check_names as check_cipher_suite_names;
 pub use client::ClientTls;
+pub use expiry::collect_metrics;
 pub use peer_certificate::PeerCertificate;
 pub use self_signed::{generate, url_hosts};
 pub use server::{AcceptedConnection, Endpoint, Remote, ServerTls};

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::fmt;
 use std::io;
 use std::path::Path;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use metastore_certificates::{
     Certificate, TrustStore, Usage, VerifyError, schemes, verify_tls12, verify_tls13,
@@ -17,6 +17,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use super::TlsError;
 use super::TlsSettings;
+use super::expiry::CA_FILES;
 use super::files::WatchedFiles;
 
 tokio::task_local! {
@@ -55,7 +56,7 @@ pub(super) struct Verifier {
 }
 
 enum Roots {
-    File(WatchedFiles<TrustStore>),
+    File(Arc<WatchedFiles<TrustStore>>),
     /// The system's CAs. They are loaded lazily, because most members never need them.
     System(LazyLock<TrustStore>),
     /// Any issuer is accepted. The remote side only has to prove that it holds the certificate's
@@ -99,11 +100,11 @@ impl Verifier {
         let roots = if settings.skips_verification {
             Roots::None
         } else if let Some(path) = &settings.trusted_ca_file {
-            let ca_file = watch_ca_file(path);
-            Roots::File(ca_file.map_err(|error| match error {
+            let ca_file = watch_ca_file(path).map_err(|error| match error {
                 TlsError::Unreadable(_) if !path.is_dir() => error,
                 _ => TlsError::Settings(format!("{}: {error}", path.display())),
-            })?)
+            })?;
+            Roots::File(CA_FILES.register(ca_file))
         } else {
             Roots::System(LazyLock::new(TrustStore::system))
         };

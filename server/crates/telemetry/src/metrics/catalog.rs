@@ -356,6 +356,14 @@ metrics! {
             "Leases that this leader expired because no client renewed them.");
         _ = gauge("metastore_leases", "Live leases.");
     }
+    "Certificates" {
+        _ = gauge("metastore_certificate_expiration_timestamp_seconds",
+            "When a certificate that the member has loaded expires, in seconds since the Unix epoch. `index` is its position in the file, from 0. `role` is `own` if the member presents it, `issuer` for a trusted CA that has signed such a certificate, and `trusted` for any other trusted CA.")
+            .labels(&["file", "index", "role", "subject"]);
+        _ = gauge("metastore_certificate_not_before_timestamp_seconds",
+            "When that certificate's validity period starts, in seconds since the Unix epoch.")
+            .labels(&["file", "index", "role", "subject"]);
+    }
 }
 
 /// `docs/reference/metrics.md`.
