@@ -188,6 +188,48 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn leadership_does_not_circle_while_the_source_is_slow_for_all_members() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let source = Member::start(Binary::Etcd).await;
+        let relay = Relay::start(&source.address(), Link::default());
+        let mut cluster = start_mirror_of(&format!("http://{}", relay.address())).await;
+        for _ in 1..3 {
+            cluster.add_member(false).await;
+        }
+
+        // Members volunteer only while the mirror is stalled, and a foreign alarm keeps it stalled.
+        relay.set(Link::with_round_trip(Duration::from_millis(1200)));
+        let alarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Activate as i32,
+            member_id: 1,
+            alarm: pb::AlarmType::Corrupt as i32,
+        };
+        source
+            .client()
+            .maintenance
+            .clone()
+            .alarm(alarm)
+            .await
+            .unwrap();
+
+        let count_transfers = || -> usize {
+            let members = cluster.members.iter();
+            members
+                .map(|member| member.log().matches("to a member that can").count())
+                .sum()
+        };
+        let before = count_transfers();
+        tokio::time::sleep(Duration::from_secs(30)).await;
+
+        // One transfer may happen before the leader has seen a slow response.
+        let transfers = count_transfers() - before;
+        assert!(transfers <= 1, "{transfers} leadership transfers");
+    })
+    .await;
+}
+
 /// Returns an address where connection attempts hang, like that of an unreachable machine.
 async fn black_hole() -> (SocketAddr, TcpListener, Vec<TcpStream>) {
     let socket = TcpSocket::new_v4().unwrap();

@@ -47,6 +47,8 @@ const QUEUED_RESPONSES_MAX: usize = 64;
 const BATCH_BYTES: usize = 1 << 20;
 /// How often the source's identity, compact revision and auth revision are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A leader hands over only if the source takes this many times longer to respond than last time.
+const SOURCE_LATENCY_FACTOR: u32 = 4;
 /// Leases are synced from the source once in this many poll intervals.
 const LEASE_SYNC_TICKS: u32 = 10;
 /// The replication lag above which the mirror counts as behind.
@@ -192,7 +194,12 @@ impl Mirror {
         let mut candidates = self.keyspace.mirror().leader_candidates();
         while candidates.changed().await.is_ok() {
             let candidate = *candidates.borrow_and_update();
-            if let Ok(Ok(_)) = tokio::time::timeout(POLL_INTERVAL, self.check_source()).await {
+
+            // The source may be slow for all members. With a fixed timeout, each leader would then
+            // hand over before it has mirrored anything, and the mirror would never catch up.
+            let latency = *self.source_latency.lock();
+            let check_timeout = POLL_INTERVAL.max(latency * SOURCE_LATENCY_FACTOR);
+            if let Ok(Ok(_)) = tokio::time::timeout(check_timeout, self.check_source()).await {
                 continue;
             }
             tracing::warn!(
@@ -332,7 +339,10 @@ impl Mirror {
     /// header.
     async fn check_source(&self) -> Result<ResponseHeader, IngestError> {
         let local_revision = self.keyspace.reader().revision();
+        let started = Instant::now();
         let header = self.source.header().await?;
+        *self.source_latency.lock() = started.elapsed();
+
         if header.revision < local_revision {
             return Err(source_restored_error(&format!(
                 "its revision went back from {local_revision} to {}",

@@ -65,6 +65,8 @@ pub struct Mirror {
     idle_watch_timeouts: AtomicU32,
     /// Whether the leader is waiting for a batch of mirrored key changes to be applied.
     is_applying: AtomicBool,
+    /// How long the source took to respond to this member's latest successful check.
+    source_latency: Mutex<Duration>,
     /// The revision up to which both histories matched at the last comparison, and when that
     /// comparison ran.
     last_comparison: Mutex<Option<(i64, Instant)>>,
@@ -98,6 +100,7 @@ impl Mirror {
             responses_received: AtomicU64::default(),
             idle_watch_timeouts: AtomicU32::default(),
             is_applying: AtomicBool::default(),
+            source_latency: Mutex::default(),
             last_comparison: Mutex::default(),
             cutover_lock: tokio::sync::Mutex::default(),
             rollback_progress: Mutex::default(),
