@@ -41,6 +41,7 @@ for suite in arm64 control-plane dial-graphs kind live-migration object-stores p
     parts+=("$suite: make e2e SUITE=$suite")
 done
 parts+=(
+    'runbooks: make e2e SUITE=runbooks'
     "upgrade: make e2e SUITE=upgrade OLD=${OLD:-$(previous_release)}"
     'bench: make bench ARGUMENTS="--members 3 --only ^requests"'
     'bench-one-member: make bench'

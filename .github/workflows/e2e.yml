@@ -60,6 +60,8 @@ jobs:
             command: make e2e SUITE=packages
           - name: quick-start
             command: make e2e SUITE=quick-start PROVIDER=kind; make e2e SUITE=quick-start PROVIDER=nodes
+          - name: runbooks
+            command: make e2e SUITE=runbooks
           - name: undo
             command: make e2e SUITE=undo
           - name: upgrade
