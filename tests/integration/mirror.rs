@@ -515,6 +515,50 @@ async fn only_one_mirror_can_cut_over_and_a_later_mirror_fails_to_start() {
     .await;
 }
 
+/// Under kubeadm, MetaStore ends up with etcd's flags, including its data directory.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn the_directory_of_a_fenced_etcd_is_not_imported() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        // This etcd commits its database when it stops. After a kill, only its log has the alarm.
+        let builder = MemberBuilder::new(Binary::Etcd).flag("--backend-batch-interval=1h");
+        let mut source = builder.start().await;
+        let importer = source.builder().clone().binary(Binary::MetaStore);
+        source.client().put("key", "old").await.unwrap();
+        let mirror = start_mirror(&source).await;
+        retry_ctl(&mirror, &["cutover"]).await;
+
+        let assert_rejected = async || {
+            let (status, log) = importer.clone().run_until_exit().await;
+            assert!(!status.success() && log.contains("is stale"), "{log}");
+        };
+        source.kill();
+        assert_rejected().await;
+        source.restart().await;
+        source.terminate().await;
+        assert_rejected().await;
+
+        // A disarmed fence is no obstacle, and neither is an alarm of etcd's own. After a restore,
+        // that has the ID of a member that no longer exists.
+        source.restart().await;
+        let disarmed = ctl_at(&source.endpoint(), &["alarm", "disarm"]);
+        assert!(disarmed.status.success(), "{disarmed:?}");
+        let alarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Activate as i32,
+            member_id: 0x8e9e_05c5_2164_694d,
+            alarm: pb::AlarmType::Corrupt as i32,
+        };
+        source.client().maintenance.alarm(alarm).await.unwrap();
+        source.kill();
+
+        let mut imported = importer.spawn();
+        imported.wait_for_ready_log().await;
+        let (pair, _) = imported.client().get("key").await.unwrap();
+        assert_eq!(pair.unwrap().value, "old");
+    })
+    .await;
+}
+
 /// The source is another MetaStore cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_warm_standby_cuts_over_after_the_source_is_lost() {

@@ -17,6 +17,7 @@ use metastore_proto::{LogIndex, MemberId, Term, human_bytes};
 use super::error::{ImportError, io_error};
 use super::etcd_entries::{CONF_CHANGE, is_cluster_request, translate};
 use super::etcd_members::members_at;
+use super::fence::check_not_fenced;
 use super::import::{
     ImportTarget, NewMember, RestoredAuth, finish, import, is_unfinished, last_revision,
 };
@@ -382,6 +383,7 @@ pub fn import_at_start(
     );
 
     let (database, member) = source.read(lease_ttl_min)?;
+    check_not_fenced(&database, &member.entries)?;
     let revisions = import(&database, &member, &target, &mut |_| {})?;
     tracing::info!(
         revision = revisions.revision,

@@ -14,6 +14,7 @@ pub mod etcd_members;
 pub mod etcd_messages;
 pub mod etcd_output;
 pub mod export;
+pub mod fence;
 pub mod import;
 pub mod placeholders;
 

@@ -95,7 +95,7 @@ fn comparison_error(error: &dyn std::fmt::Display) -> ComparisonError {
 /// Generates a nonzero cutover id. It is also the member id of the source's CORRUPT alarm, where 0
 /// means all members.
 pub(crate) fn new_cutover_id() -> u64 {
-    rand::random::<u64>().max(1)
+    metastore_etcd_convert::fence::id(rand::random())
 }
 
 impl Mirror {
