@@ -9,9 +9,9 @@ packages=()
 command -v g++ >/dev/null || packages+=(g++)
 # Debian appends the version to the name.
 if ! compgen -c clang++ >/dev/null; then
-    command -v apt-get >/dev/null || die "clang++ is missing: install clang and libclang"
-    apt_get update
-    packages+=("$(apt-cache pkgnames clang- | grep -xE 'clang-[0-9]+' | sort -V | tail -n 1)") ||
-        die "apt offers no clang-<version>: install clang and libclang"
+    # The newest one, if apt's lists can be fetched or are there already. Otherwise the default one.
+    apt_get update 2>/dev/null || true
+    newest=$(apt-cache pkgnames clang- 2>/dev/null | grep -xE 'clang-[0-9]+' | sort -V | tail -n 1) || true
+    packages+=("${newest:-clang}")
 fi
 [ ${#packages[@]} = 0 ] || apt_install "${packages[@]}"

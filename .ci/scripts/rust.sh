@@ -1,12 +1,17 @@
 #!/usr/bin/env bash
 # Makes sure that there is a cargo new enough for this repository, and prints its directory if that
-# is not first in PATH. The user's default toolchain is neither switched nor updated.
+# may not be first in PATH. The user's default toolchain is neither switched nor updated.
+#
+# With PINNED_RUST=1, only the pinned version will do. `make check` and the workflows set that, so
+# that a new lint or warning in the next Rust cannot stop a release.
 #
 # It installs only through package managers: rustup if present, or else the `rustup` package of
 # Debian 13, Ubuntu 24.04 and later. It never pipes a downloaded script into a shell. If neither is
 # available, it prints instructions.
 set -euo pipefail
 export RUSTUP_AUTO_INSTALL=0
+
+readonly pinned=1.95.0
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 minimum=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' "$root/Cargo.toml")
@@ -15,47 +20,49 @@ home_bin=${CARGO_HOME:-$HOME/.cargo}/bin
 SAY_AS=rust
 source "$root/tests/tools/common.sh"
 
-is_new_enough() {
-    local cargo=$1 version
-    version=$("$cargo" --version 2>/dev/null | awk '{print $2}') || return 1
-    [ -n "$version" ] && [ "$(printf '%s\n' "$minimum" "$version" | sort -V | head -n 1)" = "$minimum" ]
+# is_suitable CARGO
+is_suitable() {
+    local version
+    version=$("$1" --version 2>/dev/null | awk '{print $2}') || return 1
+
+    if [ -n "${PINNED_RUST:-}" ]; then
+        [ "$version" = "$pinned" ]
+    else
+        [ -n "$version" ] && [ "$(printf '%s\n' "$minimum" "$version" | sort -V | head -n 1)" = "$minimum" ]
+    fi
 }
 
-if command -v cargo >/dev/null && is_new_enough cargo; then
+if is_suitable cargo; then
+    # rustup selects a toolchain by the current directory, and some tools are built in the cache.
+    [ -z "${PINNED_RUST:-}" ] || echo "$(rustc --print sysroot)/bin"
     exit 0
 fi
-if [ -x "$home_bin/cargo" ] && is_new_enough "$home_bin/cargo"; then
+if is_suitable "$home_bin/cargo"; then
     say "to run cargo yourself, put $home_bin first in PATH"
     echo "$home_bin"
     exit 0
 fi
 
-apt_has_package() { apt-cache policy "$1" 2>/dev/null | grep -q 'Candidate: [0-9]'; }
+required="$minimum or newer"
+[ -z "${PINNED_RUST:-}" ] || required=$pinned
+say "this needs Rust $required; found: $(cargo --version 2>/dev/null || echo none)"
 
-give_up() {
-    say "cargo $minimum or newer is required; found: $(cargo --version 2>/dev/null || echo none)."
-    say "Install it from https://rustup.rs, or with your distribution's rustup package, then run make again."
-    exit 1
-}
-
-rustup=$(command -v rustup || true)
-[ -n "$rustup" ] || { [ -x "$home_bin/rustup" ] && rustup=$home_bin/rustup; } || true
-if [ -z "$rustup" ]; then
-    command -v apt-get >/dev/null || give_up
-    say "Rust is missing: installing the package rustup, and with it a toolchain"
-    if ! apt_has_package rustup; then
-        as_root apt-get update -qq >&2 || give_up
+if ! rustup=$(command -v rustup || command -v "$home_bin/rustup"); then
+    if ! apt_install rustup; then
+        # The packages of rustup and cargo conflict, and apt_install removes no package.
+        ! command -v cargo >/dev/null || say "that command replaces the packages cargo and rustc."
+        say "Or install rustup from https://rustup.rs, which needs no root and removes nothing:"
+        echo "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh" >&2
+        exit 1
     fi
-    apt_has_package rustup || give_up
-    as_root apt-get install -y -qq --no-install-recommends rustup >&2 || give_up
-    rustup=$(command -v rustup) || give_up
+    rustup=$(command -v rustup)
 fi
 
-# If the toolchain is installed and new enough, selects it for this directory, so that plain cargo
-# and rust-analyzer use it too. Then prints its directory and exits.
+# If the toolchain is installed and suitable, selects it for this directory, so that plain cargo and
+# rust-analyzer use it too. Then prints its directory and exits.
 try_toolchain() {
     local cargo
-    if cargo=$("$rustup" which --toolchain "$1" cargo 2>/dev/null) && is_new_enough "$cargo"; then
+    if cargo=$("$rustup" which --toolchain "$1" cargo 2>/dev/null) && is_suitable "$cargo"; then
         "$rustup" override set --path "$root" "$1" >&2
         dirname "$cargo"
         exit 0
@@ -63,12 +70,12 @@ try_toolchain() {
 }
 
 try_toolchain stable
-try_toolchain "$minimum"
-# If an outdated "stable" exists, install the minimum version instead, so as not to update the
-# user's default.
-toolchain=stable
-! "$rustup" which --toolchain stable cargo >/dev/null 2>&1 || toolchain=$minimum
-say "installing the Rust toolchain $toolchain with rustup; your default toolchain stays as it is"
-"$rustup" toolchain install "$toolchain" --no-self-update --profile minimal --component clippy,rustfmt >&2 || give_up
-try_toolchain "$toolchain"
-give_up
+try_toolchain "$pinned"
+
+say "installing the toolchain $pinned with rustup; if you have a default toolchain, it stays as it is"
+install=("$rustup" toolchain install "$pinned" --no-self-update --profile minimal --component "clippy,rustfmt")
+! "${install[@]}" >&2 || try_toolchain "$pinned"
+
+say "could not install it. Run this, and try again:"
+echo "  ${install[*]}" >&2
+exit 1

@@ -7,13 +7,8 @@ target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$root/target}")
 [[ -n ${SERVER:-} ]] || make -C "$root" build
 server=$(realpath --canonicalize-existing "${SERVER:-$target/release/metastore}")
 
-if ! { command -v curl && command -v ip; } >/dev/null; then
-  echo "conformance: installing curl and iproute2" >&2
-  as_root=()
-  [[ $(id -u) == 0 ]] || as_root=(sudo -n)
-  "${as_root[@]}" apt-get update -qq >&2
-  "${as_root[@]}" apt-get install -y -qq curl iproute2 >&2
-fi
+source "$root/tests/tools/common.sh"
+ensure_packages curl=curl ip=iproute2
 tools=$("$root/tests/tools/install.sh")
 go=$("$root/tests/tools/go.sh")
 

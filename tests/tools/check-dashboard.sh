@@ -5,9 +5,11 @@ set -euo pipefail
 
 GRAFANA=13.2.3 TYPESCRIPT=5.9.3
 
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 dir=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/grafana-schema-$GRAFANA-$TYPESCRIPT
 if [[ ! -f $dir/installed ]]; then
-  echo "tests/tools/check-dashboard.sh: installing @grafana/schema $GRAFANA from npm" >&2
+  ensure_packages npm=npm
+  say "installing @grafana/schema $GRAFANA from npm"
   npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$dir" \
     "@grafana/schema@$GRAFANA" "typescript@$TYPESCRIPT" >&2
   touch "$dir/installed"

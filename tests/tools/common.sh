@@ -49,19 +49,56 @@ output_is_not() {
 
 # as_root COMMAND…: sudo can prompt for a password only on a terminal.
 as_root() {
-  if [[ $(id -u) == 0 ]]; then "$@"; elif [[ -t 2 ]]; then sudo "$@"; else sudo -n "$@"; fi
+  if [[ $(id -u) == 0 ]]; then
+    "$@"
+  elif ! command -v sudo >/dev/null; then
+    say "this needs root, and sudo is not installed"
+    return 1
+  elif [[ -t 2 ]]; then
+    sudo "$@"
+  else
+    sudo -n "$@"
+  fi
 }
 
-# apt-get fails if another one is running, so scripts that run side by side take turns.
+# apt-get fails if another one is running, so scripts that run side by side take turns. It may not
+# remove a package: to install rustup, for example, it would remove the user's cargo without asking.
 apt_get() {
-  as_root env DEBIAN_FRONTEND=noninteractive flock --close /etc/apt apt-get -qq "$@" >/dev/null
+  as_root env DEBIAN_FRONTEND=noninteractive flock --close /etc/apt \
+    apt-get -qq --option APT::Get::Remove=false "$@" >/dev/null
 }
 
-# apt_install PACKAGE…
+# apt_install PACKAGE…: installs the packages, or else prints the command that would, and fails.
 apt_install() {
+  if ! command -v apt-get >/dev/null; then
+    say "install your distribution's equivalent of these Debian packages, and try again: $*"
+    return 1
+  fi
+
   say "installing Debian packages: $*"
-  apt_get update
-  apt_get install -y --no-install-recommends "$@"
+  apt_get update && apt_get install -y --no-install-recommends "$@" && return
+
+  say "could not install them. Run this as root, and try again:"
+  echo "  apt-get update && apt-get install --no-install-recommends $*" >&2
+  return 1
+}
+
+# apt_download PACKAGE…: downloads the packages into the current directory. That needs root only if
+# apt's lists are missing or out of date.
+apt_download() {
+  if ! command -v apt-get >/dev/null; then
+    say "this needs Debian or Ubuntu, to download these packages: $*"
+    return 1
+  fi
+
+  apt-get download -qq "$@" &>/dev/null && return
+
+  if ! apt_get update; then
+    say "could not download $*. Run this as root, and try again:"
+    echo "  apt-get update" >&2
+    return 1
+  fi
+  apt-get download -qq "$@" >&2
 }
 
 # ensure_packages COMMAND=PACKAGE…: installs the packages whose command is missing.
@@ -88,10 +125,17 @@ find_or_unpack() {
   flock 9
   if [[ ! -x $cache$file ]]; then
     say "downloading the Debian package $package"
-    apt_get update
-    (cd "$cache" && rm -f ./*.deb && apt-get download -qq "$package" >&2)
+    (cd "$cache" && rm -f ./*.deb && apt_download "$package")
     dpkg-deb --fsys-tarfile "$cache"/*.deb | tar -x -C "$cache" ".$file"
     rm -f "$cache"/*.deb
   fi
   dirname "$cache$file"
+}
+
+# pip_install DIRECTORY ARGUMENT…: creates a virtual environment, and runs `pip install` in it.
+pip_install() {
+  # Debian's python3 lacks the module that puts pip into a new environment.
+  python3 -c 'import ensurepip' 2>/dev/null || apt_install python3 python3-venv
+  python3 -m venv --clear "$1" >&2
+  "$1/bin/pip" install --quiet --disable-pip-version-check "${@:2}" >&2
 }

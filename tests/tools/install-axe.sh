@@ -5,10 +5,12 @@ set -euo pipefail
 
 VERSION=4.14.1
 
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 dir=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/axe-core-$VERSION
 
 if [[ ! -f $dir/node_modules/axe-core/axe.min.js ]]; then
-  echo "tests/tools/install-axe.sh: installing axe-core $VERSION from npm" >&2
+  ensure_packages npm=npm
+  say "installing axe-core $VERSION from npm"
   npm install --silent --no-audit --no-fund --prefix "$dir" "axe-core@$VERSION" >&2
 fi
 echo "$dir/node_modules/axe-core"

@@ -30,9 +30,7 @@ mkdir -p "$install_dir"
 cp -r "$here/integration/clients/." "$install_dir/"
 
 say "Python"
-command -v python3 >/dev/null || apt_install python3 python3-venv
-python3 -m venv "$install_dir/venv" >&2 || { apt_install python3-venv; python3 -m venv --clear "$install_dir/venv" >&2; }
-"$install_dir/venv/bin/pip" install --quiet --disable-pip-version-check -r "$install_dir/python/requirements.txt" >&2
+pip_install "$install_dir/venv" -r "$install_dir/python/requirements.txt"
 printf '#!/bin/sh\ncd "%s/python" && exec "%s/venv/bin/python" "$@"\n' "$install_dir" "$install_dir" >"$install_dir/run-python"
 
 say "Node"
@@ -47,8 +45,7 @@ printf '#!/bin/sh\nexec java -cp "%s/java/target/classes:%s" "$@"\n' "$install_d
 
 say "Rust"
 # The crate needs protoc, which we get from a Python package.
-python3 -m venv "$install_dir/protoc-venv" >&2
-"$install_dir/protoc-venv/bin/pip" install --quiet --disable-pip-version-check "grpcio-tools==$PROTOC_PACKAGE_VERSION" >&2
+pip_install "$install_dir/protoc-venv" "grpcio-tools==$PROTOC_PACKAGE_VERSION"
 printf '#!/bin/sh\nexec "%s/protoc-venv/bin/python" -m grpc_tools.protoc "$@"\n' "$install_dir" >"$install_dir/protoc"
 chmod +x "$install_dir/protoc"
 cp -r "$here/../examples/rust" "$install_dir/rust"

@@ -18,9 +18,11 @@ flock 9
 
 if [[ ! -x haproxy ]]; then
     say "downloading the Debian package haproxy"
-    apt_get update
-    apt-get install --simulate --no-install-recommends haproxy | awk '$1 == "Inst" { print $2 }' |
-        xargs apt-get download -qq >&2
+    # The first download also fetches apt's lists if they are missing, which the simulation needs.
+    apt_download haproxy
+    mapfile -t missing < <(apt-get install --simulate --no-install-recommends haproxy |
+        awk '$1 == "Inst" { print $2 }')
+    apt_download haproxy "${missing[@]}"
     for package in ./*.deb; do
         dpkg-deb --extract "$package" files
         rm "$package"

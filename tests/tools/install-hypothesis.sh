@@ -14,10 +14,7 @@ exec 9>"$cache/lock"
 flock 9
 if [ ! -e "$cache/complete" ]; then
     say "installing hypothesis-jsonschema $JSONSCHEMA_VERSION"
-    python3 -c 'import ensurepip' 2>/dev/null || apt_install python3 python3-venv
-    python3 -m venv --clear "$cache/venv" >&2
-    "$cache/venv/bin/pip" install --quiet --disable-pip-version-check \
-        "hypothesis==$HYPOTHESIS_VERSION" "hypothesis-jsonschema==$JSONSCHEMA_VERSION" >&2
+    pip_install "$cache/venv" "hypothesis==$HYPOTHESIS_VERSION" "hypothesis-jsonschema==$JSONSCHEMA_VERSION"
     touch "$cache/complete"
 fi
 echo "$cache/venv/bin"

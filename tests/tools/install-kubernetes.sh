@@ -51,8 +51,7 @@ from_conda() {
 from_debian() {
   local directory
   say "unpacking the Debian package $1"
-  (cd "$work" && apt-get download -qq "$1" 2>/dev/null) ||
-    { apt_get update && (cd "$work" && apt-get download -qq "$1" >&2); }
+  (cd "$work" && apt_download "$1")
   dpkg-deb --extract "$work/$1"_*.deb "$work/$1"
   for directory in "${@:2}"; do
     find "$work/$1$directory" -maxdepth 1 -type f -exec cp --remove-destination -t "$bin" {} +

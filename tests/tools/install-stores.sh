@@ -33,7 +33,7 @@ install_module() {
 
 install_azurite() {
     [ -x "$bin/azurite-blob" ] && return
-    command -v npm >/dev/null || { say "npm is missing: tests/tools/install-clients.sh installs it"; return 1; }
+    ensure_packages npm=npm
     say "installing azurite $AZURITE_VERSION"
     (cd "$cache" && npm install --silent --no-audit --no-fund --prefix "$cache/azurite" "azurite@$AZURITE_VERSION" >&2)
     ln -sfn ../azurite/node_modules/.bin/azurite-blob "$bin/azurite-blob"

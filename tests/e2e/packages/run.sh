@@ -117,7 +117,7 @@ on a test -d /var/lib/metastore/member
 
 # Migrate from Debian's etcd package.
 on b rm -r /var/lib/metastore /etc/default/metastore
-(cd "$work/b/srv" && apt-get download -qq etcd-server 2>/dev/null)
+(cd "$work/b/srv" && apt_download etcd-server)
 on b sh -c 'dpkg --force-depends --install etcd-server_*.deb' >/dev/null 2>&1
 eventually "etcd serves" on b metastorectl put key from-etcd
 run_guide_section b "Replace etcd on this machine"
