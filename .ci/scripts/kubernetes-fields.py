@@ -39,10 +39,12 @@ def short_name(name):
 
 
 def download():
+    script = pathlib.Path(__file__).parents[2] / "tests/tools/go.sh"
+    go = subprocess.check_output([script], text=True).strip()
     with tempfile.TemporaryDirectory() as directory:
-        subprocess.run(["go", "mod", "init", "fields"], cwd=directory, check=True, capture_output=True)
+        subprocess.run([go, "mod", "init", "fields"], cwd=directory, check=True, capture_output=True)
         modules = [f"k8s.io/{module}@{VERSION}" for module in MODULES]
-        command = ["go", "mod", "download", "-json", *modules]
+        command = [go, "mod", "download", "-json", *modules]
         output = subprocess.run(command, cwd=directory, check=True, capture_output=True, text=True).stdout
     decoder = json.JSONDecoder()
     while output.strip():

@@ -36,7 +36,8 @@ create_go_module() {
 
 build_binaries() {
   export GOTOOLCHAIN=local GOFLAGS='-mod=mod -buildvcs=false -trimpath' CGO_ENABLED=0 GOWORK=off
-  local minor version dir
+  local minor version dir go
+  go=$("$here/go.sh")
   for minor in "${!VERSIONS[@]}"; do
     version=${VERSIONS[$minor]} dir=$cache/$version
     [[ -x $dir/etcd && -x $dir/restore ]] && continue
@@ -46,10 +47,10 @@ build_binaries() {
       create_go_module "$dir" "require go.etcd.io/etcd $MODULE_3_4" 'require go.etcd.io/bbolt v1.3.10' \
         'require golang.org/x/sys v0.18.0' 'require golang.org/x/net v0.23.0' \
         'replace google.golang.org/grpc => google.golang.org/grpc v1.26.0'
-      (cd "$dir" && go build -o etcd go.etcd.io/etcd && go build -o restore go.etcd.io/etcd/etcdctl)
+      (cd "$dir" && "$go" build -o etcd go.etcd.io/etcd && "$go" build -o restore go.etcd.io/etcd/etcdctl)
     else
       create_go_module "$dir" "require go.etcd.io/etcd/server/v3 v$version" "require go.etcd.io/etcd/etcdutl/v3 v$version"
-      (cd "$dir" && go build -o etcd go.etcd.io/etcd/server/v3 && go build -o restore go.etcd.io/etcd/etcdutl/v3)
+      (cd "$dir" && "$go" build -o etcd go.etcd.io/etcd/server/v3 && "$go" build -o restore go.etcd.io/etcd/etcdutl/v3)
     fi
   done
 }
