@@ -40,7 +40,7 @@ operator: ## run the operator on this machine, against the current kubeconfig
 ##@ Build
 
 .PHONY: build
-build: ## build metastore, metastorectl, metastoreutl and metastore-history into target/release, fully optimised
+build: ## build metastore, metastorectl, metastoreutl and metastore-history into target/release, optimised
 	@$(ENVIRONMENT); cargo build --release --package metastore-server --package metastorectl --package metastoreutl --package metastore-history
 
 .PHONY: images
@@ -59,11 +59,11 @@ docs: ## build the documentation as a site with search, into target/book
 
 .PHONY: check
 check: ## check formatting, Rust and shell lints, licences and dependencies; changes nothing
-	@$(ENVIRONMENT); .ci/scripts/check.sh
+	@export PINNED_RUST=1; $(ENVIRONMENT); .ci/scripts/check.sh
 
 .PHONY: fix
 fix: ## format, apply clippy's suggestions, and regenerate the generated files
-	@$(ENVIRONMENT); .ci/scripts/fix.sh
+	@export PINNED_RUST=1; $(ENVIRONMENT); .ci/scripts/fix.sh
 
 .PHONY: format-fixtures
 format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a deliberate format change

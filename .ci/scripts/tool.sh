@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the path of a tool, building it once into the user's cache. Versions are pinned, except for
-# ShellCheck, which comes from the distribution.
+# ShellCheck, which comes from the distribution. The workflows name theirs, and so get version 0.9.
 #
 #   .ci/scripts/tool.sh cargo-deny|mdbook|actionlint|kind|prettier|rumdl|shellcheck
 set -euo pipefail

@@ -9,6 +9,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # The Rust version of .ci/scripts/rust.sh, instead of the runner's.
+  PINNED_RUST: "1"
+
 jobs:
   e2e:
     uses: ./.github/workflows/e2e.yml

@@ -8,6 +8,10 @@ on:
 
 permissions: {}
 
+env:
+  # The Rust version of .ci/scripts/rust.sh, instead of the runner's.
+  PINNED_RUST: "1"
+
 jobs:
   tests:
     uses: ./.github/workflows/tests.yml

@@ -14,6 +14,10 @@ concurrency:
   group: tests-${{ github.ref }}
   cancel-in-progress: true
 
+env:
+  # The Rust version of .ci/scripts/rust.sh, instead of the runner's.
+  PINNED_RUST: "1"
+
 jobs:
   test:
     name: ${{ matrix.command }} on ${{ matrix.runner }}
@@ -68,6 +72,7 @@ jobs:
       - uses: Swatinem/rust-cache@c19371144df3bb44fab255c43d04cbc2ab54d1c4 # v2.9.1
         with:
           save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: .ci/scripts/rust.sh >>"$GITHUB_PATH"
       - run: cargo build --locked --package metastorectl --package metastore-history --package metastore-operator
       - name: Smoke test
         working-directory: target/debug

@@ -99,6 +99,50 @@ fn no_script_defines_a_shared_helper_again() {
     assert_no_violations(&copies, "source tests/tools/common.sh instead of defining:");
 }
 
+/// `apt_install` removes no package, and prints the command that would install what it cannot.
+#[test]
+fn scripts_install_packages_only_through_the_shared_helper() {
+    let mut problems = Vec::new();
+    for path in [".ci", "server", "tests"].into_iter().flat_map(files_under) {
+        let is_script = path.extension().is_some_and(|suffix| suffix == "sh");
+        if !is_script || path == Path::new("tests/tools/common.sh") {
+            continue;
+        }
+
+        for (position, line) in read(&path).lines().enumerate() {
+            if line.contains("apt-get install") && !line.contains("--simulate") {
+                problems.push(format!("{}:{}", path.display(), position + 1));
+            }
+        }
+    }
+    assert_no_violations(&problems, "call apt_install of tests/tools/common.sh in:");
+}
+
+/// The runner's own Rust changes every six weeks, and one new lint would stop a release.
+#[test]
+fn the_workflows_use_the_pinned_rust() {
+    let script = read(Path::new(".ci/scripts/rust.sh"));
+    let pinned = script
+        .lines()
+        .find_map(|line| line.strip_prefix("readonly pinned="))
+        .expect("rust.sh pins a version");
+
+    let mut problems = Vec::new();
+    for path in files_under(".github/workflows") {
+        let workflow = read(&path);
+        if !workflow.contains("\n  PINNED_RUST: \"1\"\n") {
+            problems.push(format!("{} does not set PINNED_RUST", path.display()));
+        }
+
+        for image in workflow.split("container: rust:").skip(1) {
+            if !image.starts_with(&format!("{pinned}-")) {
+                problems.push(format!("{} has another Rust image", path.display()));
+            }
+        }
+    }
+    assert_no_violations(&problems, "use the Rust of .ci/scripts/rust.sh:");
+}
+
 #[test]
 fn the_readme_lists_every_directory_and_suite() {
     let readme = read(Path::new("tests/README.md"));
