@@ -133,15 +133,20 @@ for ((number = 1; number <= members; number++)); do
     pids+=($!)
 done
 
-# If a member has exited, prints the end of the logs and exits too.
+# If a member has exited, exits too. If it has failed, prints the end of the logs.
 exit_if_a_member_exited() {
-    local pid
+    local pid status=0
     for pid in "${pids[@]}"; do
         kill -0 "$pid" 2>/dev/null && continue
-        tail -n 20 "${logs[@]}" >&2
-        say "a member has exited"
-        wait "$pid"
-        exit
+
+        # Ctrl-C reaches the members too, which then exit with 0. The trap above does not run if
+        # this script was started with SIGINT ignored, as another script's background job is.
+        wait "$pid" || status=$?
+        if [ "$status" != 0 ]; then
+            tail -n 20 "${logs[@]}" >&2
+            say "a member has failed with exit status $status"
+        fi
+        exit "$status"
     done
 }
 
