@@ -5,6 +5,7 @@
 #   run-kubernetes.sh up|down
 #
 #   PROVIDER=kind|nodes   default: kind if Docker works, and otherwise the nodes of tests/e2e/cluster
+#   NODE_IMAGE=IMAGE      kind's node image, instead of the one that kind would pull
 #   PROFILE=release       optimised binaries, which take much longer to build
 #   BIN_DIR=DIR           takes the binaries from DIR, and builds nothing
 set -euo pipefail
@@ -25,7 +26,7 @@ export KUBECONFIG=$state/kubeconfig KUBECACHEDIR=$state/kubectl-cache
 check_kind() {
     docker info >/dev/null 2>&1 || die "kind needs Docker, but 'docker info' fails. Try PROVIDER=nodes."
     say "Docker works, so this uses kind. It adds the container $KIND_CLUSTER_NAME-control-plane"
-    say "to Docker, with kind's node image and network."
+    say "to Docker, with ${NODE_IMAGE:-its node image} and its network."
 
     kind=$(.ci/scripts/tool.sh kind)
     ! "$kind" get clusters 2>/dev/null | grep -qx "$KIND_CLUSTER_NAME" ||
@@ -51,7 +52,7 @@ TEXT
 }
 
 start_kind() {
-    "$kind" create cluster --wait 5m
+    "$kind" create cluster --wait 5m ${NODE_IMAGE:+--image "$NODE_IMAGE"}
     "$kind" load image-archive "$state/images.tar"
 }
 

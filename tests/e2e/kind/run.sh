@@ -4,6 +4,7 @@
 #
 #   ARGUMENTS=charts|manifest   what to install (default: charts)
 #   PROVIDER=nodes              uses the nodes of ../cluster instead of kind, and needs root
+#   NODE_IMAGE=IMAGE            kind's node image, instead of the one that kind would pull
 #   REGISTRY                    as for `make dist`; only on kind
 set -euo pipefail
 
@@ -43,7 +44,7 @@ is_pod_recreated_and_ready() { kubectl get pod "$1" -o jsonpath='{.metadata.uid}
 
 start_kind() {
     local image
-    "$kind" create cluster --wait 5m
+    "$kind" create cluster --wait 5m ${NODE_IMAGE:+--image "$NODE_IMAGE"}
     docker load --input "$target"/dist/*-images.tar
     for image in metastore{,-operator}:"$version"; do
         docker tag "$image" "${REGISTRY:+$REGISTRY/}$image"
