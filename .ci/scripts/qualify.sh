@@ -27,6 +27,7 @@ unpacked=$output/run-$$
 # Each part, and its command.
 parts=(
     'conformance: keep_failure make conformance'
+    'kubernetes-integration: keep_failure make conformance SUITES=kubernetes'
     'seeds: make simulate SEEDS=500 PROFILE=dev'
     'endurance: make e2e SUITE=endurance DURATION=60m'
     'robustness: robustness 50'

@@ -1,4 +1,4 @@
-// Command conformance builds the test suites of etcd and kube-apiserver, runs them against a server
+// Command conformance builds the test suites of etcd and Kubernetes, runs them against a server
 // binary, and compares the outcomes with expectations.txt. It also runs the suites of client
 // libraries against that server and etcd, and compares the two. See README.md.
 package main
@@ -27,8 +27,9 @@ type suite struct {
 }
 
 const (
-	etcdModule      = "."
-	apiserverModule = "apiserver"
+	etcdModule       = "."
+	apiserverModule  = "apiserver"
+	kubernetesModule = "kubernetes"
 )
 
 // The suites with the longest tests start first.
@@ -41,6 +42,21 @@ var suites = []suite{
 	{"apiserver-delegator", apiserverModule, "k8s.io/apiserver/pkg/storage/cacher/delegator"},
 	{"apiserver-etcd3", apiserverModule, "k8s.io/apiserver/pkg/storage/etcd3"},
 	{"apiserver-factory", apiserverModule, "k8s.io/apiserver/pkg/storage/storagebackend/factory"},
+	{"kubernetes-apiserver", kubernetesModule, "k8s.io/kubernetes/test/integration/apiserver"},
+	{"kubernetes-transformation", kubernetesModule, "k8s.io/kubernetes/test/integration/controlplane/transformation"},
+	{"kubernetes-garbagecollector", kubernetesModule, "k8s.io/kubernetes/test/integration/garbagecollector"},
+	{"kubernetes-apimachinery", kubernetesModule, "k8s.io/kubernetes/test/integration/apimachinery"},
+	{"kubernetes-client", kubernetesModule, "k8s.io/kubernetes/test/integration/client"},
+	{"kubernetes-etcd", kubernetesModule, "k8s.io/kubernetes/test/integration/etcd"},
+}
+
+// isSelected reports whether the filter selects this suite. Kubernetes' integration tests take long
+// to build, so the filter must name them: "apiserver" does not select "kubernetes-apiserver".
+func (s suite) isSelected(filter *regexp.Regexp) bool {
+	if s.module == kubernetesModule && !strings.Contains(filter.String(), "kubernetes") {
+		return false
+	}
+	return filter.MatchString(s.name)
 }
 
 var (
@@ -73,19 +89,23 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	start := time.Now()
-	var parallel, serial []*test
+	var parallel, heavy, serial []*test
 	for _, t := range tests {
 		switch {
 		case expected.outcomes[t.id()] == exclude:
 			t.outcomes = map[string]outcome{t.id(): exclude}
 		case expected.serial[t.id()]:
 			serial = append(serial, t)
+		case t.suite.module == kubernetesModule:
+			heavy = append(heavy, t)
 		default:
 			parallel = append(parallel, t)
 		}
 	}
-	log.Printf("running %d tests, %d at once, then %d one by one, then %d client suites", len(parallel), *jobs, len(serial), len(clients))
+	log.Printf("running %d tests in parallel, then %d one by one, then %d client suites", len(parallel)+len(heavy), len(serial), len(clients))
 	runAll(ctx, runner, expected, parallel, *jobs)
+	// Each of these starts an API server, which keeps a core busy, and gives up if that is slow.
+	runAll(ctx, runner, expected, heavy, min(*jobs, runtime.NumCPU()))
 	runAll(ctx, runner, expected, serial, 1)
 	var comparisons []comparison
 	for _, s := range clients {
@@ -124,7 +144,7 @@ func selectTests(runner *runner, suiteFilter *regexp.Regexp, expected expectatio
 		unselectedSuites[s.name] = true
 	}
 	for _, s := range suites {
-		if !suiteFilter.MatchString(s.name) {
+		if !s.isSelected(suiteFilter) {
 			unselectedSuites[s.name] = true
 			continue
 		}

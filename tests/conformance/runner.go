@@ -101,13 +101,35 @@ func (r *runner) build(s suite) (tests []*test) {
 	log.Printf("building %s", s.name)
 	goOutput(s.module, "test", "-c", "-tags=e2e", "-vet=off", "-ldflags=-s", "-o", r.binary(s), s.pkg)
 	source := goOutput(s.module, "list", "-f", "{{.Dir}}", s.pkg)
-	for name := range strings.FieldsSeq(string(must(exec.Command(r.binary(s), "-test.list=^Test").Output()))) {
+
+	list := exec.Command(r.binary(s), "-test.list=^Test")
+	list.Env = r.environment(s, os.TempDir())
+	for name := range strings.FieldsSeq(string(must(list.Output()))) {
 		tests = append(tests, &test{suite: s, name: name, source: source})
 	}
 	return tests
 }
 
-// run runs a test once, in a process of its own.
+// environment returns the variables of a test binary. It inherits few, since ETCD_NAME or
+// http_proxy, for example, would affect the tests.
+func (r *runner) environment(s suite, tempDir string) []string {
+	path := os.Getenv("PATH")
+	variables := []string{"TMPDIR=" + tempDir, "CONFORMANCE_SERVER=" + r.bin + "/etcd"}
+	if debug := os.Getenv("EXPECT_DEBUG"); debug != "" {
+		variables = append(variables, "EXPECT_DEBUG="+debug)
+	}
+
+	if s.module == kubernetesModule {
+		// These start the first etcd in PATH, even to list their tests, unless something listens at
+		// this URL. With the default port, 2379, they could write into the developer's own store.
+		path = r.bin + ":" + path
+		variables = append(variables, "KUBE_INTEGRATION_ETCD_URL=http://127.0.0.1:0")
+	}
+	return append(variables, "PATH="+path)
+}
+
+// run runs a test once, in a process of its own. So a test that ends its process fails, and cannot
+// keep the later tests of its package from running.
 func (r *runner) run(ctx context.Context, t *test) {
 	// The test binary dumps its stacks at its own timeout. This later deadline kills a binary that
 	// hangs instead.
@@ -135,11 +157,7 @@ func (r *runner) run(ctx context.Context, t *test) {
 	}
 	command := exec.CommandContext(ctx, arguments[0], arguments[1:]...)
 	command.Dir, command.Stdout, command.Stderr = directory, logFile, logFile
-	// Inherit few variables, since ETCD_NAME or http_proxy, for example, would affect the tests.
-	command.Env = []string{"PATH=" + os.Getenv("PATH"), "TMPDIR=" + tempDir, "CONFORMANCE_SERVER=" + r.bin + "/etcd"}
-	if debug := os.Getenv("EXPECT_DEBUG"); debug != "" {
-		command.Env = append(command.Env, "EXPECT_DEBUG="+debug)
-	}
+	command.Env = r.environment(t.suite, tempDir)
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	start := time.Now()
 	check(command.Start())
