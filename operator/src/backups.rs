@@ -240,7 +240,7 @@ async fn observe_backup(
     let status = stored_status
         .or_else(status_from_annotation)
         .unwrap_or_default();
-    let is_expired = is_expired(backup);
+    let is_expired = backup.is_expired();
 
     let awaited_purpose = awaited_job(&status, is_expired, now);
     let store_name = &backup.spec.store_ref.name;
@@ -402,10 +402,4 @@ fn select_source_member(
         cluster_id,
         pods: spec.job_pod_settings(),
     })
-}
-
-/// Whether retention or a user has marked the backup for deletion.
-pub(crate) fn is_expired(backup: &MetaStoreBackup) -> bool {
-    let annotation = backup.annotations().get(names::EXPIRED_ANNOTATION);
-    annotation.is_some_and(|value| value == "true")
 }

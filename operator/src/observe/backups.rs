@@ -17,7 +17,6 @@ use metastore_operator_core::schedule::Schedule;
 use metastore_operator_core::{BackupUnavailable, BackupsObservation, PersistedState};
 use metastore_operator_resources::{Cluster, SeedRestore};
 
-use crate::backups::is_expired;
 use crate::context::Context;
 use crate::kubernetes::list_decodable;
 
@@ -185,7 +184,7 @@ impl Outcomes {
             let taken_at = status.finished_at.as_ref().map_or(now, |time| time.0);
 
             match status.phase {
-                _ if is_expired(backup) || status.unconfirmed => continue,
+                _ if backup.is_expired() || status.unconfirmed => continue,
                 _ if is_from_the_future(taken_at, now) => continue,
                 JobPhase::Succeeded => {
                     outcomes.succeeded_at = Some(taken_at);
@@ -264,7 +263,7 @@ pub(crate) async fn resolve_source(
             let Some(DeserializeGuard(Ok(backup))) = api.get_opt(name).await? else {
                 return Ok(Err(BackupUnavailable::NotFound(name.clone())));
             };
-            if is_expired(&backup) {
+            if backup.is_expired() {
                 return Ok(Err(BackupUnavailable::Expired(name.clone())));
             }
             let artifact @ Some(_) = backup.status.unwrap_or_default().artifact else {

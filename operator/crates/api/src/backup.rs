@@ -151,3 +151,12 @@ pub enum JobPhase {
     /// Rejected before it started.
     Rejected,
 }
+
+impl MetaStoreBackup {
+    /// Whether retention or a user has marked the backup for deletion.
+    pub fn is_expired(&self) -> bool {
+        let annotations = self.metadata.annotations.as_ref();
+        let annotation = annotations.and_then(|all| all.get(crate::names::EXPIRED_ANNOTATION));
+        annotation.is_some_and(|value| value == "true")
+    }
+}
