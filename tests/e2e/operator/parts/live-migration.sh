@@ -1,5 +1,5 @@
 # kubeadm creates a three-node etcd, which is then live-migrated to MetaStore with the commands and
-# the manifest from docs/guides/live-migration.md. They assume IPv4.
+# the manifest from docs/guides/kubeadm.md. They assume IPv4.
 # shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 # urls PORT [names]: prints the nodes' URLs, comma-separated. With `names`, each is prefixed with
@@ -8,7 +8,7 @@ urls() { for node in 1 2 3; do echo "${2:+node-$node=}https://$(host_port "$(nod
 # guide_commands TEXT: prints the first code block in the guide that contains TEXT.
 guide_commands() {
     awk -v text="$1" '/^```/ { if (found) { printf "%s", block; exit } block = ""; next }
-        { block = block $0 "\n"; found = found || index($0, text) }' "$root/docs/guides/live-migration.md"
+        { block = block $0 "\n"; found = found || index($0, text) }' "$root/docs/guides/kubeadm.md"
 }
 pod_is_ready() { kubectl -n kube-system wait --for=condition=Ready "pod/$1" --timeout=5s; }
 
@@ -75,7 +75,7 @@ step "three static Pods mirror etcd" start_mirror
 move_client_address() {
     local node
     for node in 1 2 3; do
-        in_node "$node" env HOME="$CLUSTER_DIR/node-$node" bash -euc "$(guide_commands 127.0.0.1:2379,)"
+        in_node "$node" bash -euc "$(guide_commands 127.0.0.1:2379,)"
         eventually "etcd releases the address" is_listening "$node" metastore
         eventually "etcd of node $node is back" pod_is_ready "etcd-node-$node"
     done
@@ -91,7 +91,6 @@ cut_over() {
     eventually "the cutover checks pass" ctl cutover --dry-run
     ctl cutover
     for node in 1 2 3; do in_node "$node" rm /etc/kubernetes/manifests/etcd.yaml; done
-    write_manifest 1 existing "$(urls 12380 names)"
     eventually "etcd is gone" eval '! kubectl -n kube-system get pods -o name | grep etcd-'
     wait_for_all_members
     ctl endpoint status --cluster -w table
