@@ -38,7 +38,7 @@ parts=(
     'released-chart: make e2e SUITE=kind PROVIDER=nodes ARGUMENTS=charts'
     'released-manifest: make e2e SUITE=kind PROVIDER=nodes ARGUMENTS=manifest'
 )
-for suite in arm64 control-plane dial-graphs kind live-migration object-stores packages quick-start undo; do
+for suite in arm64 control-plane dial-graphs kind kubeadm live-migration object-stores packages quick-start undo; do
     parts+=("$suite: make e2e SUITE=$suite")
 done
 parts+=(
@@ -184,7 +184,7 @@ for part in "${parts[@]}"; do
 
     say "$name: $command"
     result=passed SECONDS=0
-    if [ "$name" = kind ] && ! docker info &>/dev/null; then
+    if [[ $name == kind || $name == kubeadm ]] && ! docker info &>/dev/null; then
         result='not run: no Docker'
     else
         (eval "$command") &>"$output/$name.log" || { result=failed && failed+=("$name"); }

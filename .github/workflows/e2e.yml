@@ -46,6 +46,8 @@ jobs:
             command: make e2e SUITE=endurance
           - name: kind
             command: make e2e SUITE=kind ARGUMENTS=charts; make e2e SUITE=kind ARGUMENTS=manifest
+          - name: kubeadm
+            command: make e2e SUITE=kubeadm PROFILE=release
           - name: live-migration
             command: make e2e SUITE=live-migration
           - name: dial-graphs
@@ -102,6 +104,7 @@ jobs:
           name: e2e-${{ matrix.name }}
           path: |
             ${{ runner.temp }}/output.log
+            target/e2e-kubeadm/
             target/e2e-operator/
             target/endurance/
             target/kind/
