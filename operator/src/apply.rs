@@ -25,8 +25,8 @@ use crate::kubernetes::{
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, MemberClient};
 use crate::observe::{
-    ClusterView, DEFRAGMENTED_ANNOTATION, FINALIZER, desired_objects, missing_passwords,
-    obsolete_display_name, obsolete_objects,
+    ClusterView, DEFRAGMENTED_ANNOTATION, FINALIZER, desired_objects, is_foreign_claim,
+    missing_passwords, obsolete_display_name, obsolete_objects,
 };
 use crate::random::random_string;
 use crate::{certificates, persisted_state};
@@ -436,7 +436,14 @@ impl Applier<'_> {
     async fn delete_data(&self) -> anyhow::Result<()> {
         let api = self.api::<PersistentVolumeClaim>();
         let selector = child_selector(self.cluster.name);
+        let persisted = self.observed.observation.persisted.as_ref();
+        let cluster_id = persisted.and_then(|persisted| persisted.cluster_id);
         for claim in api.list(&ListParams::default().labels(&selector)).await? {
+            if is_foreign_claim(&claim, cluster_id) {
+                let claim = claim.name_any();
+                tracing::info!(claim, "keeping a volume that is not this cluster's");
+                continue;
+            }
             ignore_not_found(
                 api.delete(&claim.name_any(), &DeleteParams::default())
                     .await,

@@ -35,7 +35,7 @@ pub use self::members::{image_tag, observe_pod};
 pub(crate) use self::objects::{desired_objects, obsolete_display_name, obsolete_objects};
 pub(crate) use self::secrets::{Passwords, missing_passwords};
 pub(crate) use self::tasks::{safety_backup_name, test_restore_job_name, undo_job_name};
-pub(crate) use self::volumes::RETIRED_LABEL;
+pub(crate) use self::volumes::{RETIRED_LABEL, is_foreign_claim};
 use crate::context::Context;
 use crate::kubernetes::child_selector;
 use crate::member_client::MemberClient;

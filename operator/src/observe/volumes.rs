@@ -18,6 +18,16 @@ pub(crate) fn is_retired(claim: &PersistentVolumeClaim) -> bool {
     claim.labels().contains_key(RETIRED_LABEL)
 }
 
+/// Whether a PVC with a cluster's labels is a copy of a member's PVC under another name, or holds
+/// the data of a cluster with another ID.
+pub(crate) fn is_foreign_claim(claim: &PersistentVolumeClaim, cluster_id: Option<u64>) -> bool {
+    let member = claim.labels().get(names::MEMBER_LABEL);
+    let is_copy = member.is_some_and(|member| claim.name_any() != names::claim(member));
+    let recorded_id = observe_claim(claim).cluster_id;
+
+    is_copy || recorded_id.is_some_and(|id| Some(id) != cluster_id)
+}
+
 pub(crate) fn observe_claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
     let requested = claim
         .spec

@@ -187,3 +187,31 @@ async fn copy_of_a_former_members_claim_is_left_alone() {
 
     assert_eq!(harness.get("persistentvolumeclaims/copy"), copy);
 }
+
+#[tokio::test]
+async fn deleting_the_data_spares_copies_and_the_claims_of_other_clusters() {
+    let harness = three_member_cluster().await;
+    harness.spec()["deletion"] = json!({"policy": "Delete"});
+    harness.settle().await;
+
+    let own = harness.get(&harness.paths("persistentvolumeclaims")[0]);
+    let kept = [names::claim("c-old"), "copy".to_owned()];
+    for (name, id) in kept.iter().zip(["1234", "7777"]) {
+        let mut claim = own.clone();
+        claim["metadata"]["name"] = json!(name);
+        claim["metadata"]["labels"][names::MEMBER_LABEL] = json!("c-old");
+        claim["metadata"]["annotations"][names::CLUSTER_ID_ANNOTATION] = json!(id);
+        harness.insert(&format!("persistentvolumeclaims/{name}"), claim);
+    }
+
+    harness.world().object_mut("metastoreclusters/c")["metadata"]["deletionTimestamp"] =
+        json!(Time(Timestamp::now()));
+    harness.pass().await;
+
+    let mut left = harness.paths("persistentvolumeclaims");
+    left.retain(|path| harness.get(path)["metadata"]["deletionTimestamp"].is_null());
+    assert_eq!(
+        left,
+        kept.map(|name| format!("persistentvolumeclaims/{name}"))
+    );
+}

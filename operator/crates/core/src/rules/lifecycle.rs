@@ -19,6 +19,11 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let deletes_data = context.spec.deletion.policy == RetainPolicy::Delete;
     let set_finalizer = |present| Action::SetFinalizer { present };
+
+    // Whether existing data matches `bootstrap.restore` is known only once the backup is found.
+    let may_yet_be_rejected = matches!(observed.bootstrap_artifact, Some(Err(_)))
+        && context.persisted.good_spec_uid != observed.uid;
+
     Some(match (observed.is_deleting, observed.has_finalizer) {
         (true, true) if deletes_data => {
             Step::act(Action::DeleteData, "the policy is to delete the data")
@@ -30,7 +35,7 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
         ),
         // A rejected cluster may never have used the data under its name. That can be what an
         // earlier cluster has retained, and the rejection may advise deleting this object.
-        (false, false) if context.rejection.is_some() => return None,
+        (false, false) if context.rejection.is_some() || may_yet_be_rejected => return None,
         (false, present) if present != deletes_data => Step::act(
             set_finalizer(deletes_data),
             "the finalizer must match the deletion policy",

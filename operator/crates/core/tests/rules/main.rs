@@ -318,6 +318,12 @@ fn cluster_that_was_never_accepted_does_not_delete_its_predecessors_data() {
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Accepted", "False", "InvalidSpec");
 
+    observed.bootstrap_artifact = Some(Err(BackupUnavailable::NotFound("a-backup".into())));
+    assert!(!matches!(
+        next_action(&spec, &observed),
+        Action::SetFinalizer { .. }
+    ));
+
     observed.bootstrap_artifact = None;
     let add_finalizer = Action::SetFinalizer { present: true };
     assert_eq!(next_action(&spec, &observed), add_finalizer);
