@@ -522,7 +522,9 @@ async fn the_directory_of_a_fenced_etcd_is_not_imported() {
     with_test_timeout(TEST_TIMEOUT, async {
         // This etcd commits its database when it stops. After a kill, only its log has the alarm.
         let builder = MemberBuilder::new(Binary::Etcd).flag("--backend-batch-interval=1h");
-        let mut source = builder.start().await;
+        // It does not set its storage version before that either, which `start` would wait for.
+        let mut source = builder.spawn();
+        source.wait_for_ready_log().await;
         let importer = source.builder().clone().binary(Binary::MetaStore);
         source.client().put("key", "old").await.unwrap();
         let mirror = start_mirror(&source).await;
@@ -534,13 +536,17 @@ async fn the_directory_of_a_fenced_etcd_is_not_imported() {
         };
         source.kill();
         assert_rejected().await;
-        source.restart().await;
+
+        // A fenced etcd starts, but serves no reads.
+        source.respawn();
+        source.wait_for_ready_log().await;
         source.terminate().await;
         assert_rejected().await;
 
         // A disarmed fence is no obstacle, and neither is an alarm of etcd's own. After a restore,
         // that has the ID of a member that no longer exists.
-        source.restart().await;
+        source.respawn();
+        source.wait_for_ready_log().await;
         let disarmed = ctl_at(&source.endpoint(), &["alarm", "disarm"]);
         assert!(disarmed.status.success(), "{disarmed:?}");
         let alarm = pb::AlarmRequest {
