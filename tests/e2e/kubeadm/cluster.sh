@@ -122,7 +122,7 @@ create_cluster() {
     for node in 1 2 3; do prepare_node "$node"; done
 
     version=$(on 1 kubeadm version --output short)
-    write_file 1 /root/init.yaml <<YAML
+    write_file 1 /opt/init.yaml <<YAML
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: $version
@@ -136,7 +136,7 @@ failSwapOn: false
 imageGCHighThresholdPercent: 100
 evictionHard: {nodefs.available: 0%, nodefs.inodesFree: 0%, imagefs.available: 0%}
 YAML
-    on 1 kubeadm init --config /root/init.yaml --skip-phases=addon,show-join-command "$ignored_checks"
+    on 1 kubeadm init --config /opt/init.yaml --skip-phases=addon,show-join-command "$ignored_checks"
 
     start_client
     join_node 2
@@ -157,10 +157,10 @@ join_node() {
 
 # edit_configuration SED_ARGUMENT…: edits the ClusterConfiguration in kubeadm's ConfigMap.
 edit_configuration() {
-    configuration | sed "$@" | write_file 1 /root/ClusterConfiguration
-    kubectl_on 1 -n kube-system create configmap kubeadm-config --from-file /root/ClusterConfiguration \
-        --dry-run=client -o yaml | write_file 1 /root/configmap.yaml
-    kubectl_on 1 replace -f /root/configmap.yaml
+    configuration | sed "$@" | write_file 1 /opt/ClusterConfiguration
+    kubectl_on 1 -n kube-system create configmap kubeadm-config --from-file /opt/ClusterConfiguration \
+        --dry-run=client -o yaml | write_file 1 /opt/configmap.yaml
+    kubectl_on 1 replace -f /opt/configmap.yaml
 }
 configuration() { kubectl_on 1 -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}'; }
 

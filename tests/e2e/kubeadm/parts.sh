@@ -17,18 +17,19 @@ part_compaction() {
     start_compacting
 
     step "cp1: an upgrade whose copy of the data directory is overtaken by a compaction"
-    on 1 mkdir -p /root/slow
-    docker cp "$here/slow-cp.sh" "$cluster-cp1:/root/slow/cp"
+    on 1 mkdir -p /opt/slow
+    docker cp "$here/slow-cp.sh" "$cluster-cp1:/opt/slow/cp"
     before=$(configuration_files 1)
-    ! upgrade_node 1 /root/slow 2>&1 | tee "$work/upgrade.log" || die "the upgrade was not aborted"
+    ! upgrade_node 1 /opt/slow 2>&1 | tee "$work/upgrade.log" || die "the upgrade was not aborted"
     grep 'failed to back up etcd data.*No such file' "$work/upgrade.log"
     output_is "$before" configuration_files 1
     check_cluster metastore
 
     step "cp1: the same upgrade again, while the compactions go on"
     until upgrade_node 1 2>&1 | tee "$work/upgrade.log"; do
-        grep -q 'failed to back up etcd data' "$work/upgrade.log" && ((++attempts <= 10)) ||
+        if ! grep -q 'failed to back up etcd data' "$work/upgrade.log" || ((++attempts > 10)); then
             die "the upgrade cannot be repeated"
+        fi
     done
     step "the upgrade succeeded at attempt $attempts"
     stop_compacting
@@ -180,7 +181,9 @@ go_back_to_etcd() {
     guide_everywhere "Go back to etcd" 2
 
     guide 1 "Go back to etcd" 3
-    for node in 2 3; do on 1 cat /root/back.db | write_file "$node" /root/back.db; done
+    for node in 2 3; do
+        on 1 sh -c 'cat ~/back.db' | docker exec --interactive "$cluster-cp$node" sh -c 'cat >~/back.db'
+    done
 
     guide_everywhere "Go back to etcd" 4
     guide_everywhere "Go back to etcd" 5
@@ -253,9 +256,9 @@ reset_and_join() {
 
 # Keeps overwriting a key, compacting the history, and having RocksDB rewrite the files of cp1.
 start_compacting() {
-    on 1 touch /root/compacting
+    on 1 touch /opt/compacting
     # The member restarts during the upgrade, so errors are expected.
-    command_timeout=0 shell 1 'while [ -e /root/compacting ]; do
+    command_timeout=0 shell 1 'while [ -e /opt/compacting ]; do
         revision=$(head -c 500000 /dev/urandom | ctl 127.0.0.1:2379 put /filler -w json | jq .header.revision) &&
             ctl 127.0.0.1:2379 compact --physical "$revision" && ctl 127.0.0.1:2379 defrag || true
         sleep 1
@@ -264,6 +267,6 @@ start_compacting() {
     eventually "the store has been compacted" grep -i 'finished defragmenting' "$work/compactions.log"
 }
 stop_compacting() {
-    on 1 rm /root/compacting
+    on 1 rm /opt/compacting
     wait "$compactor"
 }
