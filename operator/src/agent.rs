@@ -158,7 +158,8 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         }
 
         tracing::info!(?snapshot, ?live, "taking another snapshot");
-        let (next_file, now) = (file.with_extension("next"), Timestamp::now());
+        let next_file = file.with_extension("next");
+        let now = Timestamp::now();
         match take_snapshot(settings, &next_file).await {
             Ok(next) => {
                 std::fs::rename(&next_file, &file)?;
@@ -171,7 +172,9 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         }
     }
     let hash = live.inspect_err(|error| tracing::warn!(%error, "the backup has no hash"));
-    let (created_at, revision, hash) = (Some(created_at), snapshot.revision, hash.ok());
+    let created_at = Some(created_at);
+    let revision = snapshot.revision;
+    let hash = hash.ok();
 
     let file = std::fs::File::open(file)?;
     let upload = artifact::upload(
@@ -372,10 +375,8 @@ async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Man
         );
     };
 
-    let (name, sha256) = (
-        settings.artifact.clone(),
-        Some(manifest.report.sha256.clone()),
-    );
+    let name = settings.artifact.clone();
+    let sha256 = Some(manifest.report.sha256.clone());
     let file = std::fs::File::create(target)?;
     artifact::download(&store, name, settings.encryption_key()?, sha256, file).await?;
     Ok(manifest)

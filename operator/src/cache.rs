@@ -126,8 +126,9 @@ impl Caches {
             });
             self.caches.write().push(cache.clone());
 
-            let (caches, client, capabilities) =
-                (self.clone(), client.clone(), capabilities.clone());
+            let caches = self.clone();
+            let client = client.clone();
+            let capabilities = capabilities.clone();
             let is_served = move || is_installed.is_none_or(|check| check(**capabilities.load()));
             tokio::spawn(async move {
                 cache
@@ -268,7 +269,8 @@ impl Cache {
             }
 
             if let Err(error) = result {
-                let (kind, namespace) = (&self.resource.kind, &self.namespace);
+                let kind = &self.resource.kind;
+                let namespace = &self.namespace;
                 tracing::warn!(kind, namespace, %error, "a watch has failed");
             }
             if let Some(health) = health {
@@ -341,7 +343,8 @@ impl Cache {
             kind: self.resource.kind.clone(),
         });
 
-        let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+        let namespace = object.namespace().unwrap_or_default();
+        let name = object.name_any();
         let cluster = if self.resource.kind == MetaStoreCluster::kind(&()) {
             Some(name.as_str())
         } else if self.has_all_objects() {

@@ -97,7 +97,8 @@ impl Context {
             Some(DeserializeGuard(Ok(store))) => Ok(store.spec),
             Some(DeserializeGuard(Err(invalid))) => {
                 // A store has no status, and the archiver's conditions do not show this error.
-                let (kind, error) = (MetaStoreBackupStore::kind(&()), invalid.error);
+                let kind = MetaStoreBackupStore::kind(&());
+                let error = invalid.error;
                 tracing::warn!(%kind, namespace, name, error, "cannot decode an object");
                 Err(BackupUnavailable::StoreUndecodable {
                     name: name.to_owned(),

@@ -79,7 +79,8 @@ pub(crate) fn run<K: Kind>(
     reconcile: Reconcile<K>,
 ) -> BoxFuture<'static, ()> {
     let watch = context.telemetry.add_watch(&K::kind(&()));
-    let (store, synced_watch) = (controller.store(), watch.clone());
+    let store = controller.store();
+    let synced_watch = watch.clone();
     let sync = async move {
         if store.wait_until_ready().await.is_ok() {
             synced_watch.record_sync();
@@ -87,7 +88,8 @@ pub(crate) fn run<K: Kind>(
     };
 
     let reconcile = move |object: Arc<DeserializeGuard<K>>, context: Arc<Context>| async move {
-        let (namespace, name) = (object.namespace(), object.name_any());
+        let namespace = object.namespace();
+        let name = object.name_any();
         let span = tracing::error_span!("reconcile", kind = %K::kind(&()), namespace, name);
         let outcome = reconcile_if_decoded(&object, &context, reconcile).instrument(span);
         Ok::<_, ReconcileError>(outcome.await?)
@@ -97,7 +99,8 @@ pub(crate) fn run<K: Kind>(
     let policy_streaks = streaks.clone();
     let error_policy =
         move |object: Arc<DeserializeGuard<K>>, error: &ReconcileError, _: Arc<Context>| {
-            let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+            let namespace = object.namespace().unwrap_or_default();
+            let name = object.name_any();
             tracing::warn!(kind = %K::kind(&()), namespace, name, %error, "reconciliation failed");
             Requeue::requeue(policy_streaks.record((namespace, name), &error.0))
         };
@@ -105,7 +108,8 @@ pub(crate) fn run<K: Kind>(
         .shutdown_on_signal()
         .run(reconcile, error_policy, context.clone());
 
-    let (context, namespace) = (context.clone(), namespace.map(str::to_owned));
+    let context = context.clone();
+    let namespace = namespace.map(str::to_owned);
     let handle = move |result| {
         match result {
             Ok((
@@ -203,10 +207,8 @@ async fn report_undecodable<K: Kind>(
     error: &str,
     context: &Context,
 ) -> kube::Result<()> {
-    let (kind, name) = (
-        K::kind(&()),
-        (object.namespace().unwrap_or_default(), object.name_any()),
-    );
+    let kind = K::kind(&());
+    let name = (object.namespace().unwrap_or_default(), object.name_any());
     tracing::warn!(%kind, namespace = name.0, name = name.1, error, "cannot decode an object");
 
     // With a fixed time, repeating the report changes nothing, and so triggers no reconciliation.

@@ -341,7 +341,8 @@ where
     let resource = ApiResource::erase::<K>(&());
     let api = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource);
 
-    let (mut decoded, mut undecodable) = (Vec::new(), Vec::new());
+    let mut decoded = Vec::new();
+    let mut undecodable = Vec::new();
     for object in api.list(&ListParams::default()).await? {
         match serde_json::from_value(to_json(&object)) {
             Ok(object) => decoded.push(object),
@@ -406,7 +407,8 @@ pub(crate) fn secret_string(secret: &Secret, key: &str) -> Option<String> {
 
 /// Returns the label selector for the objects that the operator created for a cluster.
 pub(crate) fn child_selector(cluster: &str) -> String {
-    let (managed_by, cluster_label) = (names::MANAGED_BY_LABEL, names::CLUSTER_LABEL);
+    let managed_by = names::MANAGED_BY_LABEL;
+    let cluster_label = names::CLUSTER_LABEL;
     format!(
         "{managed_by}={},{cluster_label}={cluster}",
         names::MANAGED_BY

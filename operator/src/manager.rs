@@ -99,7 +99,8 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut controllers: Vec<BoxFuture<'static, ()>> = Vec::new();
     if settings.namespaces.is_empty() {
         // Only a cluster-wide operator has the ClusterRole needed to read nodes.
-        let (watch_context, client) = (context.clone(), watch_client.clone());
+        let watch_context = context.clone();
+        let client = watch_client.clone();
         let health = context.telemetry.add_watch("Node");
         tokio::spawn(async move { watch_context.nodes.watch(client, &health).await });
         controllers.extend(controllers_for(&context, &watch_client, None));
@@ -261,7 +262,8 @@ async fn reject_outdated_crds(client: &Client) -> anyhow::Result<()> {
             let version = definition.spec.versions.first();
             serde_json::to_value(version.and_then(|version| version.schema.as_ref()))
         };
-        let (expected, installed) = (schema(&expected)?, schema(&installed)?);
+        let expected = schema(&expected)?;
+        let installed = schema(&installed)?;
         let root = "/openAPIV3Schema";
         let missing = expected
             .pointer(root)
@@ -334,7 +336,8 @@ async fn serve_health(listener: tokio::net::TcpListener, telemetry: Arc<Telemetr
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem + "\n"),
     };
-    let (liveness, readiness) = (telemetry.clone(), telemetry.clone());
+    let liveness = telemetry.clone();
+    let readiness = telemetry.clone();
     let router = Router::new()
         .route(
             "/healthz",

@@ -177,7 +177,8 @@ impl MemberClient {
                 let host =
                     ServerName::try_from(host.to_owned()).map_err(|error| invalid(&error))?;
                 endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
-                    let (connector, host) = (connector.clone(), host.clone());
+                    let connector = connector.clone();
+                    let host = host.clone();
                     async move {
                         // Like tonic's connector, this races IPv6 and IPv4 (Happy Eyeballs).
                         let stream = HttpConnector::new().oneshot(uri).await;

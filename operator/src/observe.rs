@@ -174,8 +174,8 @@ pub(crate) async fn observe(
         persisted,
         unlabelled_members,
     } = children;
-    let (serialized_template, desired_template_hash) =
-        (member_template(cluster), template_hash(cluster));
+    let serialized_template = member_template(cluster);
+    let desired_template_hash = template_hash(cluster);
     let (mut members, nodes) =
         observe_members(context, cluster, children, &desired_template_hash).await?;
     let orphan_claims = orphan_claims(claims, &members);

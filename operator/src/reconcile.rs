@@ -210,7 +210,8 @@ async fn act_and_report(
         observed,
         now,
     } = *applier;
-    let (namespace, name) = (key.0.as_str(), key.1.as_str());
+    let namespace = key.0.as_str();
+    let name = key.1.as_str();
 
     let action = &decision.action;
     let outcome = applier.apply(action).await;

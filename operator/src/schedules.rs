@@ -78,10 +78,8 @@ struct Related {
 
 impl Related {
     async fn read(context: &Context, schedule: &MetaStoreBackupSchedule) -> kube::Result<Self> {
-        let (namespace, all) = (
-            &schedule.namespace().unwrap_or_default(),
-            ListParams::default(),
-        );
+        let namespace = &schedule.namespace().unwrap_or_default();
+        let all = ListParams::default();
         let backups = list_decodable(&context.api(namespace), &all).await?;
         let (tasks, undecodable_tasks) =
             list_with_undecodable::<MetaStoreTask>(&context.client, namespace).await?;

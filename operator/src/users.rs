@@ -114,7 +114,8 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
 
 /// Syncs a cluster's users, if this replica is the leader.
 pub(crate) async fn sync(applier: &Applier<'_>) {
-    let (cluster, observed) = (applier.cluster, &applier.observed.observation);
+    let cluster = applier.cluster;
+    let observed = &applier.observed.observation;
     if !cluster.spec.auth.enabled || observed.is_deleting || !applier.context.leadership.is_held() {
         return;
     }
@@ -210,7 +211,8 @@ pub async fn sync_users(
             renew_or_warn(&secrets, user).await;
         }
         if let Err(error) = update_status(context, user, password, &outcome, now).await {
-            let (namespace, user) = (cluster.namespace, user.name_any());
+            let namespace = cluster.namespace;
+            let user = user.name_any();
             tracing::warn!(namespace, user, %error, "failed to update a user's status");
         }
     }
@@ -257,7 +259,8 @@ async fn renew_or_warn(secrets: &UserSecrets<'_>, user: &MetaStoreUser) {
     if let Err(error) = renew(secrets, user).await
         && !error.is::<Rejection>()
     {
-        let (namespace, error) = (user.namespace(), format_error_chain(&error));
+        let namespace = user.namespace();
+        let error = format_error_chain(&error);
         let user = user.name_any();
         tracing::warn!(namespace, user, error, "failed to update a user's Secret");
     }

@@ -596,10 +596,8 @@ fn charts_fail_to_render_without_their_files() {
         ),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let (source, copy) = (
-            root().join("charts/metastore-operator"),
-            directory.path().join("chart"),
-        );
+        let source = root().join("charts/metastore-operator");
+        let copy = directory.path().join("chart");
         assert!(
             Command::new("cp")
                 .arg("-r")

@@ -254,7 +254,8 @@ async fn backups_in_s3() {
             ("AWS_SECRET_ACCESS_KEY", secret.into()),
         ],
     };
-    let (authorized, unauthorized) = (target("secret-secret"), target("guessed-guess"));
+    let authorized = target("secret-secret");
+    let unauthorized = target("guessed-guess");
     back_up_and_restore(authorized, unauthorized).await;
 }
 

@@ -95,7 +95,8 @@ pub fn format_duration(nanoseconds: i64) -> String {
 
 /// `value / unit` as a decimal number without trailing zeros; `unit` is a power of ten.
 fn decimal(value: i128, unit: i128) -> String {
-    let (whole, fraction) = (value / unit, value % unit);
+    let whole = value / unit;
+    let fraction = value % unit;
     if fraction == 0 {
         return whole.to_string();
     }

@@ -64,7 +64,8 @@ pub async fn call(
 /// Adds the users `root` and `nobody`, who has no role, and enables authentication.
 pub async fn enable_authentication(client: &Client) {
     for name in ["root", "nobody"] {
-        let (name, password) = (name.into(), PASSWORD.into());
+        let name = name.into();
+        let password = PASSWORD.into();
         let user = pb::AuthUserAddRequest {
             name,
             password,
@@ -101,7 +102,8 @@ pub async fn log_in(client: &Client, name: &str) -> String {
 async fn store_secrets(client: &Client) {
     grant(client, LEASE, 3600).await;
     for name in ["known", SECRET_NAME] {
-        let (key, value) = (format!("secret/{name}").into(), SECRET_VALUE.into());
+        let key = format!("secret/{name}").into();
+        let value = SECRET_VALUE.into();
         let put = pb::PutRequest {
             key,
             value,
@@ -141,7 +143,8 @@ impl MutualTls {
 
     /// Adds the port to a member, which keeps its plaintext port.
     pub fn add_to(&self, builder: MemberBuilder) -> MemberBuilder {
-        let (server, ca) = (self.issue("server"), self.directory.path().join("ca.pem"));
+        let server = self.issue("server");
+        let ca = self.directory.path().join("ca.pem");
         let urls = format!(
             "http://{},https://{}",
             builder.client_address(),
@@ -308,7 +311,8 @@ async fn a_foreign_page_cannot_use_a_browsers_certificate() {
             .await;
         store_secrets(&member.client()).await;
         enable_authentication(&member.client()).await;
-        let (root, nobody) = (tls.config("root"), tls.config("nobody"));
+        let root = tls.config("root");
+        let nobody = tls.config("nobody");
         let from_ui = range_request().header("Origin", &format!("https://{}", tls.address));
 
         assert!(reveals_secret(

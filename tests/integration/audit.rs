@@ -106,7 +106,8 @@ async fn by_default_administrative_calls_failed_logins_and_denials_are_logged() 
         enable_authentication(&client).await;
         let mut log = AuditLog::skipping_earlier_lines(&member).await;
 
-        let (root, nobody) = (log_in(&client, "root").await, log_in(&client, "nobody").await);
+        let root = log_in(&client, "root").await;
+        let nobody = log_in(&client, "nobody").await;
         call(&client, &rpc::PUT, Some(&root), put("key")).await.unwrap();
         log.expect(&[]).await;
 
@@ -387,10 +388,8 @@ async fn a_flood_of_denials_hides_neither_other_users_nor_cancelled_changes() {
             .await;
         let client = member.client();
         enable_authentication(&client).await;
-        let (root, nobody) = (
-            log_in(&client, "root").await,
-            log_in(&client, "nobody").await,
-        );
+        let root = log_in(&client, "root").await;
+        let nobody = log_in(&client, "nobody").await;
         let other = Client::tls(&tls.address, tls.config("other"));
 
         let large = put_txn((0..16).map(|number| format!("{number:01000}")), 0);
@@ -634,7 +633,8 @@ async fn a_stalled_output_drops_lines_and_reports_it() {
 
         // Each of these characters is logged as six, so twelve keys fill a line.
         let keys = (0..12).map(|number| format!("{number}{}", "\x01".repeat(160)));
-        let (client, txn) = (member.client(), put_txn(keys, 0));
+        let client = member.client();
+        let txn = put_txn(keys, 0);
         while member.metric(DROPPED) == 0.0 {
             let write = |_| async { client.kv.clone().txn(txn.clone()).await.unwrap() };
             futures::future::join_all((0..50).map(write)).await;

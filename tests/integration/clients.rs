@@ -269,10 +269,8 @@ async fn assert_same_output(oracle: Member, member: Member, commands: &[(&str, &
 
     let mut report = String::new();
     for (line, input) in commands {
-        let (expected, actual) = (
-            oracle_etcdctl.run(line, input),
-            member_etcdctl.run(line, input),
-        );
+        let expected = oracle_etcdctl.run(line, input);
+        let actual = member_etcdctl.run(line, input);
         let comparable = |text: &str| match line.split(' ').next() {
             Some("endpoint") if line.contains("status") => normalize_status(text),
             // etcd returns a lease's keys in Go map order.

@@ -111,7 +111,8 @@ fn assert_same_rejections(cases: &[Case<'_>]) {
     let mut differences = Vec::new();
     for case in cases {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (expected, actual) = (case.run_etcd(dir.path()), case.run_metastore(dir.path()));
+        let expected = case.run_etcd(dir.path());
+        let actual = case.run_metastore(dir.path());
         if expected != actual {
             differences.push(format!(
                 "{:?} {:?} {:?}\n     etcd: {expected:?}\nmetastore: {actual:?}",

@@ -85,7 +85,8 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
     let leader = &cluster.members[cluster.leader().await];
     let client = leader.client();
 
-    let (first_term, end) = (raft_term(leader).await, Instant::now() + DURATION);
+    let first_term = raft_term(leader).await;
+    let end = Instant::now() + DURATION;
     let (puts, reads) = tokio::join!(
         measure_latencies(end, || client.put("key", "value")),
         measure_latencies(end, || client.get("key")),
@@ -98,7 +99,8 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
             .copied()
             .unwrap_or(DURATION)
     };
-    let (put_latency, read_latency) = (median(&puts), median(&reads));
+    let put_latency = median(&puts);
+    let read_latency = median(&reads);
     let row = format!("{} between members", milliseconds(round_trip));
     report(format!("{row}, new leaders in {DURATION:?}"), elections);
     report(format!("{row}, put"), milliseconds(put_latency));

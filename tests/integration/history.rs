@@ -238,10 +238,8 @@ impl ArchiveFixture {
 
     /// Starts an archiver. Archivers with the same name share a spool directory.
     pub fn start_archiver(&self, name: &str, flags: &[&str]) -> Archiver {
-        let (address, log) = (
-            format!("127.0.0.1:{}", free_port()),
-            self.path(&format!("{name}.log")),
-        );
+        let address = format!("127.0.0.1:{}", free_port());
+        let log = self.path(&format!("{name}.log"));
         let mut command = self.command(&["archive", "--interval=100ms"]);
         command.args(["--to", &self.location(), "--listen", &address]);
         command.args(["--spool-dir", &self.path(name)]).args(flags);
@@ -325,10 +323,8 @@ impl ArchiveFixture {
     }
 
     pub async fn delete_prefix(&self, prefix: &str) -> i64 {
-        let (key, range_end) = (
-            prefix.to_owned().into(),
-            metastore_revision_model::prefix_end(prefix.as_bytes()),
-        );
+        let key = prefix.to_owned().into();
+        let range_end = metastore_revision_model::prefix_end(prefix.as_bytes());
         let request = pb::DeleteRangeRequest {
             key,
             range_end,
@@ -405,10 +401,8 @@ fn owned_by(path: &str) -> Value {
 pub type Keys = BTreeMap<String, (String, i64)>;
 
 async fn keys_at(client: &Client, prefix: &str, revision: i64) -> Keys {
-    let (key, range_end) = (
-        prefix.to_owned().into(),
-        metastore_revision_model::prefix_end(prefix.as_bytes()),
-    );
+    let key = prefix.to_owned().into();
+    let range_end = metastore_revision_model::prefix_end(prefix.as_bytes());
     let request = pb::RangeRequest {
         key,
         range_end,
@@ -454,11 +448,9 @@ fn assert_contains(output: &str, text: &str) {
 
 /// Restores a snapshot file with metastoreutl or etcdutl, and starts a member on it.
 async fn restore_and_start(utility: &Path, file: &str, builder: MemberBuilder) -> Member {
-    let (name, peer_url, data_dir) = (
-        builder.member_name(),
-        builder.peer_url(),
-        format!("{file}.{}", rand::random::<u32>()),
-    );
+    let name = builder.member_name();
+    let peer_url = builder.peer_url();
+    let data_dir = format!("{file}.{}", rand::random::<u32>());
     let mut command = Command::new(utility);
     command.args([
         "snapshot",

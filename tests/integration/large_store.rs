@@ -167,7 +167,8 @@ async fn hashes_equal_etcds_while_compactions_run() {
     const READ_TIME: Duration = Duration::from_secs(2);
     with_test_timeout(async {
         let (member, etcd) = tokio::join!(slow_member(READ_TIME), Member::start(Binary::Etcd));
-        let (ours, theirs) = (member.client(), etcd.client());
+        let ours = member.client();
+        let theirs = etcd.client();
         let revision = fill(&theirs, READ_TIME).await;
         for client in [&ours, &theirs] {
             compact(client, revision - 10).await;
@@ -346,7 +347,8 @@ async fn the_periodic_check_compares_all_members_during_compactions() {
         };
         write_and_compact(&client, 0).await;
         // One check may have begun before the first compaction.
-        let (enough_passes, mut round) = (passes() + 2, 1);
+        let enough_passes = passes() + 2;
+        let mut round = 1;
         while passes() < enough_passes {
             write_and_compact(&client, round).await;
             round += 1;

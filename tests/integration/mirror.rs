@@ -188,7 +188,8 @@ pub async fn assert_in_sync(source: &Client, mirror: &Client) {
         "the mirror has the source's leases",
         MIRROR_TIMEOUT,
         || async {
-            let (expected, actual) = (leases(source).await, leases(mirror).await);
+            let expected = leases(source).await;
+            let actual = leases(mirror).await;
             if actual == expected {
                 Ok(())
             } else {
@@ -634,7 +635,8 @@ async fn users_and_permissions_are_mirrored() {
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &flags).await;
         let endpoint = cluster.members[0].endpoint();
         let on_mirror = |arguments: &[&str]| run(endpoint.clone(), arguments);
-        let (alice, root) = ("--user=alice:apple", "--user=root:secret");
+        let alice = "--user=alice:apple";
+        let root = "--user=root:secret";
         assert_eq!(
             on_mirror(&[alice, "put", "fruit/plum", "1"]),
             (true, String::new())

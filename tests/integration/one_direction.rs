@@ -36,7 +36,8 @@ async fn serves_within(member: &Member, timeout: Duration) -> bool {
     let client = Client::with_timeout(&member.endpoint(), CALL_TIMEOUT);
     let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
-        let (key, value) = (member.address(), rand::random::<u64>().to_string());
+        let key = member.address();
+        let value = rand::random::<u64>().to_string();
         if client.put(key.clone(), value.clone()).await.is_ok()
             && let Ok((pair, _)) = client.get(key).await
         {
@@ -62,7 +63,8 @@ async fn a_member_with_a_new_peer_port_serves_and_updates_its_own_url() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let leader = cluster.leader().await;
-        let (moved, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let moved = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         let id = member_id(&cluster.members[moved]).await;
 
         let url = format!("http://127.0.0.1:{}", free_port());
@@ -111,7 +113,8 @@ async fn a_member_behind_a_firewall_counts_towards_the_quorum() {
         };
         let mut cluster = Cluster::start_with_options(options, 3).await;
         let leader = cluster.leader().await;
-        let (blocked, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let blocked = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
 
         cluster.relays[blocked].set(Link {
             established_only: true,

@@ -506,7 +506,8 @@ impl Load {
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let successes = Arc::new(AtomicU64::new(0));
-        let (should_stop, count) = (Arc::clone(&stop), Arc::clone(&successes));
+        let should_stop = Arc::clone(&stop);
+        let count = Arc::clone(&successes);
         let task = tokio::spawn(async move {
             let long_lived = Client::tls(&address, tls_config());
             while !should_stop.load(Ordering::Relaxed) {

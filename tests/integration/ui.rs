@@ -473,7 +473,8 @@ async fn the_overview_needs_neither_a_login_nor_a_quorum() {
 
 async fn enable_auth(member: &Member) {
     let mut auth = pb::auth_client::AuthClient::new(member.client().channel);
-    let (name, password) = ("root".to_owned(), "pass".to_owned());
+    let name = "root".to_owned();
+    let password = "pass".to_owned();
     auth.user_add(pb::AuthUserAddRequest {
         name,
         password,
@@ -1605,7 +1606,8 @@ async fn users_log_in_and_see_only_permitted_keys() {
         let client = member.client();
         put_with_lease(&member, "secret", "hidden", 0xabc).await;
         let mut auth = pb::auth_client::AuthClient::new(client.channel.clone());
-        let (name, password) = ("guest".to_owned(), "pass".to_owned());
+        let name = "guest".to_owned();
+        let password = "pass".to_owned();
         let guest = pb::AuthUserAddRequest {
             name,
             password,

@@ -340,10 +340,8 @@ impl Client {
         let reply = invoke_with_timeout(timeout, &endpoint, move |member| {
             Box::pin(async move { member.keyspace.propose(request, &root()).await })
         });
-        let (started, is_steady) = (
-            Instant::now(),
-            self.shared.is_steady.load(Ordering::Relaxed),
-        );
+        let started = Instant::now();
+        let is_steady = self.shared.is_steady.load(Ordering::Relaxed);
         let response = reply.await?.ok()?;
         let latency = started.elapsed().as_millis() as u64;
         self.last_endpoint = Some(endpoint);

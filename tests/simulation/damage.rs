@@ -335,10 +335,8 @@ impl Simulation {
     /// Makes a few reads fail on any number of members, without damaging their files.
     pub(crate) fn inject_read_errors(&mut self) {
         for id in self.running() {
-            let (kind, count) = (
-                self.random.random_range(0..7),
-                self.random.random_range(1..=2),
-            );
+            let kind = self.random.random_range(0..7);
+            let count = self.random.random_range(1..=2);
             let member = &self.members[&id];
             let what = match kind {
                 0 => {
@@ -503,7 +501,8 @@ pub(crate) fn read_errors_while_a_member_lags(seed: u64) -> Result<String, Strin
     let mut simulation = Simulation::new(seed, IDEAL);
     for fails_apply in [false, true] {
         let leader = simulation.wait_for_leader()?;
-        let (follower, lagging) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let follower = leader % 3 + 1;
+        let lagging = (leader + 1) % 3 + 1;
         simulation.member(lagging).crash(Crash::Killed);
         simulation.wait_for_writes(PROGRESS_WRITES)?;
 
@@ -546,7 +545,8 @@ pub(crate) fn follower_loses_committed_write(
 ) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
-    let (victim, lagging) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let victim = leader % 3 + 1;
+    let lagging = (leader + 1) % 3 + 1;
     simulation.purge_log(leader)?;
     simulation.member(victim).crash(Crash::Killed);
     let backup = simulation.member(victim).backup();

@@ -144,7 +144,8 @@ impl Invariants {
 
     /// State machine safety: all members apply the same entry at an index, even after a restart.
     pub(crate) fn entry_applied(&self, member: u64, entry: &CommittedEntry) {
-        let (term, index) = (entry.position.term.0, entry.position.index.0);
+        let term = entry.position.term.0;
+        let index = entry.position.index.0;
         replay::record(("apply", member, term, index));
         let command = match &entry.payload {
             EntryPayload::Blank => Bytes::new(),

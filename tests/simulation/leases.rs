@@ -47,7 +47,8 @@ impl LeaseExpiries {
 
     /// Returns a violation if the lease, just reported as not found, should not have expired yet.
     fn early_expiry_violation(&self, id: i64) -> Option<String> {
-        let (now, promised_expiries) = (self.now(), self.promised_expiries.lock());
+        let now = self.now();
+        let promised_expiries = self.promised_expiries.lock();
         let promised = promised_expiries.get(&id).copied().unwrap_or_default();
         (now < promised)
             .then(|| format!("lease {id} not found at {now} but was promised until {promised}"))

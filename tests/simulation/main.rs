@@ -971,7 +971,8 @@ impl Simulation {
     fn write_via_each(&mut self, members: &[u64]) -> Result<(), String> {
         let results = self.invoke_all(members, |member| {
             Box::pin(async move {
-                let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
+                let request = pb::LeaseCheckpointRequest::default();
+                let root = clients::root();
                 while member
                     .keyspace
                     .propose(request.clone(), &root)
@@ -1223,7 +1224,8 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, LOW_BANDWIDTH);
     for round in 0..3 {
         let leader = simulation.wait_for_leader()?;
-        let (lagging, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let lagging = leader % 3 + 1;
+        let third = (leader + 1) % 3 + 1;
         simulation
             .members
             .get_mut(&lagging)
@@ -1296,7 +1298,8 @@ fn slow_leader(seed: u64) -> Result<String, String> {
 
     simulation.network.slow_down(slow, ELECTION_TIMEOUT_MS / 8);
     simulation.step_for(HANDOVER_TICKS_MAX)?;
-    let (leader, term) = (simulation.wait_for_leader()?, simulation.highest_term()?);
+    let leader = simulation.wait_for_leader()?;
+    let term = simulation.highest_term()?;
     if leader == slow || term != first_term + 1 {
         return Err(format!(
             "{slow} was slow in term {first_term}, and {leader} leads in term {term}"
@@ -1343,7 +1346,8 @@ fn read_on_a_deposed_leader(seed: u64) -> Result<String, String> {
 fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
-    let (follower, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let follower = leader % 3 + 1;
+    let third = (leader + 1) % 3 + 1;
     simulation.network.partition(leader, follower);
     simulation.network.partition(third, follower);
 
@@ -1383,7 +1387,8 @@ fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
 fn member_that_cannot_be_dialed(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
-    let (member, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let member = leader % 3 + 1;
+    let third = (leader + 1) % 3 + 1;
     simulation
         .members
         .get_mut(&member)
@@ -1429,7 +1434,8 @@ fn check_with(
     scenario: Scenario,
     replay_command: impl Fn(u64) -> String,
 ) {
-    let (mut passed, mut failed) = (0, None::<replay::Run>);
+    let mut passed = 0;
+    let mut failed = None::<replay::Run>;
     replay::run_all(seeds, scenario, |run| {
         if env::var_os("RUST_LOG").is_some() && run.passed {
             println!("{}", run.output);
@@ -1513,7 +1519,8 @@ fn a_seed_replays_exactly() {
     let scenario: Scenario = |seed| Simulation::new(seed, RANDOM_FAULTS).run();
     let rocksdb_seed = metastore_tests::seed() / ROCKSDB_ONE_IN * ROCKSDB_ONE_IN;
     let hashes = [rocksdb_seed, rocksdb_seed + 3].map(|seed| {
-        let (first, second) = (replay::run(seed, scenario), replay::run(seed, scenario));
+        let first = replay::run(seed, scenario);
+        let second = replay::run(seed, scenario);
         assert!(first.passed, "SEED={seed}: {}", first.output);
         assert_eq!(first.verdict(), second.verdict(), "SEED={seed}");
         first.verdict().split(' ').nth(1).map(str::to_owned)
@@ -1661,7 +1668,8 @@ fn a_new_leader_knows_a_member_added_by_its_predecessor() {
     check([metastore_tests::seed()], |seed| {
         let mut simulation = Simulation::new(seed, SLOW_DISKS);
         let leader = simulation.wait_for_leader()?;
-        let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let other = leader % 3 + 1;
+        let third = (leader + 1) % 3 + 1;
         let id = SLOW_DISKS.initial_members + 1;
         let add_reply = simulation.change_members(leader, MemberChange::Add(learner(id)));
         let half_sync_ticks = Conditions::SLOW_DISKS.sync_ticks / 2;
@@ -1684,7 +1692,8 @@ fn a_leader_that_missed_the_commit_of_its_own_removal_exits() {
     check([metastore_tests::seed()], |seed| {
         let mut simulation = Simulation::new(seed, SLOW_DISKS);
         let leader = simulation.wait_for_leader()?;
-        let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let other = leader % 3 + 1;
+        let third = (leader + 1) % 3 + 1;
         simulation
             .shared
             .membership

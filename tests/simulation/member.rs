@@ -367,7 +367,8 @@ impl Member {
             seed: self.random.random(),
         };
         executor.runtime.spawn(async move {
-            let (crash_pending, version) = (process.crash_pending.clone(), process.version.clone());
+            let crash_pending = process.crash_pending.clone();
+            let version = process.version.clone();
             match process.run(listen, receiver).await {
                 Err(error) if error.contains(NEWER_COMMAND) => {
                     version.needs_upgrade.store(true, Ordering::Relaxed);
@@ -428,7 +429,8 @@ impl Process {
             environment,
             ..
         } = self;
-        let (id, health) = (identity.member_id.0, storage.health.clone());
+        let id = identity.member_id.0;
+        let health = storage.health.clone();
         let engines =
             assemble::open_engines(&config, &health).map_err(|error| error.to_string())?;
         let quarantined = count_quarantined_logs(&storage);
@@ -450,7 +452,9 @@ impl Process {
         }
         let invariants = environment.invariants.clone();
         let report_vote = {
-            let (log, disk, invariants) = (log.clone(), self.disk, invariants.clone());
+            let log = log.clone();
+            let disk = self.disk;
+            let invariants = invariants.clone();
             let is_recovering = {
                 let health: Arc<dyn metastore_consensus::StorageHealth> = health.clone();
                 let starts_recovering = health.recovery().is_some();
@@ -468,7 +472,9 @@ impl Process {
         };
         report_vote();
         let on_flush = {
-            let (log, health, invariants) = (log.clone(), health.clone(), invariants.clone());
+            let log = log.clone();
+            let health = health.clone();
+            let invariants = invariants.clone();
             move || {
                 report_vote();
                 if health.state() != State::Damaged {

@@ -299,7 +299,9 @@ impl Connector for Dialer {
         let PeerAddress::Tcp { port, .. } = address else {
             panic!("the simulation has no Unix sockets");
         };
-        let (network, from, to) = (self.network.clone(), self.member, u64::from(port));
+        let network = self.network.clone();
+        let from = self.member;
+        let to = u64::from(port);
         Box::pin(async move {
             loop {
                 if let Some(result) = network.try_connect(from, to) {

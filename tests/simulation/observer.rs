@@ -95,10 +95,8 @@ impl RecordingStateMachine {
             .snapshots
             .next_placeholder
             .fetch_add(1, Ordering::Relaxed);
-        let (files_dir, placeholder) = (
-            staging_directory(number),
-            staging_directory(number).with_extension("reference"),
-        );
+        let files_dir = staging_directory(number);
+        let placeholder = staging_directory(number).with_extension("reference");
         fs::create_dir(&files_dir)?;
         for file in fs::read_dir(&snapshot.directory)? {
             let name = file?.file_name();

@@ -79,7 +79,8 @@ pub(crate) fn run_all(
     on_result: impl FnMut(Run) -> bool + Send,
 ) {
     let test = test_name_or_run_scenario(scenario);
-    let (seeds, on_result) = (Mutex::new(Some(seeds)), Mutex::new(on_result));
+    let seeds = Mutex::new(Some(seeds));
+    let on_result = Mutex::new(on_result);
     let next = || seeds.lock().as_mut()?.next();
     thread::scope(|threads| {
         for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {

@@ -96,7 +96,8 @@ impl Applier<'_> {
         task: MetaStoreTask,
         step: &TaskStep,
     ) -> anyhow::Result<Progress> {
-        let (api, name) = (self.api::<MetaStoreTask>(), &task.name_any());
+        let api = self.api::<MetaStoreTask>();
+        let name = &task.name_any();
 
         // Mark the task as started before its first step takes effect.
         if !task

@@ -26,7 +26,8 @@ pub(crate) async fn observe(
     persisted: Option<&PersistedState>,
     now: Timestamp,
 ) -> kube::Result<BackupsObservation> {
-    let (namespace, all) = (cluster.namespace, ListParams::default());
+    let namespace = cluster.namespace;
+    let all = ListParams::default();
     let mut schedules =
         list_decodable::<MetaStoreBackupSchedule>(&context.api(namespace), &all).await?;
     schedules.retain(|schedule| schedule.spec.cluster_ref.name == cluster.name);

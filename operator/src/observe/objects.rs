@@ -70,7 +70,8 @@ pub(crate) async fn drift(
         stale.push(format!("Secret/{name}"));
     }
 
-    let (mut missing, mut foreign) = (Vec::new(), Vec::new());
+    let mut missing = Vec::new();
+    let mut foreign = Vec::new();
     let desired = desired_objects(context, cluster, observed);
     let obsolete = obsolete_objects(context, cluster, observed);
     let state_of = |object| kubernetes::object_state(&context.client, object);

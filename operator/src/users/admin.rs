@@ -127,7 +127,8 @@ impl<'a> AdminSession<'a> {
     /// Deletes the recorded users that have no object. The next sync retries after a failure.
     pub(super) async fn delete_users_except(&mut self, present: &BTreeSet<String>) {
         if let Err(error) = self.try_delete_users(present).await {
-            let (namespace, cluster) = (self.cluster.namespace, self.cluster.name);
+            let namespace = self.cluster.namespace;
+            let cluster = self.cluster.name;
             let error = format_error_chain(&error);
             tracing::warn!(namespace, cluster, error, "failed to delete users");
         }
@@ -156,7 +157,8 @@ impl<'a> AdminSession<'a> {
     }
 
     async fn try_delete_users(&mut self, present: &BTreeSet<String>) -> anyhow::Result<()> {
-        let (namespace, cluster) = (self.cluster.namespace, self.cluster.name);
+        let namespace = self.cluster.namespace;
+        let cluster = self.cluster.name;
         let client = self.admin.client;
         let roles = client.roles().await;
         let roles = self.check_member(roles).await?;
@@ -201,7 +203,8 @@ impl<'a> AdminSession<'a> {
     /// Publishes a Warning if there are users that no earlier one has named. Repeating it would
     /// keep the cluster from being idle.
     async fn report_unmanaged(&self, users: BTreeSet<String>) {
-        let (namespace, name) = (self.cluster.namespace, self.cluster.name);
+        let namespace = self.cluster.namespace;
+        let name = self.cluster.name;
         let key = (namespace.to_owned(), name.to_owned());
         let reported = self.context.unmanaged_users.lock().get(&key).cloned();
 
@@ -279,7 +282,8 @@ impl<'a> AdminSession<'a> {
     /// Determines a user's password, and records the user. That comes before its creation, so that
     /// no crash leaves a user that can never be deleted.
     async fn take_charge(&mut self, user: &MetaStoreUser, exists: bool) -> anyhow::Result<Login> {
-        let (name, uid) = (user.login_name(), uid_of(user));
+        let name = user.login_name();
+        let uid = uid_of(user);
         let is_adoption = exists && !self.record.manages(&name);
         let may_generate = !exists || self.record.may_generate_password(&name);
 
@@ -314,7 +318,8 @@ impl<'a> AdminSession<'a> {
         is_adoption: bool,
         may_generate: bool,
     ) -> anyhow::Result<Login> {
-        let (name, secret_name) = (user.login_name(), names::user_secret(&user.name_any()));
+        let name = user.login_name();
+        let secret_name = names::user_secret(&user.name_any());
         let existing = self.secrets.read(user).await?;
         if existing.is_none() && !may_generate {
             let message = format!(
@@ -371,7 +376,8 @@ impl<'a> AdminSession<'a> {
         is_takeover: bool,
         applied: &mut Option<AppliedPassword>,
     ) -> Result<(), CallError> {
-        let (name, roles) = (user.login_name(), &user.spec.roles);
+        let name = user.login_name();
+        let roles = &user.spec.roles;
         let password = login.map_or("", |login| login.password.as_str());
         let is_current = login.is_some_and(|login| login.is_current);
         let in_effect = || login.map(|login| login.applied.clone());
@@ -385,7 +391,8 @@ impl<'a> AdminSession<'a> {
         }
         changes.sort_by_key(|change| *change != UserChange::SetPassword);
 
-        let (mut outcome, mut not_made) = (Ok(()), Vec::new());
+        let mut outcome = Ok(());
+        let mut not_made = Vec::new();
         for change in changes {
             let may_widen = !is_takeover || applied.is_some();
             if !may_widen && change != UserChange::SetPassword && !change.restricts(observed) {

@@ -188,7 +188,8 @@ impl<'a> UserSecrets<'a> {
         user: &MetaStoreUser,
         existing: Option<Secret>,
     ) -> anyhow::Result<()> {
-        let (cluster, tls) = (self.cluster.name, &self.cluster.spec.tls);
+        let cluster = self.cluster.name;
+        let tls = &self.cluster.spec.tls;
         let Some(issuer) = tls.issuer.as_ref().filter(|_| tls.client.client_auth) else {
             let message = format!(
                 "the MetaStoreCluster {cluster} ignores certificates: set its \
@@ -229,7 +230,8 @@ impl<'a> UserSecrets<'a> {
         let ca_name = names::ca_secret(self.cluster.name);
         let ca = self.ca.get_or_try_init(|| self.api.get_opt(&ca_name));
         let ca = ca.await?.as_ref().map(CertificateAuthority::read);
-        let (ca, secret) = (ca.transpose()?, existing.as_ref());
+        let ca = ca.transpose()?;
+        let secret = existing.as_ref();
         let issued = issue_for_user(
             &self.api,
             self.cluster,
@@ -255,7 +257,8 @@ impl<'a> UserSecrets<'a> {
         if let Ok((shared, _)) = self.shared_certificate().await
             && !shared.annotations().contains_key(CERT_MANAGER_ANNOTATION)
         {
-            let (reason, note) = (reasons::CA_REGENERATED, lost_ca_note(ca_name));
+            let reason = reasons::CA_REGENERATED;
+            let note = lost_ca_note(ca_name);
             publish(self.context, user, EventType::Warning, reason, &note).await;
         }
     }
@@ -280,8 +283,10 @@ impl<'a> UserSecrets<'a> {
 
     /// Applies the user's Certificate, and returns the TLS files if the members accept them.
     async fn issued_certificate(&self, user: &MetaStoreUser) -> anyhow::Result<Entries> {
-        let (login_name, client) = (user.login_name(), &self.context.client);
-        let (metadata, secrets) = (self.issued_metadata(user), self.cluster.tls_secrets());
+        let login_name = user.login_name();
+        let client = &self.context.client;
+        let metadata = self.issued_metadata(user);
+        let secrets = self.cluster.tls_secrets();
         let name = names::issued_user_secret(&user.name_any());
         let Some(bundle) = self.members_trust_bundle().await? else {
             let message = format!(
@@ -375,7 +380,8 @@ impl<'a> UserSecrets<'a> {
     }
 
     fn connection_entries(&self, user: &MetaStoreUser) -> Entries {
-        let (cluster, port) = (self.cluster, names::CLIENT_PORT);
+        let cluster = self.cluster;
+        let port = names::CLIENT_PORT;
         let host = names::service_host(
             cluster.name,
             cluster.namespace,

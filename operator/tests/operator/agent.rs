@@ -275,7 +275,8 @@ async fn backup_store_alone_shows_the_state_of_a_backup() {
 /// The settings of a backup. The shell command `meanwhile` runs after the first snapshot has been
 /// downloaded.
 fn backup_settings(dir: &Path, member: &Member, meanwhile: &str) -> Value {
-    let (utility, marker) = (dir.join("utility"), dir.join("has-run"));
+    let utility = dir.join("utility");
+    let marker = dir.join("has-run");
     let _ = std::fs::remove_file(&marker);
     let script = format!(
         "#!/bin/sh\nset -e\nctl() {{ metastorectl --endpoints={} \"$@\" >&2; }}\n\
@@ -315,7 +316,8 @@ async fn compact(member: &Member, revision: i64) {
 async fn backups_of_a_quiet_cluster_are_verified() {
     let member = Member::start(server_under_test()).await;
     let directory = tempfile::tempdir().unwrap();
-    let (dir, client) = (directory.path(), member.client());
+    let dir = directory.path();
+    let client = member.client();
     assert_eq!(verified_backup(dir, &member, ":").await, 1, "never written");
 
     compact(&member, client.put("key", "value").await.unwrap()).await;

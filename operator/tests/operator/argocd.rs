@@ -176,7 +176,8 @@ fn task_cases() -> Vec<Case> {
     let mut task = MetaStoreTask::new("t", from_value(spec).unwrap());
     task.metadata.generation = Some(GENERATION);
     let mut cases = Vec::from(PHASES.map(|(phase, health)| {
-        let (outcome, observed) = (Some((phase, String::new())), serving_cluster());
+        let outcome = Some((phase, String::new()));
+        let observed = serving_cluster();
         let status = task_status_after(&task, &TaskStep::Begin, outcome, &observed, NOW);
         (json!(status), health)
     }));

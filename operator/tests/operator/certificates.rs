@@ -106,7 +106,8 @@ fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
 #[test]
 fn certificate_with_another_common_name_is_reissued() {
     with_cluster(0, |cluster| {
-        let (ca, now) = (test_ca(cluster), Timestamp::now());
+        let ca = test_ca(cluster);
+        let now = Timestamp::now();
         let secret = leaf_secret(&ca);
         for (user, needs_issuing) in [
             (None, true),
@@ -324,7 +325,8 @@ fn clients_get_the_rotation_pause_to_trust_the_successor_of_a_lost_ca() {
 #[test]
 fn untrusted_ca_is_rotated_before_signing() {
     with_cluster(0, |cluster| {
-        let (former, other_ca) = (test_ca(cluster), test_ca(cluster));
+        let former = test_ca(cluster);
+        let other_ca = test_ca(cluster);
         let rotate_for_bundle = |trust_bundle: Option<String>| {
             former.rotate_if_untrusted(trust_bundle, cluster).unwrap()
         };

@@ -47,10 +47,8 @@ impl Node {
         let key = age::x25519::Identity::generate().to_string();
         fs::write(dir.path().join("key/age.key"), key.expose_secret()).unwrap();
         let platform = PlatformSettings::default();
-        let (member, spec) = (
-            Member::start(server_under_test()).await,
-            serde_json::from_value(spec).unwrap(),
-        );
+        let member = Member::start(server_under_test()).await;
+        let spec = serde_json::from_value(spec).unwrap();
         let store =
             json!({"pvc": {"claimName": "b", "prefix": "p"}, "encryptionKeyRef": {"name": "k"}});
         let store = serde_json::from_value(store).unwrap();

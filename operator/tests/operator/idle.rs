@@ -70,7 +70,8 @@ fn recording(client: Client, requests: Arc<Mutex<Vec<String>>>) -> Client {
 
 fn pausable(client: Client, is_flowing: watch::Receiver<bool>) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (client, is_flowing) = (client.clone(), is_flowing.clone());
+        let client = client.clone();
+        let is_flowing = is_flowing.clone();
         async move {
             let (head, body) = client.send(request).await?.into_parts();
             let chunks = body.into_data_stream().then(move |chunk| {
@@ -152,7 +153,8 @@ impl Fixture {
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
         K: Clone + Debug + DeserializeOwned,
     {
-        let (parameters, patch) = (PatchParams::default(), Patch::Merge(patch));
+        let parameters = PatchParams::default();
+        let patch = Patch::Merge(patch);
         self.api::<K>()
             .patch(name, &parameters, &patch)
             .await
@@ -364,7 +366,8 @@ async fn user_is_deleted_while_an_action_fails(fixture: &Fixture) {
     let cluster = fixture.cluster().await;
     reconcile_once(&cluster, &fixture.context).await.unwrap();
 
-    let (services, users) = (fixture.api::<Service>(), fixture.api::<MetaStoreUser>());
+    let services = fixture.api::<Service>();
+    let users = fixture.api::<MetaStoreUser>();
     let at_once = DeleteParams::default();
     let mut service = services.get("secure-peer").await.unwrap();
     services.delete("secure-peer", &at_once).await.unwrap();

@@ -123,7 +123,8 @@ impl Generator {
     /// Prefers the bounds, where overflows are.
     fn integer(&mut self, schema: &Value) -> i64 {
         let bound = |name: &str, default| schema[name].as_f64().map_or(default, |it| it as i64);
-        let (min, max) = (bound("minimum", i64::MIN), bound("maximum", i64::MAX));
+        let min = bound("minimum", i64::MIN);
+        let max = bound("maximum", i64::MAX);
         let small = self.random.random_range(-1..100).clamp(min, max);
         *[min, max, small, small].choose(&mut self.random).unwrap()
     }
@@ -166,7 +167,9 @@ impl Generator {
 
 /// Removes the anchors of a pattern, which proptest rejects, and limits its repetitions.
 fn bounded(pattern: &str, repeats: u32) -> String {
-    let (mut result, mut is_escaped, mut is_in_class) = (String::new(), false, false);
+    let mut result = String::new();
+    let mut is_escaped = false;
+    let mut is_in_class = false;
     for character in pattern.chars() {
         match character {
             _ if is_escaped || is_in_class => result.push(character),
@@ -453,10 +456,8 @@ fn rendered_config(extra_config: &Value) -> BTreeMap<String, String> {
     let mut spec = full_specs()[0].clone();
     spec["config"]["extraConfig"] = extra_config.clone();
     spec["bootstrap"]["mirror"]["allowAnonymousClients"] = json!(true);
-    let (spec, store) = (
-        ClusterSpec::deserialize(spec).unwrap(),
-        BackupStore::default(),
-    );
+    let spec = ClusterSpec::deserialize(spec).unwrap();
+    let store = BackupStore::default();
 
     let starts = [MemberStart::ForceNewCluster, MemberStart::ResetRootPassword];
     let files = starts.map(|start| config_file(&cluster(&spec, &store), "m", &start));

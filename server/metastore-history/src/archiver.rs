@@ -177,7 +177,9 @@ pub async fn run(
     };
     // Maintenance and request serving run as separate tasks, because they block while reading whole
     // files.
-    let (runtime, maintainer, server) = (Handle::current(), archiver.clone(), archiver.clone());
+    let runtime = Handle::current();
+    let maintainer = archiver.clone();
+    let server = archiver.clone();
     let maintenance = tokio::spawn(async move { maintain::run(&maintainer).await });
     let service = tokio::task::spawn_blocking(move || {
         runtime.block_on(serve::run(&server, &endpoints, &options))
@@ -193,10 +195,8 @@ pub async fn run(
 
 /// Installs handlers for SIGTERM and SIGINT. The future completes on the first signal.
 pub fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
-    let (mut terminate, mut interrupt) = (
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::interrupt())?,
-    );
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -244,7 +244,8 @@ impl Cluster {
 
     /// Returns the selected keys at a revision.
     pub async fn state(&self, selection: &Selection, revision: i64) -> anyhow::Result<State> {
-        let (mut state, mut keys) = (State::new(), selection.keys.clone());
+        let mut state = State::new();
+        let mut keys = selection.keys.clone();
         let mut ranges: Vec<_> = selection
             .prefixes
             .iter()
@@ -382,7 +383,8 @@ impl Cluster {
     /// Whether any revision in `archived` differs from the cluster's. Compacted revisions are
     /// skipped.
     pub async fn diverges_from(&self, archived: &History) -> anyhow::Result<bool> {
-        let (all_keys, last) = (KeyRange::all(), archived.last_revision());
+        let all_keys = KeyRange::all();
+        let last = archived.last_revision();
         let mut next = archived.base.revision + 1;
         // Start one revision early, because events at the compact revision may be incomplete.
         let mut watch = self
@@ -451,7 +453,8 @@ impl Cluster {
             .insert(WATCH_BATCH_EVENTS_KEY, MetadataValue::from_static("true"));
 
         let responses = with_timeout(client.watch(request)).await?;
-        let (responses, received_at) = (responses.into_inner(), Instant::now());
+        let responses = responses.into_inner();
+        let received_at = Instant::now();
         Ok(Watch {
             responses,
             requests,

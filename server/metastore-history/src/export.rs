@@ -123,7 +123,8 @@ pub async fn run(
     // Excluding keys makes the data differ from the history at this revision. Bump the revision, so
     // that no archiver mistakes the restored cluster for a continuation of the history.
     let revision_bump = i64::from(!flags.without.is_empty());
-    let (revision, compact_revision) = (revision + revision_bump, compact_revision + revision_bump);
+    let revision = revision + revision_bump;
+    let compact_revision = compact_revision + revision_bump;
     let excluded_prefixes = flags
         .without
         .into_iter()
@@ -244,10 +245,8 @@ impl Store {
     /// Writes the database followed by its digest, and returns the size of the file.
     fn write_to(&self, output: &mut File, set_step: impl Fn(String)) -> anyhow::Result<u64> {
         let layout = self.build(BoltBuilder::measure())?;
-        let (mut digest, mut file) = (
-            Sha256::new(),
-            BufWriter::with_capacity(BUFFER_BYTES, output),
-        );
+        let mut digest = Sha256::new();
+        let mut file = BufWriter::with_capacity(BUFFER_BYTES, output);
         let mut written = 0;
         let sink = |pages: &[u8]| {
             written += pages.len() as u64;
@@ -304,7 +303,8 @@ impl Store {
             Ok(())
         })?;
 
-        let (mut retained, mut used_leases) = (vec![false; compacted_count], BTreeSet::new());
+        let mut retained = vec![false; compacted_count];
+        let mut used_leases = BTreeSet::new();
         let update = |(last_compacted, lease): &mut (Option<Record>, i64), record: Record| {
             if record.number < compacted_count {
                 *last_compacted = Some(record);

@@ -108,7 +108,9 @@ impl Incident {
     /// Deployments, Secret".
     pub fn describe(&self, registry: &Registry, is_counted: impl Fn(&[u8]) -> bool) -> String {
         let verb = if self.is_edit { "changed" } else { "deleted" };
-        let (mut kinds, mut namespaces, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        let mut kinds = BTreeMap::new();
+        let mut namespaces = BTreeSet::new();
+        let mut keys = Vec::new();
         for (key, change) in self
             .non_routine_changes()
             .filter(|(key, _)| is_counted(key))
@@ -478,7 +480,8 @@ impl Detector {
             return false;
         };
 
-        let (key, when) = (&candidate.key, candidate.change.when);
+        let key = &candidate.key;
+        let when = candidate.change.when;
         if let Some(object) = after {
             // Ignore edits of Helm's release records: reverting them would leave the release in a
             // pending state. Users revert an upgrade with `helm rollback` instead.
@@ -850,10 +853,8 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
     }
 
     let json = object.map_or(&serde_json::Value::Null, Object::json);
-    let (labels, annotations) = (
-        &json["metadata"]["labels"],
-        &json["metadata"]["annotations"],
-    );
+    let labels = &json["metadata"]["labels"];
+    let annotations = &json["metadata"]["annotations"];
     for marker in APPLICATION_MARKERS {
         if let Some(value) = labels[marker].as_str().or(annotations[marker].as_str()) {
             let application = value.split(':').next().unwrap_or(value);

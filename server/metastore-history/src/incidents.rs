@@ -99,7 +99,8 @@ pub async fn run(
     };
 
     let mut detector = Detector::new(selection.registry.clone());
-    let (range, first) = (search_range(selection), (start - LOOKBACK_REVISIONS).max(1));
+    let range = search_range(selection);
+    let first = (start - LOOKBACK_REVISIONS).max(1);
     let coverage = reader
         .revisions(&range, first, |events, when| detector.add(events, when))
         .await?;

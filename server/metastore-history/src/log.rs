@@ -87,10 +87,8 @@ pub async fn run(
     };
 
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
-    let (clock, deleted_uids) = (
-        RevisionClock::new(selection.registry.clone()),
-        HashSet::new(),
-    );
+    let clock = RevisionClock::new(selection.registry.clone());
+    let deleted_uids = HashSet::new();
     let mut printer = Printer {
         selection,
         audit,

@@ -349,17 +349,16 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
 
     match flags.command {
         Command::Incidents { keys, flags } => {
-            let (selection, cluster) = (
-                &keys.plain_selection()?,
-                &Cluster::new(&endpoints, options?)?,
-            );
+            let selection = &keys.plain_selection()?;
+            let cluster = &Cluster::new(&endpoints, options?)?;
             let source = flags.source.open(age_key, &scratch_dir).await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
             incidents::run(&flags, &reader, selection, json_output).await
         }
         Command::Undo { keys, mut flags } => {
             flags.revert_flags = revert_flags;
-            let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
+            let selection = &keys.selection()?;
+            let cluster = &Cluster::new(&endpoints, options?)?;
             undo::check_subject(selection)?;
             // Fail early on wrong endpoints or credentials. `revert=` skips this check, because the
             // check reads a selected key, and the keys to revert are not known yet.
@@ -372,7 +371,8 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             return run_undo(&flags, &reader, selection, age_key.as_deref(), json_output).await;
         }
         Command::Show { keys, flags } => {
-            let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
+            let selection = &keys.selection()?;
+            let cluster = &Cluster::new(&endpoints, options?)?;
             let source = flags.source.open(age_key.clone(), &scratch_dir).await?;
             let reader = &Reader::new(cluster, &source, selection, &scratch_dir).await?;
             let search = past::RestorePointSearch {

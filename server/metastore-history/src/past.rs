@@ -84,7 +84,8 @@ pub struct RestorePointSearch<'a> {
 /// Returns the key range to search for incidents. For Kubernetes objects, that is the whole
 /// registry prefix.
 pub fn search_range(selection: &Selection) -> KeyRange {
-    let (bounds, registry) = (selection.bounds(), selection.registry.0.as_bytes());
+    let bounds = selection.bounds();
+    let registry = selection.registry.0.as_bytes();
     if bounds.start.starts_with(registry) {
         prefix_range(registry)
     } else {
@@ -293,7 +294,8 @@ impl RestorePointSearch<'_> {
         let advice = hint
             .or(coverage.gaps.last().cloned())
             .unwrap_or_else(|| self.advice().to_owned());
-        let (what, oldest) = (&self.selection.text, coverage.oldest);
+        let what = &self.selection.text;
+        let oldest = coverage.oldest;
         let churn_note = if self.selection.is_single() {
             ""
         } else {
@@ -333,7 +335,9 @@ impl RestorePointSearch<'_> {
 
         let mut lookback = LOOKBACK_REVISIONS;
         loop {
-            let (start, mut last, mut has_edits) = (reader.lookback_start(lookback), None, false);
+            let start = reader.lookback_start(lookback);
+            let mut last = None;
+            let mut has_edits = false;
             let collect = |events: &[Event], when: RevisionTime| {
                 if let Some(event) = events
                     .iter()
@@ -572,7 +576,8 @@ impl RestorePointSearch<'_> {
         let span = span
             .filter(|seconds| *seconds > 0)
             .map(|seconds| format!(", over {seconds} s"));
-        let (when, span) = (format_when(first), span.unwrap_or_default());
+        let when = format_when(first);
+        let span = span.unwrap_or_default();
         format!("incident/{} {what}, at {when}{span}", incident.id())
     }
 

@@ -153,7 +153,8 @@ impl<'a> Reader<'a> {
             return Ok(false);
         }
 
-        let (mut unchanged, mut keys_scanned) = (State::new(), 0);
+        let mut unchanged = State::new();
+        let mut keys_scanned = 0;
         let collect = |pair: KeyValue| {
             unchanged
                 .extend((pair.mod_revision <= snapshot.revision).then(|| (pair.key.clone(), pair)));
@@ -261,7 +262,8 @@ impl<'a> Reader<'a> {
                     .last()
                     .zip(self.end)
                     .context("there is no timeline")?;
-                let (start, last) = (newest.oldest_revision(), end.position.revision);
+                let start = newest.oldest_revision();
+                let last = end.position.revision;
                 let mut oldest = first.max(start + 1);
 
                 if first <= start
@@ -347,7 +349,8 @@ impl<'a> Reader<'a> {
 
         let state = match self.source {
             Source::Snapshot(snapshot) => {
-                let (oldest, newest) = (snapshot.compact_revision.max(1), snapshot.revision);
+                let oldest = snapshot.compact_revision.max(1);
+                let newest = snapshot.revision;
                 ensure!(
                     (oldest..=newest).contains(&revision),
                     "the snapshot has revisions {oldest} to {newest}, but not {revision}; use another snapshot"
@@ -368,7 +371,8 @@ impl<'a> Reader<'a> {
 
     /// Returns the last revision whose estimated time is at or before `time_ms`.
     async fn estimate_revision(&self, time_ms: i64) -> anyhow::Result<i64> {
-        let (mut last_revision, mut oldest_ms) = (None, None);
+        let mut last_revision = None;
+        let mut oldest_ms = None;
         let collect = |_: &[Event], when: RevisionTime| {
             oldest_ms = oldest_ms.or(when.time_ms);
             if when.time_ms.is_some_and(|estimate| estimate <= time_ms) {

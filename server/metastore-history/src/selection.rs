@@ -26,10 +26,8 @@ pub fn apply(state: &mut State, event: &Event) {
 
 /// Returns a key-value pair that shares no memory with the buffer from which it was decoded.
 pub fn deep_copy(pair: &KeyValue) -> KeyValue {
-    let (key, value) = (
-        Bytes::copy_from_slice(&pair.key),
-        Bytes::copy_from_slice(&pair.value),
-    );
+    let key = Bytes::copy_from_slice(&pair.key);
+    let value = Bytes::copy_from_slice(&pair.value);
     KeyValue {
         key,
         value,

@@ -236,7 +236,8 @@ pub async fn run(flags: &Flags, search: &RestorePointSearch<'_>) -> anyhow::Resu
     let past = &search.past_state(flags.at).await?;
     drop(progress);
 
-    let (what, registry) = (&past.selection.text, &past.selection.registry);
+    let what = &past.selection.text;
+    let registry = &past.selection.registry;
     ensure!(
         !past.state.is_empty(),
         "{what} had no keys at revision {}",
@@ -397,7 +398,8 @@ fn is_runtime_state(object: &Object) -> bool {
 
 /// Whether a controller creates this object when it is needed.
 fn is_controlled(object: &Object, past: &PastState) -> bool {
-    let (registry, name) = (&past.selection.registry, object.name);
+    let registry = &past.selection.registry;
+    let name = object.name;
     let managers = object.managers();
     let is_untouched = managers.iter().all(FieldManager::is_controller);
     let has_selector = || {

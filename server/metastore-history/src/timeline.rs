@@ -75,10 +75,8 @@ pub struct Timeline {
 impl Timeline {
     /// Lists a timeline's files. Returns `None` if the timeline does not exist.
     pub async fn open(bucket: &Bucket, number: u32) -> anyhow::Result<Option<Self>> {
-        let (start, heartbeat) = (
-            bucket.timeline_start(number).await?,
-            bucket.heartbeat(number).await?,
-        );
+        let start = bucket.timeline_start(number).await?;
+        let heartbeat = bucket.heartbeat(number).await?;
         let (changes, snapshots) = bucket.files(number).await?;
 
         let infer_start = || {
@@ -318,7 +316,8 @@ impl Timeline {
     ) -> anyhow::Result<()> {
         let mut timeline = self.clone();
         let mut position = None;
-        let (mut missing_until, mut cause) = (until, String::new());
+        let mut missing_until = until;
+        let mut cause = String::new();
 
         for _ in 0..LIST_ATTEMPTS_MAX {
             if after >= until {
@@ -430,7 +429,8 @@ impl Timeline {
             }
         }
 
-        let (mut revision, mut next_change_interval) = (low, None);
+        let mut revision = low;
+        let mut next_change_interval = None;
         let collect = |history: History| {
             for Changes {
                 after_ms,

@@ -419,7 +419,8 @@ impl Undo<'_> {
 
         let directory = self.flags.save_dir.clone().or_else(state_directory);
         let directory = directory.context("HOME is not set; use --save-dir")?;
-        let (id, extension) = (std::process::id(), bucket::extension(self.age_key));
+        let id = std::process::id();
+        let extension = bucket::extension(self.age_key);
         let path = std::path::absolute(directory.join(format!("undo-{now}-{id}{extension}")))?;
         saved::write(&path, &history, self.age_key)?;
         self.printer.report.saved = Some(path);

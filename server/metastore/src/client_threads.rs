@@ -126,11 +126,9 @@ impl ClientThreads {
                 self.context.wait_while_paused().await;
             }
             if endpoint.traffic != Traffic::Metrics && early_connections::are_held(&self.member) {
-                let (member, target, endpoint) = (
-                    Arc::clone(&self.member),
-                    target.clone(),
-                    Arc::clone(&endpoint),
-                );
+                let member = Arc::clone(&self.member);
+                let target = target.clone();
+                let endpoint = Arc::clone(&endpoint);
                 tokio::spawn(async move {
                     if let Some((stream, reception)) =
                         early_connections::admit(stream, &member).await

@@ -39,7 +39,8 @@ pub fn are_held(member: &Member) -> bool {
 /// Holds a connection, and returns it with what is to be done with it, or `None` if it is to be
 /// closed.
 pub async fn admit(socket: StreamSocket, member: &Member) -> Option<(DetachedSocket, Reception)> {
-    let (mut ready, mut withdrawal) = (member.ready.subscribe(), member.withdrawal.subscribe());
+    let mut ready = member.ready.subscribe();
+    let mut withdrawal = member.withdrawal.subscribe();
     let withdrawn_for = withdrawal.borrow().as_ref().map(|it| it.since.elapsed());
     let timeout = match withdrawn_for {
         Some(time) if time < LOAD_BALANCER_DELAY => BRIEF_HOLD_TIMEOUT,

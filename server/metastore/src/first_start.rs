@@ -527,7 +527,8 @@ async fn fetch_member_lists(
         ));
     }
 
-    let (mut stale_lists, mut failures) = (Vec::new(), Vec::new());
+    let mut stale_lists = Vec::new();
+    let mut failures = Vec::new();
     while let Some(response) = responses.next().await {
         match response {
             Ok(list) if list.is_stale => stale_lists.push(list),

@@ -293,7 +293,8 @@ impl ClientSocket {
             Traffic::Metrics => ListenerKind::Metrics,
             Traffic::Both | Traffic::Grpc | Traffic::Http => ListenerKind::Clients,
         })?;
-        let (threads, endpoint) = (Arc::clone(threads), Arc::clone(&self.endpoint));
+        let threads = Arc::clone(threads);
+        let endpoint = Arc::clone(&self.endpoint);
         tokio::spawn(async move { threads.accept(socket, endpoint).await });
         Ok(())
     }

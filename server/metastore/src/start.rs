@@ -697,7 +697,8 @@ fn serve(
 
     let client_threads = Arc::clone(&threads);
     let member = Arc::clone(member);
-    let (mirror_settings, data_directory) = (config.mirror.clone(), config.data_dir.clone());
+    let mirror_settings = config.mirror.clone();
+    let data_directory = config.data_dir.clone();
     tokio::spawn(async move {
         // As in etcd's `EtcdServer.publishV3`, a member is not ready until it has published its
         // name and client URLs.
@@ -718,7 +719,8 @@ fn serve(
                 .clone()
                 .filter(|_| socket.is_waiting_for_address())
             {
-                let (keyspace, threads) = (Arc::clone(&member.keyspace), Arc::clone(&threads));
+                let keyspace = Arc::clone(&member.keyspace);
+                let threads = Arc::clone(&threads);
                 let marker = crate::mirror::address_marker(&data_directory, &socket);
                 tokio::spawn(async move {
                     let serving = crate::mirror::serve_on_source_address(
@@ -822,7 +824,8 @@ async fn pause_before_removal(member: &Member, clients: &ClientThreads) -> Infal
 
 /// Lets the clients go while the member cannot serve them, in the same order as [`drain`].
 async fn follow_withdrawals(member: &Member, clients: &ClientThreads) -> Infallible {
-    let (replication, connections) = (&member.replication, clients.connections());
+    let replication = &member.replication;
+    let connections = clients.connections();
     let mut withdrawal = member.withdrawal.subscribe();
     // A probe's new connection keeps `go_away` from returning.
     let timeout = replication.election_timeout();
@@ -848,7 +851,8 @@ async fn follow_withdrawals(member: &Member, clients: &ClientThreads) -> Infalli
 /// Connections get their GOAWAY before any stream ends. clientv3 logs in before it resumes a watch.
 /// It would do so on the same connection otherwise, and end the watch for good if that fails.
 async fn drain(member: &Member, clients: &ClientThreads, reason: &ExitReason) {
-    let (replication, connections) = (&member.replication, clients.connections());
+    let replication = &member.replication;
+    let connections = clients.connections();
     let timeout = match reason {
         ExitReason::Signal | ExitReason::Repair => replication.request_timeout(),
         // No more writes will complete.

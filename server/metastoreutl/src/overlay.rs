@@ -118,7 +118,8 @@ pub(super) fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
 
     for entry in entries {
         let entry = entry?;
-        let (from, to) = (entry.path(), target.join(entry.file_name()));
+        let from = entry.path();
+        let to = target.join(entry.file_name());
         if SKIPPED
             .iter()
             .any(|prefix| entry.file_name().to_string_lossy().starts_with(prefix))

@@ -107,7 +107,9 @@ pub(super) fn print(format: Format, columns: &[Column]) {
 }
 
 fn print_table(columns: &[Column]) {
-    let (mut lines, mut headings, mut cells) = (Vec::new(), Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut headings = Vec::new();
+    let mut cells = Vec::new();
     for Column { heading, text, .. } in columns {
         let width = heading.chars().count().max(text.chars().count());
         lines.push("─".repeat(width + 2));

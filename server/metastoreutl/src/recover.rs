@@ -115,7 +115,8 @@ fn recover(directories: &[Directory], history: &History<'_>) -> (Option<Recovere
         } = recovered;
         (Reverse(*end), damage.len(), suspicion.is_some())
     };
-    let (mut best, mut failures) = (None::<Recovered>, Vec::new());
+    let mut best = None::<Recovered>;
+    let mut failures = Vec::new();
     for (end, copy) in candidates {
         let at_best = (
             Reverse(end),

@@ -124,7 +124,8 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
         }
     }
 
-    let (users, roles) = (file.rows("authUsers")?, file.rows("authRoles")?);
+    let users = file.rows("authUsers")?;
+    let roles = file.rows("authRoles")?;
     for (name, value) in &users {
         if let Err(error) = authpb::User::decode(&value[..]) {
             findings.problem(format!("user {} is damaged ({error})", name.escape_ascii()));

@@ -211,7 +211,8 @@ fn mutate(der: &[u8], random: &mut impl FnMut(usize) -> usize) -> Vec<u8> {
     }
     // Pick the larger of two random elements. This favors the extensions, which are a certificate's
     // largest field.
-    let (first, second) = (random(elements.len()), random(elements.len()));
+    let first = random(elements.len());
+    let second = random(elements.len());
     let index = if elements[first].1.len() > elements[second].1.len() {
         first
     } else {

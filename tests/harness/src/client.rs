@@ -60,7 +60,9 @@ impl Client {
         let connector = TlsConnector::from(config);
         let target = address.to_owned();
         let connect = tower::service_fn(move |_| {
-            let (connector, name, target) = (connector.clone(), name.clone(), target.clone());
+            let connector = connector.clone();
+            let name = name.clone();
+            let target = target.clone();
             async move {
                 let stream = tokio::net::TcpStream::connect(target).await?;
                 Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, stream).await?))

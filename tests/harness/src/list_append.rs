@@ -295,7 +295,8 @@ fn txn_request(transaction: &Transaction) -> pb::TxnRequest {
     let mut request = pb::TxnRequest::default();
     for operation in &transaction.operations {
         let list = operation.list();
-        let (key, range_end) = (format!("list/{list}/"), format!("list/{list}0"));
+        let key = format!("list/{list}/");
+        let range_end = format!("list/{list}0");
         request
             .compare
             .extend(transaction.guard.map(|revision| pb::Compare {

@@ -185,7 +185,8 @@ async fn proxy(mut client: TcpStream, target: SocketAddr, mut link: watch::Recei
     {
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
-        let (requests, responses) = (link.clone(), link.clone());
+        let requests = link.clone();
+        let responses = link.clone();
         tokio::select! {
             _ = async { tokio::join!(
                 forward(from_client, to_server, requests, |link| link.requests),
@@ -285,7 +286,8 @@ mod tests {
     async fn echo(stream: &mut TcpStream, bytes: usize) -> io::Result<Duration> {
         let started = Instant::now();
         let (mut from, mut to) = stream.split();
-        let (sent, mut received) = (vec![7; bytes], vec![0; bytes]);
+        let sent = vec![7; bytes];
+        let mut received = vec![0; bytes];
         tokio::try_join!(to.write_all(&sent), from.read_exact(&mut received))?;
         assert_eq!(sent, received);
         Ok(started.elapsed())

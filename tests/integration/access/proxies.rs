@@ -184,7 +184,8 @@ fn start_haproxy(
                         timeout connect 1m\ntimeout client 1m\ntimeout server 1m\n"
         .to_owned();
     for (number, rule) in rules.iter().enumerate() {
-        let (address, rule) = (listen(rule), rule.haproxy);
+        let address = listen(rule);
+        let rule = rule.haproxy;
         let server = format!("server member {upstream} ssl verify none crt {path}/bundle.pem");
         writeln!(
             settings,

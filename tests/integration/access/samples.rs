@@ -14,7 +14,8 @@ use super::LEASE;
 pub const JSON_RANGE: &str = r#"{"key":"c2VjcmV0Lw==","range_end":"c2VjcmV0MA=="}"#;
 
 pub fn grpc(rpc: &Rpc) -> Body {
-    let (key, range_end) = (bytes::Bytes::from("secret/"), bytes::Bytes::from("secret0"));
+    let key = bytes::Bytes::from("secret/");
+    let range_end = bytes::Bytes::from("secret0");
 
     match rpc.names().1 {
         "Range" | "RangeStream" | "DeleteRange" => one_message(&pb::DeleteRangeRequest {
@@ -55,7 +56,8 @@ pub fn grpc(rpc: &Rpc) -> Body {
             member_id: 1,
         }),
         "UserChangePassword" | "UserAdd" => {
-            let (name, password) = ("root".into(), "stolen".into());
+            let name = "root".into();
+            let password = "stolen".into();
             one_message(&pb::AuthenticateRequest { name, password })
         }
 

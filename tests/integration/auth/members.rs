@@ -195,7 +195,8 @@ async fn lease_ttl_does_not_leak_a_recently_attached_key() {
     let leader = cluster.leader().await;
     let lagging = (leader + 1) % 3;
     let session = |index: usize| Session::new(&cluster.members[index].endpoint());
-    let (mut root, mut alice) = (session(leader), session(lagging));
+    let mut root = session(leader);
+    let mut alice = session(lagging);
     enable_auth(&mut root).await;
     alice.run("none: login alice alicepw").await;
     for lease in 1..=10 {

@@ -41,7 +41,8 @@ async fn watch_loop(endpoint: String) {
 /// unknown outcome.
 async fn put_loop(endpoint: String, stop: Arc<AtomicBool>) -> (usize, Vec<Status>) {
     let client = Client::new(&endpoint);
-    let (mut success_count, mut ambiguous_errors) = (0, Vec::new());
+    let mut success_count = 0;
+    let mut ambiguous_errors = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         match client.put("key", "value").await {
             Ok(_) => success_count += 1,
@@ -83,7 +84,8 @@ async fn a_rolling_restart_drops_no_requests() {
         }
 
         stop.store(true, Ordering::Relaxed);
-        let (mut success_count, mut ambiguous_errors) = (0, Vec::new());
+        let mut success_count = 0;
+        let mut ambiguous_errors = Vec::new();
         for client in clients {
             let (count, statuses) = client.await.unwrap();
             success_count += count;

@@ -100,7 +100,8 @@ async fn a_member_with_a_frozen_disk_lets_its_clients_go_and_returns() {
     with_test_timeout(async {
         let cluster = Cluster::start(Binary::MetaStore, 3).await;
         let leader = cluster.leader().await;
-        let (healthy, frozen) = (&cluster.members[leader], &cluster.members[(leader + 1) % 3]);
+        let healthy = &cluster.members[leader];
+        let frozen = &cluster.members[(leader + 1) % 3];
         let client = frozen.client();
         let mut watch = start_watch(&client, watch_request()).await;
 
@@ -153,7 +154,8 @@ impl KeepAlive {
     async fn start(client: &Client) -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
         requests.send(pb::LeaseKeepAliveRequest { id: 1 }).unwrap();
-        let (mut lease, stream) = (client.lease.clone(), UnboundedReceiverStream::new(receiver));
+        let mut lease = client.lease.clone();
+        let stream = UnboundedReceiverStream::new(receiver);
         let mut responses = lease.lease_keep_alive(stream).await.unwrap().into_inner();
         responses.message().await.unwrap();
         Self {
@@ -177,7 +179,8 @@ async fn a_withdrawn_member_renews_leases_while_it_reaches_the_leader() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let leader = cluster.leader().await;
-        let (healthy, frozen) = (&cluster.members[leader], &cluster.members[(leader + 1) % 3]);
+        let healthy = &cluster.members[leader];
+        let frozen = &cluster.members[(leader + 1) % 3];
         let client = frozen.client();
         grant(&client, 1, 600).await;
         let mut keep_alive = KeepAlive::start(&client).await;
@@ -211,7 +214,8 @@ async fn members_keep_their_clients_if_all_disks_are_frozen() {
     }
     with_test_timeout(async {
         let cluster = Cluster::start(Binary::MetaStore, 3).await;
-        let (leader, clients) = (cluster.leader().await, cluster.clients());
+        let leader = cluster.leader().await;
+        let clients = cluster.clients();
         let watches = clients.iter().map(|it| start_watch(it, watch_request()));
         let watches = join_all(watches).await;
 

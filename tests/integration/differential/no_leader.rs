@@ -104,8 +104,10 @@ async fn logins_that_queue_without_a_leader_are_not_reported_as_overload() {
 /// Sends the RPCs concurrently. Returns the status of each, and whether it blocked until the
 /// request timeout.
 async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
-    let (kv, lease) = (client.kv.clone(), client.lease.clone());
-    let (members, maintenance) = (client.cluster.clone(), client.maintenance.clone());
+    let kv = client.kv.clone();
+    let lease = client.lease.clone();
+    let members = client.cluster.clone();
+    let maintenance = client.maintenance.clone();
     let auth = AuthClient::new(client.channel.clone());
     let locks = LockClient::new(client.channel.clone());
     let elections = ElectionClient::new(client.channel.clone());

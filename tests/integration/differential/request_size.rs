@@ -83,7 +83,8 @@ async fn send(client: &Client, mut request: pb::TxnRequest) -> Result<(), Status
 
 /// Bisects for the largest size that does not fail with `request is too large`.
 async fn max_accepted_size(client: &Client, build: BuildRequest) -> usize {
-    let (mut max_ok, mut too_large) = (REQUEST_BYTES_MAX - 200, REQUEST_BYTES_MAX);
+    let mut max_ok = REQUEST_BYTES_MAX - 200;
+    let mut too_large = REQUEST_BYTES_MAX;
     while too_large - max_ok > 1 {
         let size = usize::midpoint(max_ok, too_large);
         match send(client, build(size)).await {

@@ -149,7 +149,8 @@ impl Store {
 
 /// Sends each request to both stores, and reports all differences.
 pub async fn compare(etcd: &Member, ours: &Member, requests: &[HttpRequest]) {
-    let (etcd, ours) = (Store::new(etcd), Store::new(ours));
+    let etcd = Store::new(etcd);
+    let ours = Store::new(ours);
     let mut differences = String::new();
     for request in requests {
         let (expected, actual) = tokio::join!(etcd.send(request), ours.send(request));

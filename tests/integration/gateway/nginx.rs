@@ -54,7 +54,8 @@ struct Proxy {
 impl Proxy {
     async fn start(member: &Member) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (address, upstream) = (format!("127.0.0.1:{}", free_port()), member.address());
+        let address = format!("127.0.0.1:{}", free_port());
+        let upstream = member.address();
         let settings = format!(
             "server {{ listen {address};\n\
              location / {{ proxy_pass http://{upstream}; proxy_http_version 1.1; }} }}"

@@ -812,10 +812,8 @@ async fn an_undo_from_another_clusters_archive_can_be_reverted() {
 
         let other = ArchiveFixture::new().await;
         other.put("a/mine", "").await;
-        let (before, endpoints) = (
-            other.keys("a/").await,
-            format!("--endpoints={}", other.member.endpoint()),
-        );
+        let before = other.keys("a/").await;
+        let endpoints = format!("--endpoints={}", other.member.endpoint());
 
         let report = setup.run(&[
             "undo",

@@ -41,7 +41,8 @@ impl ArchiveFixture {
                 // Change `z` twice in one revision. etcd allows a put and a delete of the same key
                 // in one transaction if the delete's range is open-ended.
                 4 => {
-                    let (key, range_end) = ("z".into(), "\0".into());
+                    let key = "z".into();
+                    let range_end = "\0".into();
                     let request = pb::DeleteRangeRequest {
                         key,
                         range_end,

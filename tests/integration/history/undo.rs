@@ -41,7 +41,8 @@ fn revert_target(output: &str) -> &str {
 async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
-        let (live_lease, lease_to_revoke) = (setup.grant(600).await, setup.grant(600).await);
+        let live_lease = setup.grant(600).await;
+        let lease_to_revoke = setup.grant(600).await;
         for (key, lease) in [
             ("a/1", 0),
             ("a/2", 0),
@@ -59,7 +60,8 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         // earlier prefix deletion.
         setup.put_with_lease("a/lock", "", lease_to_revoke).await;
         setup.revoke(lease_to_revoke).await;
-        let (keys_before_undo, start_revision) = (setup.keys("a/").await, setup.revision().await);
+        let keys_before_undo = setup.keys("a/").await;
+        let start_revision = setup.revision().await;
 
         let plan = setup
             .try_run(&["undo", "prefix=a/", "--dry-run"])
@@ -247,7 +249,8 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
         setup.put("a/1", "first").await;
         setup.put("a/1", "second").await;
         let before_incident = setup.put("a/2", "second").await;
-        let (original, file) = (setup.keys("a/").await, setup.path("backup.db"));
+        let original = setup.keys("a/").await;
+        let file = setup.path("backup.db");
         setup.ctl(&["snapshot", "save", &file]);
         setup.assert_fails(&["undo", "prefix=a/"], "prefix=a/ has no deletion");
         setup.delete_prefix("a/1").await;

@@ -595,7 +595,8 @@ async fn metastorectl_output_matches_etcdctl() {
     let mut ours = Cli::new(metastorectl(), &members[1]).await;
     let mut report = String::new();
     for (line, input) in COMMANDS {
-        let (expected, mut got) = (etcdctl.run(line, input), ours.run(line, input));
+        let expected = etcdctl.run(line, input);
+        let mut got = ours.run(line, input);
         if known_differences.contains_key(line) {
             got = got
                 .lines()
@@ -984,7 +985,8 @@ fn all_commands_and_flags_of_the_etcd_tools_exist() {
         let output = Command::new(binary).arg("options").output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
-    let (etcd_help, our_help) = (options(&tool("etcdctl")), options(&metastorectl()));
+    let etcd_help = options(&tool("etcdctl"));
+    let our_help = options(&metastorectl());
     missing.extend(
         flags(&etcd_help)
             .difference(&flags(&our_help))

@@ -376,9 +376,10 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
         let is_kv_or_watch = ["/etcdserverpb.KV/", "/etcdserverpb.Watch/"]
             .iter()
             .any(|service| request.uri().path().starts_with(service));
-        let (shutdown_sender, delayed_frames) =
-            (shutdown_sender.clone(), Arc::clone(&delayed_frames));
-        let (channel, hashing_lock) = (channel.clone(), Arc::clone(&hashing_lock));
+        let shutdown_sender = shutdown_sender.clone();
+        let delayed_frames = Arc::clone(&delayed_frames);
+        let channel = channel.clone();
+        let hashing_lock = Arc::clone(&hashing_lock);
         let is_compacted = Arc::clone(&is_compacted);
         async move {
             if request.uri().path().ends_with("/HashKV") {
@@ -720,7 +721,8 @@ async fn a_large_value_is_mirrored_over_a_slow_link() {
         let [first_relay, second_relay] = relays.each_ref().map(Relay::address);
         let mut cluster =
             start_mirror_of(&format!("http://{first_relay},http://{second_relay}")).await;
-        let (etcd, mirror) = (source.client(), &mut cluster.members[0]);
+        let etcd = source.client();
+        let mirror = &mut cluster.members[0];
         etcd.put("large", vec![7; 1_200_000]).await.unwrap();
         assert_in_sync(&etcd, &mirror.client()).await;
         mirror.terminate().await;
@@ -740,7 +742,8 @@ async fn forwarded_writes_succeed_over_a_slow_link() {
         let source = Member::start(Binary::Etcd).await;
         let relay = Relay::start(&source.address(), Link::with_bandwidth(100_000));
         let cluster = start_mirror_of(&format!("http://{}", relay.address())).await;
-        let (etcd, mirror) = (source.client(), cluster.members[0].client());
+        let etcd = source.client();
+        let mirror = cluster.members[0].client();
         mirror.put("large", vec![7; 1_200_000]).await.unwrap();
         assert_in_sync(&etcd, &mirror).await;
         etcd.put("another", vec![7; 1_200_000]).await.unwrap();

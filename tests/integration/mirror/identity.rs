@@ -89,7 +89,8 @@ async fn redirect_follower(cluster: &mut Cluster, endpoints: &str) -> usize {
 
 /// Asserts that a member sends nothing to `other`, and that every check reports its `problem`.
 async fn assert_wrong_source(cluster: &Cluster, index: usize, other: &Member, problem: &str) {
-    let (member, revision) = (&cluster.members[index], header(other).await.revision);
+    let member = &cluster.members[index];
+    let revision = header(other).await.revision;
     let client = member.client();
     let mut lease_client = client.lease.clone();
     let (put, get, grant) = tokio::join!(

@@ -239,7 +239,8 @@ fn range_with_authority(
         key: "a".into(),
         ..Default::default()
     };
-    let (headers, body) = (range_header_block(authority), grpc_message(&request));
+    let headers = range_header_block(authority);
+    let body = grpc_message(&request);
     let request = [
         frame(1, 4, stream_id, &headers),
         frame(0, 1, stream_id, &body),

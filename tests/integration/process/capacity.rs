@@ -156,7 +156,8 @@ async fn a_backlog_of_keep_alives_on_a_follower_gets_all_responses_in_order() {
                 .unwrap();
         }
 
-        let (mut response, mut received) = (response.await.unwrap().into_body(), Vec::new());
+        let mut response = response.await.unwrap().into_body();
+        let mut received = Vec::new();
         while let Some(data) = response.data().await {
             let data = data.unwrap();
             response
@@ -340,7 +341,8 @@ async fn a_client_that_stops_reading_does_not_end_the_watches_of_others() {
         };
 
         // Half of the budget is for unread events, and these need more.
-        let (connection, mut stalled) = (Connection::open(&member).await, Vec::new());
+        let connection = Connection::open(&member).await;
+        let mut stalled = Vec::new();
         for number in 0..56 {
             let create = pb::WatchRequest::create(watch_of(&format!("unread{number}")));
             let (response, mut body) = connection.call("Watch/Watch", "").await;
@@ -426,7 +428,9 @@ async fn unread_watches_of_one_large_value_stay_within_the_budget() {
             let builder = builder.initial_connection_window_size(1 << 30);
             let (sender, connection) = builder.handshake(socket).await.unwrap();
             tokio::spawn(connection);
-            let (connection, mut calls, mut sockets) = (Connection(sender), Vec::new(), Vec::new());
+            let connection = Connection(sender);
+            let mut calls = Vec::new();
+            let mut sockets = Vec::new();
             for _ in 0..150 {
                 if is_json {
                     let create = r#"{"create_request":{"key":"a2V5","start_revision":1}}"#;
@@ -502,7 +506,8 @@ fn gzip_message(message: &[u8]) -> Bytes {
 
 /// Sends `message` in many calls, and leaves them open. Returns when each has a response.
 async fn send_gzipped(member: &Member, method: &str, message: &[u8], calls: usize) -> impl Sized {
-    let (connection, message) = (Connection::open(member).await, gzip_message(message));
+    let connection = Connection::open(member).await;
+    let message = gzip_message(message);
     let calls = (0..calls).map(|_| async {
         let (response, mut body) = connection.call(method, "gzip").await;
         body.send_data(message.clone(), false).unwrap();
@@ -593,7 +598,8 @@ async fn a_password_is_not_hashed_for_a_client_that_may_not_set_it() {
         restart_with_flag(&mut member, "--bcrypt-cost=30").await;
         let mut auth = pb::auth_client::AuthClient::new(member.client().channel);
 
-        let (name, password) = ("root".to_owned(), "new".to_owned());
+        let name = "root".to_owned();
+        let password = "new".to_owned();
         let add = pb::AuthUserAddRequest {
             name: name.clone(),
             password: password.clone(),

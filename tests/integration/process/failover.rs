@@ -196,7 +196,8 @@ async fn cluster_version_is_set_while_an_initial_member_is_down() {
         let initial_cluster = peers(&builders);
         let [first, second, _] =
             builders.map(|builder| builder.initial_cluster(initial_cluster.clone()));
-        let (_first, second) = (first.spawn(), second.start().await);
+        let _first = first.spawn();
+        let second = second.start().await;
         let version = http::get(&second.address(), "/version").text();
         assert!(version.contains(r#""etcdcluster":"3.0.0""#), "{version}");
     })

@@ -291,10 +291,8 @@ async fn a_member_exits_without_writing_to_a_directory_that_replaced_its_own() {
             let status = member
                 .wait_for_exit("its directory was replaced", TIMEOUT)
                 .await;
-            let (log, message) = (
-                member.log(),
-                format!("{name} was moved, deleted or replaced"),
-            );
+            let log = member.log();
+            let message = format!("{name} was moved, deleted or replaced");
             assert!(
                 !status.success() && log.contains(&message),
                 "{removal}: {log}"

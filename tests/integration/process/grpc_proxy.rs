@@ -172,7 +172,8 @@ async fn proxy_responses_match_etcd() {
 async fn a_namespace_isolates_its_keys() {
     with_test_timeout(async {
         for (proxy, member) in start_both_proxies(&["--namespace=ns/"]).await {
-            let (proxied, direct) = (proxy.client(), member.client());
+            let proxied = proxy.client();
+            let direct = member.client();
             direct.put("a", "outside").await.unwrap();
             direct.put("ns0", "outside").await.unwrap();
             proxied.put("a", "inside").await.unwrap();
@@ -676,7 +677,8 @@ async fn the_cache_and_watches_are_not_shared_between_users() {
             assert!(output.starts_with("exit status: 0"), "{line}: {output}");
         }
         let client = proxy.client();
-        let (root_token, user_token) = (log_in(&client, "root").await, log_in(&client, "u").await);
+        let root_token = log_in(&client, "root").await;
+        let user_token = log_in(&client, "u").await;
         let range = |key: &'static str| pb::RangeRequest {
             key: key.into(),
             serializable: true,
@@ -929,11 +931,9 @@ async fn proxy_uses_tls_to_clients_and_members() {
         let issue = |name: &str, common_name: &str| -> CertPair {
             issuer.issue(dir.path(), name, request(common_name))
         };
-        let (server, client, without_cn) = (
-            issue("server", "server"),
-            issue("client", "client"),
-            issue("nameless", ""),
-        );
+        let server = issue("server", "server");
+        let client = issue("client", "client");
+        let without_cn = issue("nameless", "");
 
         let flag = |name: &str, path: &std::path::Path| format!("--{name}={}", path.display());
         let member = MemberBuilder::new(server_under_test())
@@ -1146,7 +1146,8 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
                 .skip_while(|call| !call.contains("\"Put\""))
                 .collect()
         };
-        let (etcd_calls, our_calls) = (from_first_put(etcd_calls), from_first_put(our_calls));
+        let etcd_calls = from_first_put(etcd_calls);
+        let our_calls = from_first_put(our_calls);
         assert!(etcd_calls.len() >= 24, "{etcd_calls:#?}");
         assert_eq!(our_calls, etcd_calls, "ours (left), etcd's (right)");
 

@@ -25,7 +25,8 @@ async fn an_idle_member_rarely_wakes_up() {
     let member = Member::start(Binary::MetaStore).await;
 
     eventually("it is idle", Duration::from_secs(10), || async {
-        let (before, started) = (wakeups(&member), Instant::now());
+        let before = wakeups(&member);
+        let started = Instant::now();
         tokio::time::sleep(Duration::from_secs(2)).await;
 
         // A thread that exits takes its count along.

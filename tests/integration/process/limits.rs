@@ -176,7 +176,8 @@ async fn the_watches_of_one_connection_leave_memory_for_others() {
 async fn a_flood_of_writes_is_shed_reported_and_not_applied() {
     with_test_timeout(async {
         let member = start_small_member().await;
-        let (flooder, other) = (member.client(), member.client());
+        let flooder = member.client();
+        let other = member.client();
         let value = bytes::Bytes::from(vec![b'v'; MEBIBYTE]);
         let (mut applied, mut rejected) = (0, 0);
 
@@ -339,7 +340,8 @@ async fn campaign(client: &Client, lease: i64) -> Result<(), tonic::Status> {
 async fn a_throttled_campaign_or_lock_removes_its_key_only_if_it_created_it() {
     with_test_timeout(async {
         let member = start_small_member().await;
-        let (throttled, other) = (member.client(), member.client());
+        let throttled = member.client();
+        let other = member.client();
         for lease in 1..=3 {
             grant(&other, lease, 3600).await;
         }
@@ -379,7 +381,8 @@ async fn a_throttled_campaign_or_lock_removes_its_key_only_if_it_created_it() {
 async fn a_throttled_observer_gets_an_error() {
     with_test_timeout(async {
         let member = start_small_member().await;
-        let (throttled, other) = (member.client(), member.client());
+        let throttled = member.client();
+        let other = member.client();
         grant(&other, 1, 3600).await;
         campaign(&other, 1).await.unwrap();
 
@@ -442,7 +445,8 @@ async fn listing_the_keys_of_a_large_lease_has_its_own_limit() {
         client.kv.clone().put(put).await.unwrap();
         cluster.members[1].kill();
 
-        let (member, client) = (&cluster.members[0], &client);
+        let member = &cluster.members[0];
+        let client = &client;
         let list_keys = move || async move {
             let mut request = tonic::Request::new(pb::LeaseTimeToLiveRequest { id: 1, keys: true });
             request.set_timeout(Duration::from_millis(500));

@@ -590,8 +590,8 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
         let cluster = Cluster::start_with_options(options, 3).await;
         let leader = cluster.leader().await;
         let members = &cluster.members;
-        let (follower, leader_client) =
-            (members[(leader + 1) % 3].client(), members[leader].client());
+        let follower = members[(leader + 1) % 3].client();
+        let leader_client = members[leader].client();
 
         let relay = &cluster.relays[leader];
         let mut lossy_link = Link::default();

@@ -588,7 +588,8 @@ async fn a_member_with_a_truncated_log_does_not_vote() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(SHORT_TIMEOUT_FLAGS).await;
         let leader = cluster.leader().await;
-        let (victim, lagging) = ((leader + 1) % 3, (leader + 2) % 3);
+        let victim = (leader + 1) % 3;
+        let lagging = (leader + 2) % 3;
         cluster.members[lagging].kill();
         cluster.members[leader]
             .client()
@@ -617,11 +618,10 @@ async fn a_member_with_a_stale_data_directory_catches_up() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
-        let (victim, third) = ((leader + 1) % 3, (leader + 2) % 3);
-        let (data_dir, backup) = (
-            cluster.members[victim].data_dir().to_owned(),
-            tempfile::tempdir().unwrap(),
-        );
+        let victim = (leader + 1) % 3;
+        let third = (leader + 2) % 3;
+        let data_dir = cluster.members[victim].data_dir().to_owned();
+        let backup = tempfile::tempdir().unwrap();
 
         cluster.members[victim].kill();
         copy(&data_dir, backup.path());
@@ -658,7 +658,8 @@ async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
-        let (victim, lagging) = ((leader + 1) % 3, (leader + 2) % 3);
+        let victim = (leader + 1) % 3;
+        let lagging = (leader + 2) % 3;
         let data_dir = cluster.members[victim].data_dir().to_owned();
         let backup = tempfile::tempdir().unwrap();
         cluster.members[victim].kill();
@@ -690,7 +691,8 @@ async fn a_member_with_an_empty_data_directory_exits_or_catches_up() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
-        let (victim, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        let victim = (leader + 1) % 3;
+        let third = (leader + 2) % 3;
         let data_dir = cluster.members[victim].data_dir().to_owned();
         cluster.members[victim].kill();
         fs::remove_dir_all(&data_dir).unwrap();

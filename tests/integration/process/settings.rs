@@ -77,7 +77,8 @@ async fn the_log_settings_of_etcd_are_accepted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_that_etcd_skips_in_a_configuration_file_are_skipped() {
     with_test_timeout(async {
-        let (builder, dir) = (member(), tempfile::tempdir().unwrap());
+        let builder = member();
+        let dir = tempfile::tempdir().unwrap();
         let flags = builder.command_line();
         let keys = flags.iter().map(|flag| flag[2..].replacen('=', ": ", 1));
         let questionable = [

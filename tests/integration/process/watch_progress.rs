@@ -66,7 +66,8 @@ async fn a_stream_that_never_requested_progress_gets_none() {
 async fn reading_a_watched_prefix_triggers_progress() {
     with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
-        let (client, other_client) = (member.client(), member.client());
+        let client = member.client();
+        let other_client = member.client();
         let mut watch = watch(&client).await;
         for _ in 0..10 {
             // An unwatched key, so that only a progress notification can report the revision.
@@ -139,7 +140,8 @@ async fn other_reads_trigger_no_progress() {
                 .flag(flag)
                 .start()
                 .await;
-            let (client, other_client) = (member.client(), member.client());
+            let client = member.client();
+            let other_client = member.client();
             let mut watch = watch(&client).await;
             other_client.put("/nodes/a", "").await.unwrap();
             other_client.get("/pods/").await.unwrap();

@@ -101,7 +101,8 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
     with_test_timeout(async {
         for has_wal_directory in [false, true] {
             let dir = TestDir::new();
-            let (file, wal_path) = (dir.path("s.db"), dir.path("log"));
+            let file = dir.path("s.db");
+            let wal_path = dir.path("log");
             let wal_flag = format!("--wal-dir={}", to_str(&wal_path));
             let flags = if has_wal_directory {
                 vec![&*wal_flag]
@@ -144,9 +145,11 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
 async fn an_etcd_restore_over_the_old_directory_is_rejected() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let (file, restored_dir) = (dir.path("s.db"), dir.path("restored"));
+        let file = dir.path("s.db");
+        let restored_dir = dir.path("restored");
         let member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
-        let (builder, data_dir) = (member.builder(), member.data_dir());
+        let builder = member.builder();
+        let data_dir = member.data_dir();
         restore(&tool("etcdutl"), &file, builder, &restored_dir, &[]);
         // `cp` copies the WAL, but may fail to overwrite the database placeholder.
         try_run(
@@ -177,9 +180,12 @@ async fn an_etcd_restore_over_the_old_directory_is_rejected() {
 async fn one_data_directory_copied_over_another_is_rejected() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let (file, restored_dir, copy) = (dir.path("s.db"), dir.path("restored"), dir.path(""));
+        let file = dir.path("s.db");
+        let restored_dir = dir.path("restored");
+        let copy = dir.path("");
         let member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
-        let (builder, data_dir) = (member.builder(), member.data_dir());
+        let builder = member.builder();
+        let data_dir = member.data_dir();
         restore(&metastoreutl(), &file, builder, &restored_dir, &[]);
 
         // Combine the restored data directory with the old Raft log.

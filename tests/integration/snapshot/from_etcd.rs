@@ -87,7 +87,8 @@ async fn a_separate_wal_directory_is_imported_too() {
         let dir = TestDir::new();
         let (file, expected) = fill_and_save(&Member::start(Binary::Etcd).await, &dir).await;
         let builder = MemberBuilder::new(Binary::MetaStore);
-        let (data, wal_path) = (dir.path("data"), dir.path("log"));
+        let data = dir.path("data");
+        let wal_path = dir.path("log");
         let wal_flag = format!("--wal-dir={}", to_str(&wal_path));
         restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_flag]);
         let mut ours = metastore_with_data_dir(builder, &data, "rocksdb")
@@ -235,7 +236,8 @@ async fn the_directory_of_a_running_etcd_is_not_imported() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = Member::start(Binary::Etcd).await;
-        let (source, target) = (to_str(etcd.data_dir()), dir.path("ours"));
+        let source = to_str(etcd.data_dir());
+        let target = dir.path("ours");
         let migrate = [
             "migrate",
             "--from-etcd",
@@ -284,7 +286,8 @@ async fn migrate_copies_a_stopped_etcd_member() {
         assert_eq!(report["revision"], expected.revision);
         assert_eq!(report["index"], report["appliedIndex"]);
 
-        let (source, data) = (etcd.data_dir().to_owned(), dir.path("ours"));
+        let source = etcd.data_dir().to_owned();
+        let data = dir.path("ours");
         let migrate = [
             "migrate",
             "--from-etcd",

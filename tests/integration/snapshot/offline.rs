@@ -41,10 +41,8 @@ async fn status_and_hash_output_matches_etcdutl() {
         assert_eq!(hash["hashRevision"], expected.revision);
         for format in ["protobuf", "nonsense"] {
             let arguments = ["snapshot", "status", to_str(&file), "--write-out", format];
-            let (ours, theirs) = (
-                try_run(&metastoreutl(), &arguments),
-                try_run(&tool("etcdutl"), &arguments),
-            );
+            let ours = try_run(&metastoreutl(), &arguments);
+            let theirs = try_run(&tool("etcdutl"), &arguments);
             assert_eq!(ours.stderr, theirs.stderr);
             assert!(!ours.success && !theirs.success);
         }

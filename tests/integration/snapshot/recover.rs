@@ -48,7 +48,8 @@ fn tree(directory: &Path) -> Vec<PathBuf> {
 
 fn fingerprint(directories: &[&Path]) -> BTreeMap<PathBuf, (SystemTime, u32, Option<Vec<u8>>)> {
     let describe = |path: PathBuf| {
-        let (metadata, contents) = (path.metadata().unwrap(), fs::read(&path).ok());
+        let metadata = path.metadata().unwrap();
+        let contents = fs::read(&path).ok();
         (
             path,
             (metadata.modified().unwrap(), metadata.mode(), contents),
@@ -286,7 +287,8 @@ async fn an_intact_directory_is_recovered_completely() {
 async fn a_damaged_log_is_used_up_to_the_first_entry_that_is_needed_and_missing() {
     with_test_timeout(async {
         let member = member_with_unflushed_writes().await;
-        let (data, log) = ([member.data_dir()], log_directory(&member));
+        let data = [member.data_dir()];
+        let log = log_directory(&member);
 
         // The store already has this entry.
         corrupt(&log, &large(0));
@@ -324,7 +326,8 @@ async fn a_vote_does_not_hide_the_loss_of_the_last_entry() {
         let directory = log_directory(&member);
         let log = open_log(&member);
         let last = log.state().last.unwrap();
-        let (index, payload) = (LogIndex(last.index.0 + 1), large(4).into());
+        let index = LogIndex(last.index.0 + 1);
+        let payload = large(4).into();
         log.append(
             vec![LogEntry {
                 index,
@@ -373,7 +376,8 @@ async fn a_member_that_awaits_a_repair_does_not_vouch_for_its_log() {
 async fn the_log_replaces_an_unusable_store() {
     with_test_timeout(async {
         let member = member_with_unflushed_writes().await;
-        let (data, directory) = ([member.data_dir()], member_directory(&member));
+        let data = [member.data_dir()];
+        let directory = member_directory(&member);
         let is_manifest = |path: &PathBuf| to_str(path).contains("MANIFEST");
         tree(&directory)
             .into_iter()
@@ -576,7 +580,8 @@ async fn the_directories_of_a_cluster_complete_each_other() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let leader = cluster.leader().await;
-        let (follower, lagging) = ((leader + 1) % 3, (leader + 2) % 3);
+        let follower = (leader + 1) % 3;
+        let lagging = (leader + 2) % 3;
         let client = cluster.members[leader].client();
         client.put("flushed", large(0)).await.unwrap();
         eventually("the write has reached all members", TIMEOUT, || async {

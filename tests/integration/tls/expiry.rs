@@ -19,7 +19,9 @@ fn scrape(address: &str, metric: &str) -> Vec<String> {
         .iter()
         .map(|((_, labels), value)| {
             let file = Path::new(&labels["file"]).file_name().unwrap().display();
-            let (index, role, subject) = (&labels["index"], &labels["role"], &labels["subject"]);
+            let index = &labels["index"];
+            let role = &labels["role"];
+            let subject = &labels["subject"];
             format!("{file} {index} {role} {subject} {value}")
         })
         .collect()

@@ -34,7 +34,8 @@ fn the_mutual_tls_guide_works_as_written() {
         .split("```sh\n")
         .skip(1)
         .map(|rest| rest.split_once("```").unwrap().0);
-    let (client_port, peer_port) = (free_port(), free_port());
+    let client_port = free_port();
+    let peer_port = free_port();
     let script = blocks.collect::<String>();
     let script = script.replace(":2379", &format!(":{client_port}"));
     let script = script.replace(":2380", &format!(":{peer_port}"));

@@ -161,7 +161,8 @@ async fn handshakes_run_on_their_own_threads() {
         }
 
         let after = cpu_time(&member);
-        let (handshake_ticks, other_ticks) = (after.0 - before.0, after.1 - before.1);
+        let handshake_ticks = after.0 - before.0;
+        let other_ticks = after.1 - before.1;
         eprintln!(
             "{address}: {handshake_ticks} ticks on handshake threads, {other_ticks} on others"
         );

@@ -117,7 +117,8 @@ impl SecureMember {
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move {
             while let Ok((mut browser, _)) = listener.accept().await {
-                let (connector, member) = (connector.clone(), member.clone());
+                let connector = connector.clone();
+                let member = member.clone();
                 tokio::spawn(async move {
                     let stream = TcpStream::connect(member).await?;
                     let name = "localhost".try_into().unwrap();
@@ -344,7 +345,8 @@ async fn the_proxy_rejects_other_users_and_web_pages() {
         let secure = SecureMember::start(&[]).await;
         let proxy = Proxy::start(&mut secure.command("client"));
         let other = Proxy::start(&mut secure.command("other"));
-        let (address, secret) = (&proxy.address, &proxy.secret);
+        let address = &proxy.address;
+        let secret = &proxy.secret;
         assert!(
             address.starts_with("127.0.0.1:") && secret.len() == 32,
             "{}",
@@ -426,7 +428,8 @@ async fn the_proxy_forwards_neither_its_secret_nor_cookies_nor_cors_headers() {
         let upstream = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                let mut stream = BufReader::new(stream);
+                let mut head = String::new();
                 while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.unwrap() > 0
                 {
                 }

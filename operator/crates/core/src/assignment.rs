@@ -99,8 +99,8 @@ mod tests {
         let mut reconcile = |installation: &str, now: Timestamp| {
             let next = Assignment::next(stored.as_ref(), installation, now);
             writes += u32::from(stored.as_ref() != Some(&next));
-            let (holder, duplicate_operator) =
-                (next.holder.clone(), next.duplicate_operator(now).is_some());
+            let holder = next.holder.clone();
+            let duplicate_operator = next.duplicate_operator(now).is_some();
             stored = Some(next);
             (holder == installation, duplicate_operator)
         };

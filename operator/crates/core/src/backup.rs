@@ -163,7 +163,8 @@ pub fn recreated_backup_status(
         if !path.starts_with(&format!("{namespace}/")) || path.contains("..") {
             let message =
                 format!("{path} belongs to another namespace: restore it with source.artifact");
-            let (kind, reason) = (conditions::COMPLETE, reasons::ALREADY_STARTED);
+            let kind = conditions::COMPLETE;
+            let reason = reasons::ALREADY_STARTED;
             return Some(BackupStatus {
                 phase: JobPhase::Rejected,
                 conditions: vec![condition(kind, Some(false), reason, message, 1, &[], now)],

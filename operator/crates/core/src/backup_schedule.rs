@@ -93,7 +93,8 @@ impl ScheduleDecision {
         message: String,
         now: Timestamp,
     ) {
-        let (status, old) = (&mut self.status, &observed.status);
+        let status = &mut self.status;
+        let old = &observed.status;
         if is_backup_missing {
             status
                 .last_schedule_time

@@ -284,10 +284,8 @@ fn all_conditions(
     why: &Explanation,
     status: &ClusterStatus,
 ) -> Vec<Condition> {
-    let (generation, previous) = (
-        context.observed.generation,
-        &context.observed.previous_status.conditions,
-    );
+    let generation = context.observed.generation;
+    let previous = &context.observed.previous_status.conditions;
     let drafts = [
         (conditions::ACCEPTED, accepted(context)),
         (conditions::AVAILABLE, available(context, why, status)),
@@ -341,7 +339,8 @@ fn all_conditions(
 /// Summarizes the other conditions. Backups and member spread are excluded: a problem with either
 /// must not make Helm or a GitOps tool report a failed rollout.
 fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -> Readiness {
-    let (spec, observed) = (context.spec, context.observed);
+    let spec = context.spec;
+    let observed = context.observed;
     let find_unmet = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
     let find_by_reason = |reason: &str| all.iter().find(|c| c.reason == reason);
     let reconciling = |cause: &Condition| Readiness::reconciling(&cause.reason, &cause.message);

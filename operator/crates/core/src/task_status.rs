@@ -164,12 +164,11 @@ pub fn task_status_after(
         // Record the test restore's result now, because the test restore Job may be deleted to make
         // room in the ResourceQuota for the backup Job.
         TaskStep::SafetyBackup => {
-            let (kind, message) = (
-                conditions::VERIFIED,
-                "the test restore has succeeded".into(),
-            );
+            let kind = conditions::VERIFIED;
+            let message = "the test restore has succeeded".into();
             let generation = task.metadata.generation.unwrap_or(0);
-            let (reason, old) = (reasons::AS_EXPECTED, &status.conditions);
+            let reason = reasons::AS_EXPECTED;
+            let old = &status.conditions;
             status.conditions = vec![condition(
                 kind,
                 Some(true),
@@ -208,14 +207,10 @@ fn with_conditions(
     status.observed_generation = Some(generation);
 
     if !matches!(status.phase, JobPhase::Pending | JobPhase::Running) {
-        let (is_true, reason) = (
-            status.phase == JobPhase::Succeeded,
-            format!("{:?}", status.phase),
-        );
-        let (kind, message) = (
-            conditions::COMPLETE,
-            status.result.clone().unwrap_or_default(),
-        );
+        let is_true = status.phase == JobPhase::Succeeded;
+        let reason = format!("{:?}", status.phase);
+        let kind = conditions::COMPLETE;
+        let message = status.result.clone().unwrap_or_default();
         status.finished_at = Some(Time(now));
         status.conditions = vec![condition(
             kind,

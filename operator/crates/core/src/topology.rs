@@ -67,7 +67,8 @@ pub(crate) fn voters_in_same_domains(
 
 /// Returns the domains that host a quorum, nodes first. A zone is ignored if it is the only one.
 pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<FailureDomain<'a>> {
-    let (observed, pods) = (context.observed, &context.spec.pods);
+    let observed = context.observed;
+    let pods = &context.spec.pods;
     let voters = voters(observed).len();
     if pods.spread == Spread::Off || voters < 3 {
         return Vec::new();

@@ -216,7 +216,8 @@ pub fn user_needs_attention(user: &MetaStoreUser, cluster: Option<&MetaStoreClus
 }
 
 fn defers_users_on_purpose(cluster: &MetaStoreCluster) -> bool {
-    let (spec, status) = (&cluster.spec, cluster.status.as_ref());
+    let spec = &cluster.spec;
+    let status = cluster.status.as_ref();
     let awaits_cutover = match status.and_then(|status| status.mirror.as_ref()) {
         Some(mirror) => mirror.phase != MirrorPhase::Authoritative,
         None => spec.bootstrap.mirror.is_some(),

@@ -279,7 +279,9 @@ fn failed_deletion_backs_off_and_is_reported() {
     observed.is_expired = true;
 
     let end = now() + SignedDuration::from_hours(90 * 24);
-    let (mut now, mut attempts, mut passes) = (now(), 0, 0);
+    let mut now = now();
+    let mut attempts = 0;
+    let mut passes = 0;
     while now < end {
         let decision = decide_backup(&spec(), &observed, now);
         observed.status = decision.status;
@@ -444,7 +446,8 @@ fn failed_or_unverified_backup_is_retried_with_backoff() {
             created_at: Some(now()),
             ..ScheduleObservation::default()
         };
-        let (mut time, mut name) = (now(), "first".to_owned());
+        let mut time = now();
+        let mut name = "first".to_owned();
         for minutes in [1, 2, 4, 8, 16, 32, 64, 128, 256, 360, 360] {
             let mut backup = scheduled_backup(&name, phase, None);
             (backup.record.taken_at, backup.record.is_verified) = (time, false);
@@ -505,7 +508,8 @@ fn verified_backup_is_checked_at_growing_intervals() {
         ..VerifyReport::default()
     }));
 
-    let (mut time, mut hours) = (now(), Vec::new());
+    let mut time = now();
+    let mut hours = Vec::new();
     for _ in 0..15 {
         let decision = decide_backup(&spec(), &observed, time);
         observed.status = decision.status;

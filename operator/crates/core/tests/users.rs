@@ -280,10 +280,8 @@ fn record_survives_a_restore_in_place() {
         ..PersistedState::default()
     };
 
-    let (change, now) = (
-        StateUpdate::Rebootstrap("new".into()),
-        jiff::Timestamp::UNIX_EPOCH,
-    );
+    let change = StateUpdate::Rebootstrap("new".into());
+    let now = jiff::Timestamp::UNIX_EPOCH;
     let restored = change_state(persisted, &change, &Observation::default(), now);
     assert_eq!(restored.seed, "new");
     assert!(restored.managed_users.contains("a"));

@@ -216,7 +216,8 @@ fn deployment(
         "--log-format=json".to_owned(),
     ];
 
-    let (pods, labels) = (cluster.job_pod_settings(), labels(cluster));
+    let pods = cluster.job_pod_settings();
+    let labels = labels(cluster);
     let small_limit = pods
         .resources
         .as_ref()

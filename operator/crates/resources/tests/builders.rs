@@ -225,7 +225,8 @@ fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
         let file = config_file(cluster, "a", &MemberStart::Run);
         (file, template_hash(cluster))
     };
-    let (allowed, preferred) = (with_mode("Allowed"), with_mode("Preferred"));
+    let allowed = with_mode("Allowed");
+    let preferred = with_mode("Preferred");
     assert_eq!(allowed.1, preferred.1);
     for ((file, _), scheme) in [(allowed, "http"), (preferred, "https")] {
         for line in [
@@ -593,7 +594,8 @@ fn members_can_be_rendered_from_a_recorded_template() {
         (template_hash(cluster), set, map)
     };
     let cluster = &test_cluster(&spec);
-    let (recorded_template, before) = (member_template(cluster), render(cluster));
+    let recorded_template = member_template(cluster);
+    let before = render(cluster);
     let upgraded_platform = PlatformSettings {
         server_repository: "nowhere/metastore".into(),
         assigns_user_ids: true,
@@ -725,7 +727,8 @@ fn each_store_type_maps_to_an_archive_location() {
             "/backups/p",
         ),
     ] {
-        let (spec, store) = (with_history(spec(json!({}))), store(settings));
+        let spec = with_history(spec(json!({})));
+        let store = store(settings);
         let cluster = Cluster {
             history_store: Some(&store),
             ..test_cluster(&spec)

@@ -23,7 +23,8 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<()> {
-    let (cluster, store) = (&options.cluster, &options.store);
+    let cluster = &options.cluster;
+    let store = &options.store;
     plugin.cluster(cluster).await?;
     plugin.get::<MetaStoreBackupStore>(store).await?;
 

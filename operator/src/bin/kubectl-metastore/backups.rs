@@ -30,7 +30,8 @@ pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<Exi
         None => backup_store::list_clusters(&*store).await?,
     };
 
-    let (mut backups, mut code) = (Vec::new(), ExitCode::SUCCESS);
+    let mut backups = Vec::new();
+    let mut code = ExitCode::SUCCESS;
     let mut has_archive = false;
     for cluster in clusters {
         if backup_store::has_archive(&*store, &cluster).await? {

@@ -30,7 +30,8 @@ pub(crate) struct Options {
 
 /// Runs `plan` in the operator's Pod, which can reach the members and read their Secrets.
 pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<ExitCode> {
-    let (cluster, spec) = (options.cluster.as_str(), options.spec.as_deref());
+    let cluster = options.cluster.as_str();
+    let spec = options.spec.as_deref();
     let mut args = vec!["plan", "--namespace", &plugin.namespace, cluster];
     if let Some(spec) = spec {
         args.extend(["--spec", spec]);

@@ -75,7 +75,8 @@ async fn list(plugin: &Plugin, all_namespaces: bool) -> anyhow::Result<()> {
     }
 
     let rows = clusters.into_iter().map(|cluster| {
-        let (namespace, name) = (or_unknown(cluster.namespace()), cluster.name_any());
+        let namespace = or_unknown(cluster.namespace());
+        let name = cluster.name_any();
         let status = match cluster.0 {
             Ok(cluster) => cluster.status.unwrap_or_default(),
             Err(error) => {

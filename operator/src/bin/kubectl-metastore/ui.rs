@@ -93,7 +93,8 @@ async fn forward_to_pod(listener: UnixListener, pods: Api<Pod>, pod: String) -> 
     let port = names::CLIENT_PORT;
     loop {
         let (mut client, _) = listener.accept().await?;
-        let (pods, pod) = (pods.clone(), pod.clone());
+        let pods = pods.clone();
+        let pod = pod.clone();
         tokio::spawn(async move {
             let mut forwarder = match pods.portforward(&pod, &[port]).await {
                 Ok(forwarder) => forwarder,

@@ -16,7 +16,8 @@ async fn install(server: &ApiServer) {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     server.apply(namespace).await;
 
-    let (group, version) = ("rbac.authorization.k8s.io", "rbac.authorization.k8s.io/v1");
+    let group = "rbac.authorization.k8s.io";
+    let version = "rbac.authorization.k8s.io/v1";
     let metadata = json!({"name": "users", "namespace": NAMESPACE});
     let role = json!({
         "apiVersion": version, "kind": "Role", "metadata": metadata,
@@ -45,7 +46,8 @@ async fn apply(api: &Api<MetaStoreUser>, name: &str, mut spec: Value) -> Result<
         "metadata": {"name": name}, "spec": spec,
     });
 
-    let (parameters, patch) = (PatchParams::apply("test").force(), Patch::Apply(user));
+    let parameters = PatchParams::apply("test").force();
+    let patch = Patch::Apply(user);
     let result = api.patch(name, &parameters, &patch).await;
     result.map(drop).map_err(|error| error.to_string())
 }
@@ -53,7 +55,8 @@ async fn apply(api: &Api<MetaStoreUser>, name: &str, mut spec: Value) -> Result<
 pub(super) async fn example_policy_confines_a_team(server: &ApiServer) {
     install(server).await;
     let api = |group| Api::<MetaStoreUser>::namespaced(server.client_in_group(group), NAMESPACE);
-    let (team, admin) = (api("metastore:team:shop"), api("metastore:admins"));
+    let team = api("metastore:team:shop");
+    let admin = api("metastore:admins");
     let permission = |mut range: Value| {
         range["access"] = json!("ReadWrite");
         json!({"permissions": [{"access": "Read", "key": "shop/a"}, range]})
@@ -83,7 +86,8 @@ pub(super) async fn example_policy_confines_a_team(server: &ApiServer) {
     let root = json!({"roles": ["root"]});
     apply(&admin, "bank", root.clone()).await.unwrap();
 
-    let (no_roles, outside) = ("may grant roles", "must start with shop/");
+    let no_roles = "may grant roles";
+    let outside = "must start with shop/";
     for (name, spec, expected) in [
         ("shop", root.clone(), no_roles),
         ("shop.new", root, no_roles),

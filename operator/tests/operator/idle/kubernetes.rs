@@ -61,7 +61,8 @@ impl ApiServer {
         let log = std::fs::File::create(directory.path().join("log")).unwrap();
         std::fs::write(directory.path().join("tokens"), tokens).unwrap();
 
-        let (store, port) = (Member::start(Binary::MetaStore).await, free_port());
+        let store = Member::start(Binary::MetaStore).await;
+        let port = free_port();
         let process = Command::new(Path::new(binaries.trim()).join("kube-apiserver"))
             .current_dir(directory.path())
             .arg(format!("--etcd-servers={}", store.endpoint()))
@@ -102,7 +103,8 @@ impl ApiServer {
         let (rules, _) = rules.split_once("{{- end }}").unwrap();
         let rules: Value = serde_saphyr::from_str(rules).unwrap();
 
-        let (group, version) = ("rbac.authorization.k8s.io", "rbac.authorization.k8s.io/v1");
+        let group = "rbac.authorization.k8s.io";
+        let version = "rbac.authorization.k8s.io/v1";
         let metadata = json!({"name": "operator", "namespace": "default"});
         let role =
             json!({"apiVersion": version, "kind": "Role", "metadata": metadata, "rules": rules});
@@ -140,13 +142,15 @@ impl ApiServer {
     pub(super) async fn apply(&self, object: Value) {
         let object: DynamicObject = serde_json::from_value(object).unwrap();
         let kind = GroupVersionKind::try_from(object.types.as_ref().unwrap()).unwrap();
-        let (client, resource) = (self.client("admin"), ApiResource::from_gvk(&kind));
+        let client = self.client("admin");
+        let resource = ApiResource::from_gvk(&kind);
         let api: Api<DynamicObject> = match object.namespace() {
             Some(namespace) => Api::namespaced_with(client, &namespace, &resource),
             None => Api::all_with(client, &resource),
         };
 
-        let (name, parameters) = (object.name_any(), PatchParams::apply("test").force());
+        let name = object.name_any();
+        let parameters = PatchParams::apply("test").force();
         eventually("the object is applied", TIMEOUT, || async {
             let result = api.patch(&name, &parameters, &Patch::Apply(&object)).await;
             result.map_err(|error| format!("{name}: {error}"))
@@ -179,7 +183,8 @@ impl Node {
     /// which is shared while the connection is open.
     pub(super) async fn relay(&self) -> (u16, Arc<parking_lot::Mutex<Vec<Arc<()>>>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (port, target) = (listener.local_addr().unwrap().port(), self.ports[0]);
+        let port = listener.local_addr().unwrap().port();
+        let target = self.ports[0];
         let connections = Arc::new(parking_lot::Mutex::new(Vec::new()));
 
         let accepted = connections.clone();
@@ -216,7 +221,8 @@ impl Node {
         let Some(set) = sets.list(&ListParams::default()).await.unwrap().items.pop() else {
             return;
         };
-        let (name, mut pod) = (set.name_any(), to_json(set.spec.unwrap().template));
+        let name = set.name_any();
+        let mut pod = to_json(set.spec.unwrap().template);
         if self.member.as_ref().is_some_and(|(_, old)| *old == pod) {
             return;
         }
@@ -233,7 +239,8 @@ impl Node {
         let parameters = PatchParams::default();
         let claims: Api<PersistentVolumeClaim> = Api::default_namespaced(self.client.clone());
         let bound = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
-        let (claim, bound) = (names::claim(&name), Patch::Merge(bound));
+        let claim = names::claim(&name);
+        let bound = Patch::Merge(bound);
         claims
             .patch_status(&claim, &parameters, &bound)
             .await

@@ -433,7 +433,8 @@ impl Call {
         self.audit.end(response.as_ref());
         let elapsed = self.started.elapsed();
         if elapsed > self.services.options().warning_duration {
-            let (request, response) = (Some(&self.request), response.as_ref().ok());
+            let request = Some(&self.request);
+            let response = response.as_ref().ok();
             warn_slow_unary(self.rpc.path(), self.remote, elapsed, request, response);
         }
         let response = match response {
@@ -577,10 +578,8 @@ impl StreamCall {
     /// Like [`Self::interrupted`], but outlasts a drain of less than `streams`.
     pub fn interrupted_by(&self, streams: Drain) -> BoxFuture<'static, EtcdError> {
         let replication = &self.member().replication;
-        let (drained, leaderless) = (
-            replication.wait_for_drain(streams),
-            replication.wait_until_leaderless(),
-        );
+        let drained = replication.wait_for_drain(streams);
+        let leaderless = replication.wait_until_leaderless();
         let stalled = self.keyspace().wait_for_stall();
         let requires_leader = self.requires_leader;
         Box::pin(async move {

@@ -395,7 +395,8 @@ impl Audit {
                 false,
             ),
         };
-        let (subject, may_delete_many) = (Subject::new(request), subject::may_delete_many(request));
+        let subject = Subject::new(request);
+        let may_delete_many = subject::may_delete_many(request);
         let mut line = shared.lock();
         let is_minor = level > line.level || line.subject.has_keys() && !subject.has_keys();
         if line.is_written || is_minor {

@@ -70,7 +70,8 @@ async fn serve_range(
     observe_range(read_started, result.is_ok());
     keyspace.check_auth_unchanged(identity.as_ref())?;
     let mut response = result?;
-    let (elapsed, threshold) = (started.elapsed(), keyspace.options().warning_apply_duration);
+    let elapsed = started.elapsed();
+    let threshold = keyspace.options().warning_apply_duration;
     if elapsed > threshold {
         slow_requests::warn_slow_range(elapsed, threshold, &request, &response);
     }
@@ -108,7 +109,8 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
     } else {
         ReadKind::Range
     };
-    let (reader, request) = (call.keyspace().reader(), request.clone());
+    let reader = call.keyspace().reader();
+    let request = request.clone();
     call.read(kind, move |budget: &ReadBudget<'_>| {
         reader.try_range(&request, budget)
     })
@@ -206,7 +208,8 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     );
     keyspace.check_auth_unchanged(identity.as_ref())?;
     let response = result?;
-    let (elapsed, threshold) = (started.elapsed(), keyspace.options().warning_apply_duration);
+    let elapsed = started.elapsed();
+    let threshold = keyspace.options().warning_apply_duration;
     if elapsed > threshold {
         slow_requests::warn_slow_read_only_txn(elapsed, threshold, &request, &response);
     }
@@ -366,7 +369,8 @@ async fn read_chunk(
     keys: &mut usize,
 ) -> Result<RangeChunk, RequestError> {
     loop {
-        let (start, limit) = (cursor.clone(), *keys);
+        let start = cursor.clone();
+        let limit = *keys;
         let read = move |budget: &ReadBudget<'_>| {
             let mut cursor = start.clone();
             let chunk = cursor.next_chunk(limit, budget)?;

@@ -44,7 +44,8 @@ pub async fn grant(
     // deterministic.
     request.ttl = metastore_lease::granted_ttl(request.ttl, keyspace.options().lease_ttl_min)
         .map_err(|_| EtcdError::LeaseTTLTooLarge)?;
-    let (id, ttl) = (request.id, request.ttl);
+    let id = request.id;
+    let ttl = request.ttl;
     let attributes = || vec![KeyValue::new("id", id), KeyValue::new("ttl", ttl)];
     let proposal = call.propose(WriteCost::default(), request);
     let mut response = traces::in_span("lease_grant", attributes, proposal).await?;
@@ -119,7 +120,8 @@ pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRes
         }
 
         // For a non-root user, this reads the keys of every lease.
-        let (state, reader) = (shared.auth().state(), shared.reader());
+        let state = shared.auth().state();
+        let reader = shared.reader();
         state.check_authenticated(identity.as_ref())?;
         for id in &leases {
             if is_cancelled() {
@@ -240,7 +242,9 @@ async fn renew(
     // lease's revocation.
     let header = Some(keyspace.header());
 
-    let (mut checked, mut permitted, mut denial) = (HashSet::new(), Vec::new(), None);
+    let mut checked = HashSet::new();
+    let mut permitted = Vec::new();
+    let mut denial = None;
     for request in batch {
         let audit = call.audit(&request);
         let check = keyspace.check_lease_renew(LeaseId(request.id), &call.credentials);

@@ -36,7 +36,8 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
     };
     if request.action() == AlarmAction::Deactivate {
         for alarm in &alarms {
-            let (name, member) = (alarm.alarm().as_str_name(), alarm.member_id);
+            let name = alarm.alarm().as_str_name();
+            let member = alarm.member_id;
             event(Level::Info, format!("Alarm {name} disarmed for {member:x}"));
         }
     }

@@ -315,7 +315,8 @@ pub fn markdown() -> String {
             (level, _) => level.map_or("", AuditLevel::as_str),
         };
 
-        let (path, listeners) = (route.path, listeners.join(", "));
+        let path = route.path;
+        let listeners = listeners.join(", ");
         // Writing to a string cannot fail.
         let _ = writeln!(
             table,

@@ -309,11 +309,9 @@ impl WatchBody {
 
     fn encode(&mut self, output: WatchOutput, buffer: &mut BytesMut) {
         let header = self.call.keyspace().header_at(0);
-        let (cluster, member, term) = (
-            header.cluster_id,
-            MemberId(header.member_id),
-            Term(header.raft_term),
-        );
+        let cluster = header.cluster_id;
+        let member = MemberId(header.member_id);
+        let term = Term(header.raft_term);
         let length = output.encoded_len(cluster, member, term);
         let is_shared = output.events.len() >= SHARED_EVENTS_BYTES_MIN;
         buffer.reserve(PREFIX_BYTES + length - if is_shared { output.events.len() } else { 0 });

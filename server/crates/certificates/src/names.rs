@@ -144,7 +144,8 @@ impl ConstraintSubtrees {
         let [permitted, excluded] = [CONSTRUCTED, CONSTRUCTED + 1].map(|tag| {
             Reader(lists.optional(tag)?).all(|subtrees| Name::read(&mut subtrees.sequence()?))
         });
-        let (permitted, excluded) = (permitted?, excluded?);
+        let permitted = permitted?;
+        let excluded = excluded?;
 
         let bases = || permitted.iter().chain(&excluded);
         let is_valid = extension.is_empty()

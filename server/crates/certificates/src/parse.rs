@@ -284,7 +284,8 @@ fn read_name<'a>(fields: &mut Reader<'a>) -> Option<(&'a [u8], String)> {
     let mut common_name = String::new();
     for set in Reader(encoded).sequence()?.all(|sets| sets.read(SET))? {
         for mut attribute in Reader(set).all(Reader::sequence)? {
-            let (oid, text) = (attribute.oid()?, read_string(&mut attribute)?);
+            let oid = attribute.oid()?;
+            let text = read_string(&mut attribute)?;
             if oid == COMMON_NAME {
                 common_name = text;
             }

@@ -111,7 +111,8 @@ impl PublicKey {
         let is_valid = match parameters.oid()? {
             RSA => {
                 let mut key = Reader(bits).sequence()?;
-                let (_modulus, exponent) = (key.positive_integer()?, key.positive_integer()?);
+                let _modulus = key.positive_integer()?;
+                let exponent = key.positive_integer()?;
                 // Go cannot use an exponent above 31 bits.
                 parameters.0 == NULL && exponent.len() <= 4
             }

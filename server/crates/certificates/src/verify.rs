@@ -174,7 +174,8 @@ impl<'a> ChainBuilder<'a> {
     /// verification slow.
     fn is_valid_chain(&mut self, chain: &[&Certificate]) -> bool {
         chain.windows(2).enumerate().rev().all(|(path_length, pair)| {
-            let (child, issuer) = (pair[0], pair[1]);
+            let child = pair[0];
+            let issuer = pair[1];
             let is_trusted = path_length + 2 == chain.len();
             if let Err(reason) = child.check_signed_by(issuer, is_trusted) {
                 self.hint.get_or_insert_with(|| {
@@ -262,7 +263,8 @@ impl Certificate {
 
     /// Whether this certificate's authority key id differs from the key id of `issuer`.
     fn has_key_id_mismatch_with(&self, issuer: &Self) -> bool {
-        let (expected, actual) = (&self.authority_key_id, &issuer.subject_key_id);
+        let expected = &self.authority_key_id;
+        let actual = &issuer.subject_key_id;
         expected.is_some() && actual.is_some() && expected != actual
     }
 

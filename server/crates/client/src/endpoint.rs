@@ -249,7 +249,8 @@ impl Endpoint {
     /// Verifies that the channel leads to the expected cluster, unless that is already known and
     /// the request has no [`VerifyAgain`].
     async fn verify(&self, channel: &OpenChannel, request: &Parts) -> Result<(), Status> {
-        let (path, headers) = (request.uri.path(), &request.headers);
+        let path = request.uri.path();
+        let headers = &request.headers;
         // The verification needs the token that a login returns.
         let verifier = self
             .verifier
@@ -265,7 +266,8 @@ impl Endpoint {
         let mut verified = self.verified.lock().await;
         let is_repeated =
             *verified == Some((channel.id, expected)) && !self.is_suspect.load(Ordering::Relaxed);
-        let (endpoint, connection) = (self.name.as_str(), &self.connection);
+        let endpoint = self.name.as_str();
+        let connection = &self.connection;
         let connection = UnverifiedConnection {
             endpoint,
             is_repeated,

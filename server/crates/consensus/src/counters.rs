@@ -287,7 +287,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_peer_is_nearby_after_a_recent_fast_round_trip() {
         let counters = Counters::default();
-        let (peer, slow) = (counters.peer(1), Duration::from_millis(2));
+        let peer = counters.peer(1);
+        let slow = Duration::from_millis(2);
         peer.observe_round_trip(slow);
         assert!(!counters.has_nearby_peer());
         peer.observe_round_trip(Duration::from_micros(200));

@@ -331,7 +331,8 @@ impl StateMachine for Invariants {
         directory: &Path,
         snapshot: AppliedState,
     ) -> Result<(), StateMachineError> {
-        let (last, applied) = (snapshot.position, self.applied().position);
+        let last = snapshot.position;
+        let applied = self.applied().position;
         invariant!(
             self,
             next_index(last) >= next_index(applied),

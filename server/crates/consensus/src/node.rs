@@ -649,7 +649,8 @@ impl PeriodicWork {
             .into_iter()
             .filter(|_| is_leader)
         {
-            let (raft, peers) = (self.raft.clone(), self.peers.clone());
+            let raft = self.raft.clone();
+            let peers = self.peers.clone();
             let timeout = self.options.election_timeout;
             tokio::spawn(confirm_recovery(raft, peers, vote, recovering, timeout));
         }

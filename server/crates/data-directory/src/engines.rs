@@ -278,7 +278,8 @@ impl EngineDirectory {
         match (error, self.generation()) {
             (EngineError::Corrupt(reason), Ok(generation)) => {
                 let live = self.store().join(generation.unwrap_or(0).to_string());
-                let (from, to) = (checkpoint.display().to_string(), live.display().to_string());
+                let from = checkpoint.display().to_string();
+                let to = live.display().to_string();
                 EngineError::Corrupt(reason.replace(from.as_str(), &to))
             }
             (error, _) => error,
@@ -359,9 +360,11 @@ impl EngineDirectory {
     pub fn newest_snapshot(&self) -> Result<Option<SnapshotFiles>, EngineError> {
         let root = self.snapshots()?;
         let entries = fs::read_dir(&root).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let (mut newest, mut unmarked) = (None::<SnapshotFiles>, Vec::new());
+        let mut newest = None::<SnapshotFiles>;
+        let mut unmarked = Vec::new();
         for entry in entries.map_err(io_error(format!("list {}", root.display())))? {
-            let (directory, name) = (entry.path(), entry.file_name());
+            let directory = entry.path();
+            let name = entry.file_name();
             let name = name.to_string_lossy();
             if name.starts_with(UNFINISHED_PREFIX) && directory.is_dir() {
                 remove_directory(&directory)?;
@@ -537,7 +540,8 @@ impl EngineDirectory {
 fn copy_snapshot(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
-        let (source, target) = (from.join(&name), to.join(&name));
+        let source = from.join(&name);
+        let target = to.join(&name);
         let is_immutable = source
             .extension()
             .is_some_and(|kind| kind == "sst" || kind == "blob");

@@ -371,7 +371,8 @@ impl Health {
     /// Records that a verified snapshot has durably replaced the store, and forgets any corruption
     /// of the old one. For confirmed damage, this counts as a repair, unless one is in progress.
     pub fn record_replaced_store(&self) {
-        let (mut reason, mut is_repair) = (None, false);
+        let mut reason = None;
+        let mut is_repair = false;
         self.update_best_effort(|record| {
             let is_store = |known: &mut Corruption| known.kind == CorruptionKind::Store;
             let Some(known) = record.corruption.take_if(is_store) else {

@@ -63,7 +63,8 @@ pub(crate) fn peek<T: DeserializeOwned>(path: &Path) -> Option<T> {
 /// `InvalidData` if neither is intact, or `PermissionDenied` if the file is not readable. Do not
 /// treat it as missing.
 pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    let (primary, copy) = (fs::read(path), fs::read(copy_path(path)));
+    let primary = fs::read(path);
+    let copy = fs::read(copy_path(path));
     let is_missing = |file: &io::Result<Vec<u8>>| {
         file.as_ref()
             .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)

@@ -151,7 +151,8 @@ impl Storage {
     }
 
     fn open_log(&self) -> Result<RaftLog, LogError> {
-        let (disk, options) = (Arc::clone(&self.disk), self.log_options.clone());
+        let disk = Arc::clone(&self.disk);
+        let options = self.log_options.clone();
         (self.open_log)(disk, &self.log_directory, self.log_identity, options)
     }
 
@@ -458,7 +459,8 @@ impl Storage {
     fn quarantine_store(&self, names: &[&str]) -> io::Result<()> {
         let target = self.member_directory.join(self.quarantine_name());
         for name in names {
-            let (from, to) = (self.member_directory.join(name), target.join(name));
+            let from = self.member_directory.join(name);
+            let to = target.join(name);
             RealDisk.create_directory(&target)?;
             // The target already exists if we crashed after the move.
             if !to.exists() {

@@ -121,7 +121,8 @@ mod tests {
 
     /// Applies entries, each given by its term and its request ID, or 0 for a blank one.
     fn history(entries: &[(u64, u64)]) -> (TermHistory, LogPosition) {
-        let (mut history, mut end) = (TermHistory::default(), None);
+        let mut history = TermHistory::default();
+        let mut end = None;
         for (index, &(term, request_id)) in (0..).zip(entries) {
             let position = *end.insert(LogPosition {
                 term: Term(term),

@@ -297,7 +297,8 @@ fn write_history<S: PageSink>(
     builder.bucket("key")?;
     let mut result = Ok(());
     scan_history(view, &mut |revision, tombstone, record| {
-        let (key, value) = (revision.to_key(tombstone), &record.key_value.0);
+        let key = revision.to_key(tombstone);
+        let value = &record.key_value.0;
         result = on_record(key.len() + value.len())
             .map_err(BuildError::Sink)
             .and_then(|()| builder.row(&key, value));

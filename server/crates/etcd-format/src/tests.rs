@@ -204,7 +204,8 @@ mod log {
     use crate::etcd_log::NewEtcdLog;
 
     fn write(directory: &Path) -> (PathBuf, PathBuf) {
-        let (log, snapshots) = (directory.join("wal"), directory.join("snap"));
+        let log = directory.join("wal");
+        let snapshots = directory.join("snap");
         std::fs::create_dir_all(&log).expect("the directory is writable");
         std::fs::create_dir_all(&snapshots).expect("the directory is writable");
         let new = NewEtcdLog {
@@ -243,7 +244,8 @@ mod log {
             members: vec![(7, [&b"MARK"[..], &[0; 2048]].concat())],
             v2_store: Vec::new(),
         };
-        let (log, snapshots) = (directory.path().join("wal"), directory.path());
+        let log = directory.path().join("wal");
+        let snapshots = directory.path();
         std::fs::create_dir(&log).expect("the directory is writable");
         new.write(&log, snapshots)
             .expect("the directory is writable");

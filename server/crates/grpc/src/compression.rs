@@ -56,10 +56,8 @@ where
 
     let (mut head, body) = response.into_parts();
     head.headers.insert(ENCODING, GZIP);
-    let (messages, gzip) = (
-        Responses::new(Response::new(body)),
-        Some(CompressionEncoding::Gzip),
-    );
+    let messages = Responses::new(Response::new(body));
+    let gzip = Some(CompressionEncoding::Gzip);
     let body = EncodeBody::new_server(Encoded, messages, gzip, Default::default(), None);
     Response::from_parts(head, ResponseBody::streaming(body))
 }

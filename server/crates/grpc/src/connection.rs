@@ -338,7 +338,8 @@ fn run<C>(
 where
     C: Future<Output: Send> + Send + 'static,
 {
-    let (mut go_away, draining) = (context.go_away.subscribe(), context.draining.subscribe());
+    let mut go_away = context.go_away.subscribe();
+    let draining = context.draining.subscribe();
     if *draining.borrow() || traffic != Traffic::Metrics && *context.paused.borrow() {
         go_away.mark_changed();
     }

@@ -106,7 +106,8 @@ impl Keyspace {
         request: &Request,
         credentials: &Credentials,
     ) -> Result<Option<CommandOutput>, RequestError> {
-        let (started, timeout) = (Instant::now(), self.replication.request_timeout());
+        let started = Instant::now();
+        let timeout = self.replication.request_timeout();
         let mirror = &self.state.mirror;
         loop {
             // Read before the stage, so that this is a revision of the source.

@@ -52,7 +52,8 @@ pub fn warn_slow_range(
     response: &RangeResponse,
 ) {
     let request = format_message("etcdserverpb.RangeRequest", request);
-    let (count, size) = (response.kvs.len(), response.encoded_len());
+    let count = response.kvs.len();
+    let size = response.encoded_len();
     let response = format!("range_response_count:{count} size:{size}");
     warn(
         took,
@@ -73,7 +74,8 @@ pub fn warn_slow_read_only_txn(
 ) {
     let request = summarize_if_large(request)
         .unwrap_or_else(|| format_message("etcdserverpb.TxnRequest", request));
-    let (count, size) = (response.responses.len(), response.encoded_len());
+    let count = response.responses.len();
+    let size = response.encoded_len();
     let response = format!("responses:{count} size:{size}");
     warn(took, expected, "read-only txn ", &request, &response, None);
 }
@@ -230,7 +232,8 @@ fn write_field(field: &FieldDescriptor, value: &Value, text: &mut String) {
     if !text.is_empty() && !text.ends_with('<') {
         text.push(' ');
     }
-    let (name, kind) = (field.name(), field.kind());
+    let name = field.name();
+    let kind = field.kind();
     let enum_value = |number| kind.as_enum()?.get_value(number);
     // Writing to a string cannot fail.
     let _ = match value {

@@ -129,7 +129,8 @@ impl State {
         sleep_interval: Duration,
         on_error: impl Fn(EngineError),
     ) {
-        let (reader, update_size) = (|| self.reader(), || self.update_size());
+        let reader = || self.reader();
+        let update_size = || self.update_size();
         self.compaction.run(
             reader,
             update_size,
@@ -296,7 +297,8 @@ impl<'a> Batch<'a> {
         } else {
             self.applier.execute_without_response(command, term)?
         };
-        let (took, expected) = (started.elapsed(), self.state.warning_apply_duration);
+        let took = started.elapsed();
+        let expected = self.state.warning_apply_duration;
         if took > expected {
             slow_requests::warn_slow_command(took, expected, command, &result);
         }

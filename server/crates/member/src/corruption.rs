@@ -58,7 +58,8 @@ impl Member {
     /// Hashes are only comparable at the same compact revision. So all members begin together: on a
     /// large store, there would always be a compaction before the first hash has finished.
     async fn all_hashes(&self, revision: i64) -> (Result<HashKv, RequestError>, Vec<PeerHash>) {
-        let (applied_index, pace) = (self.applied_index().saturating_sub(1), HashPace::Background);
+        let applied_index = self.applied_index().saturating_sub(1);
+        let pace = HashPace::Background;
         let local = self.keyspace.paced_hash_kv(revision, pace);
         let peers = self.peer_hashes(revision, applied_index, pace, NO_TIMEOUT);
 
@@ -219,7 +220,8 @@ impl Member {
 
         // A second hash is only compared with the first if nothing has changed in between.
         let reader = self.keyspace.reader();
-        let (revision, compact_revision) = (reader.revision(), reader.compact_revision());
+        let revision = reader.revision();
+        let compact_revision = reader.compact_revision();
         let after =
             if (revision, compact_revision) == (before.hash_revision, before.compact_revision) {
                 self.keyspace
@@ -519,7 +521,8 @@ pub async fn check_self_periodically(member: Arc<Member>) {
     }
 
     let mut delay = first_self_check_delay(member.health.self_check(), health::now());
-    let (mut checked_index, mut saw_mismatch) = (0, false);
+    let mut checked_index = 0;
+    let mut saw_mismatch = false;
     while member.replication.sleep(delay).await {
         let index = member.applied_index();
         let voters = member.replication.consensus.voters();
@@ -664,7 +667,8 @@ mod tests {
 
     #[test]
     fn members_that_differ_from_a_quorum_are_reported() {
-        let (local, other) = (hash(1, 5), hash(9, 5));
+        let local = hash(1, 5);
+        let other = hash(9, 5);
         let compare = |peers: &[PeerHash]| compare_hashes(LEADER, &local, peers);
         let corrupt = |member| HashComparison::Corrupt(vec![member]);
         assert_eq!(
@@ -700,7 +704,8 @@ mod tests {
 
     #[test]
     fn a_member_is_rebuilt_only_if_a_quorum_agrees_on_other_data() {
-        let (local, other) = (hash(1, 5), hash(9, 5));
+        let local = hash(1, 5);
+        let other = hash(9, 5);
         let evaluate = |peers: &[_], voters| evaluate_self_check(&local, 10, peers, voters);
         let differs = |outcome| matches!(outcome, SelfCheck::Differs(_));
         let error = |error: EtcdError| Err(error.into());

@@ -43,7 +43,8 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
 }
 
 fn collect_storage_health(member: &Member, families: &mut Families) {
-    let (health, totals) = (&member.health, member.health.totals());
+    let health = &member.health;
+    let totals = member.health.totals();
     families.add(
         "metastore_storage_corrupt",
         to_gauge(health.corruption().is_some()),

@@ -63,7 +63,8 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     // Damage that an earlier process confirmed may be gone, for example if a volume has returned.
     let mut is_inherited = member.health.state() == State::Damaged;
     let mut logged = None;
-    let (mut health, mut status) = (member.health.subscribe(), replication.watch_status());
+    let mut health = member.health.subscribe();
+    let mut status = replication.watch_status();
     let mut is_intact = false;
     loop {
         // The status changes with the voters, and when a change to the member list is applied.
@@ -91,7 +92,8 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             continue;
         };
 
-        let (kind, state) = (corruption.kind, corruption.state);
+        let kind = corruption.kind;
+        let state = corruption.state;
         if kind != CorruptionKind::Log && state != State::Suspect(0) && replication.is_leader() {
             member.transfer_to_intact_voter().await;
         }
@@ -182,7 +184,8 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
     situation.log = log.condition;
 
     let reason = corruption.reason.clone();
-    let (mut waiting_since, mut logged) = (None, None);
+    let mut waiting_since = None;
+    let mut logged = None;
     loop {
         let is_done = match decide(&situation) {
             Action::Run | Action::Verify | Action::Restart => true,
@@ -269,7 +272,8 @@ impl Member {
             .filter(|id| **id != self.replication.member_id);
         let peers = others.map(|id| {
             let member = member_list.members.get(id)?;
-            let (name, peer_urls) = (member.name.clone(), member.peer_urls.clone());
+            let name = member.name.clone();
+            let peer_urls = member.peer_urls.clone();
             Some(SeedMember {
                 id: *id,
                 name,
@@ -430,10 +434,8 @@ impl Member {
         };
 
         // Do not use `call_member`: it needs the member list, which is empty during a repair.
-        let (call, timeout) = (
-            PeerCall::RepairSource as u32,
-            repair_source_timeout(replication.election_timeout()),
-        );
+        let call = PeerCall::RepairSource as u32;
+        let timeout = repair_source_timeout(replication.election_timeout());
         let response = replication
             .consensus
             .call_peer(leader, call, Bytes::new(), timeout)
@@ -471,10 +473,8 @@ impl Member {
     /// This leader, and the members that respond and soon have the log that it has now.
     async fn up_to_date_members(&self) -> Vec<u64> {
         let replication = &self.replication;
-        let (last, timeout) = (
-            replication.consensus.log_state().last,
-            replication.election_timeout(),
-        );
+        let last = replication.consensus.log_state().last;
+        let timeout = replication.election_timeout();
         let deadline = Instant::now() + CATCH_UP_ELECTION_TIMEOUTS * timeout;
         loop {
             let mut peers = replication.consensus.progress();

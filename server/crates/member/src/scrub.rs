@@ -95,7 +95,8 @@ impl Member {
             .urgent_count
             .fetch_add(urgent_increment, Ordering::Relaxed);
         let running = self.scrubs.running.lock();
-        let (started, known_corruption) = (Instant::now(), self.health.corruption());
+        let started = Instant::now();
+        let known_corruption = self.health.corruption();
         let mut limit_rate = self.rate_limiter();
         let result = self.verify_storage(known_corruption.as_ref(), &mut |bytes| {
             if is_cancelled() {
@@ -175,7 +176,9 @@ impl Member {
 
     fn rate_limiter(&self) -> impl FnMut(usize) {
         let rate = self.options.scrub_bytes_per_second;
-        let (mut cost, mut bytes_read, mut burst_started) = (0, 0, Instant::now());
+        let mut cost = 0;
+        let mut bytes_read = 0;
+        let mut burst_started = Instant::now();
         move |bytes| {
             bytes_read += bytes;
             cost += bytes + ROW_COST_BYTES;
@@ -270,7 +273,8 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
 /// Runs scheduled and requested scrubs until the member stops.
 pub(crate) async fn run(member: Arc<Member>) {
     let mut last_attempt: Option<tokio::time::Instant> = None;
-    let (mut rechecked_at, mut recheck_delay) = (tokio::time::Instant::now(), RECHECK_INTERVAL_MIN);
+    let mut rechecked_at = tokio::time::Instant::now();
+    let mut recheck_delay = RECHECK_INTERVAL_MIN;
     let mut changes = member.health.subscribe();
     // Set while the storage is intact and no scrub is due.
     let mut idle_time: Option<Duration> = None;

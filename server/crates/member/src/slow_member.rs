@@ -72,7 +72,8 @@ impl Observer {
 
     fn observe(&mut self, member: &Member) -> Observation {
         let replication = &member.replication;
-        let (status, counters) = (replication.status(), replication.consensus.counters());
+        let status = replication.status();
+        let counters = replication.consensus.counters();
         let now = Instant::now();
         let elapsed = now - std::mem::replace(&mut self.observed_at, now);
 
@@ -209,7 +210,8 @@ fn publish(member: &Member, verdict: &Verdict) {
 /// Transfers the leadership to the first of `successors` whose storage is intact.
 async fn hand_over(member: Arc<Member>, successors: Vec<MemberId>) {
     let replication = &member.replication;
-    let (term, timeout) = (replication.term(), replication.request_timeout());
+    let term = replication.term();
+    let timeout = replication.request_timeout();
     let deadline = Instant::now() + timeout;
 
     for &successor in successors.iter().cycle() {
@@ -259,7 +261,8 @@ mod tests {
 
     #[test]
     fn lag_is_the_age_of_the_oldest_unreached_target() {
-        let (mut lag, start) = (Lag::default(), Instant::now());
+        let mut lag = Lag::default();
+        let start = Instant::now();
         // Second, target, reached, lag.
         for (second, target, reached, expected) in [
             (0, 5, 5, 0),

@@ -227,7 +227,8 @@ impl StateMachine {
         let mut responders = Vec::with_capacity(entries.len());
         let mut results = Vec::new();
         let mut started = Instant::now();
-        let (mut terms, mut has_new_term) = (self.terms.lock(), false);
+        let mut terms = self.terms.lock();
+        let mut has_new_term = false;
 
         for entry in entries {
             let position = entry.position;
@@ -270,7 +271,8 @@ impl StateMachine {
                     state.membership = memberships.next().expect(
                         "consensus passes one encoded membership for each membership entry",
                     );
-                    let (origin, request_id) = (command.origin_member, command.request_id);
+                    let origin = command.origin_member;
+                    let request_id = command.request_id;
                     let members = self.member_list.apply_membership(batch.applier(), command);
                     if origin == self.member_id.0 {
                         results.push((request_id, Ok(members)));

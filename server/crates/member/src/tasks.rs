@@ -90,7 +90,8 @@ pub fn start_threads(
 ) -> io::Result<()> {
     // Watchers would wait forever for a thread that has ended.
     let spawn_watch_thread = |name: &str, run: fn(&Member) -> Result<(), String>| {
-        let (member, on_fatal_error) = (Arc::clone(member), on_fatal_error.clone());
+        let member = Arc::clone(member);
+        let on_fatal_error = on_fatal_error.clone();
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             let result = panic::catch_unwind(AssertUnwindSafe(|| run(&member)));
             if let Err(error) = result.unwrap_or_else(|_| Err("its thread panicked".to_owned())) {
@@ -113,14 +114,10 @@ pub fn start_threads(
         Ok(())
     })?;
 
-    let (state, health) = (
-        Arc::clone(member.keyspace.state()),
-        Arc::clone(&member.health),
-    );
-    let (batch_revisions, sleep_interval) = (
-        member.options.compaction_batch_revisions,
-        member.options.compaction_sleep_interval,
-    );
+    let state = Arc::clone(member.keyspace.state());
+    let health = Arc::clone(&member.health);
+    let batch_revisions = member.options.compaction_batch_revisions;
+    let sleep_interval = member.options.compaction_sleep_interval;
     let thread = thread::Builder::new().name("compaction".to_owned());
     thread.spawn(move || {
         state.run_compaction(batch_revisions, sleep_interval, |error| {
@@ -227,7 +224,8 @@ async fn begin_leadership(member: &Arc<Member>, term: Term, bootstrap: Option<Bo
 /// Aborts a live migration rollback that an earlier leader started, so that this cluster stays
 /// authoritative. Aborting needs no connection to the rollback's target cluster.
 async fn abort_stale_rollback(member: &Member, term: Term) {
-    let (replication, keyspace) = (&member.replication, &member.keyspace);
+    let replication = &member.replication;
+    let keyspace = &member.keyspace;
     while replication.term() == term && !replication.is_stopping() {
         // Make sure that everything from earlier leaders has been applied.
         if replication.linearize().await.is_ok() {

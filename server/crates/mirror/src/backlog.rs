@@ -36,7 +36,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Creates an empty backlog in `directory`. Its file has no name, so a crash leaves nothing behind.
 pub(crate) fn create(directory: &Path) -> io::Result<(Recorder, Backlog)> {
     let path = directory.join("backlog");
-    let (writer, reader) = (File::create(&path)?, File::open(&path)?);
+    let writer = File::create(&path)?;
+    let reader = File::open(&path)?;
     std::fs::remove_file(&path)?;
 
     let recorded_batches = Arc::new(AtomicU64::new(0));

@@ -86,7 +86,8 @@ impl SourceIdentity {
         }
 
         // Only before a rollback: a source at another site may have the same member ids.
-        let (members, member) = (keyspace.replication().status(), MemberId(header.member_id));
+        let members = keyspace.replication().status();
+        let member = MemberId(header.member_id);
         let is_member = members.voters.contains(&member) || members.learners.contains(&member);
         if is_member && header.cluster_id == keyspace.cluster_id() {
             return Err(wrong_cluster(&format!(

@@ -431,7 +431,8 @@ impl Mirror {
         &self,
         change: StoredEvent,
     ) -> Result<bool, RequestError> {
-        let (key, revision) = (change.key, change.revision.main);
+        let key = change.key;
+        let revision = change.revision.main;
         let request = RangeRequest {
             key,
             revision,

@@ -195,7 +195,8 @@ impl<'a> Replay<'a> {
     /// Verifies that the target was restored from a snapshot of this cluster, before anything is
     /// written to it. The full comparison is only possible after the replay.
     async fn check_history(&self) -> Result<(), IngestError> {
-        let (reader, revision) = (self.mirror.keyspace.reader(), self.revision);
+        let reader = self.mirror.keyspace.reader();
+        let revision = self.revision;
         if revision > reader.revision() {
             return Err(rejected(format!(
                 "the rollback target is at revision {revision}, ahead of this cluster ({}): it was written to, or restored from the wrong snapshot",
@@ -271,7 +272,8 @@ impl<'a> Replay<'a> {
             return Err(rejected("another cluster is already authoritative"));
         }
         let reader = self.mirror.keyspace.reader();
-        let (from, newest) = (self.revision + 1, reader.revision());
+        let from = self.revision + 1;
+        let newest = reader.revision();
         let read = tokio::task::spawn_blocking(move || {
             reader.events(from, newest, READ_BYTES, &|_| true, false)
         });

@@ -68,7 +68,8 @@ impl Connection {
         D: Future<Output = io::Result<BoxedStream>> + Send + 'static,
     {
         let open = move || {
-            let (transport, stream) = (transport.clone(), dial());
+            let transport = transport.clone();
+            let stream = dial();
             let attempt = async move { open(&transport, stream.await?).await };
             tokio::time::timeout(timeout, attempt)
                 .map(|result| match result {

@@ -219,7 +219,8 @@ fn split_scheme(text: &str) -> Result<Option<(&str, &str)>, UrlError> {
     let Some(colon) = text.find(':') else {
         return Ok(None);
     };
-    let (scheme, rest) = (&text[..colon], &text[colon + 1..]);
+    let scheme = &text[..colon];
+    let rest = &text[colon + 1..];
     if scheme.is_empty() {
         return Err(UrlError::NoScheme(text.to_owned()));
     }

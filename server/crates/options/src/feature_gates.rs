@@ -128,7 +128,8 @@ impl FeatureGates {
             let Some((name, value)) = part.split_once('=') else {
                 return Err(GateError::NoValue(part.trim().to_owned()));
             };
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
             let value = parse_boolean(value)
                 .map_err(|_| GateError::NotBoolean(name.to_owned(), value.to_owned()))?;
             self.set(name, value)?;

@@ -50,7 +50,8 @@ pub(super) fn check_anonymous_access(
 
     // A peer bypasses users and roles. A client does not: this member enforces those of the source,
     // so only a certificate can open more to a client than the source would.
-    let (client, peer) = (tls::client_settings(options), tls::peer_settings(options));
+    let client = tls::client_settings(options);
+    let peer = tls::peer_settings(options);
     let mut listeners = Vec::new();
     if has_certificate {
         listeners.push((

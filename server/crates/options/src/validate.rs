@@ -135,7 +135,8 @@ fn check_log(options: &Options) -> Result<LogOptions, ConfigError> {
     }
 
     let rotation = check_rotation(options, &outputs)?;
-    let (level, format) = (&options.log_level, &options.log_format);
+    let level = &options.log_level;
+    let format = &options.log_format;
     Ok(LogOptions {
         threshold: Level::parse(level)
             .ok_or_else(|| ConfigError::invalid(format!("unrecognized level: {level:?}")))?,
@@ -427,9 +428,11 @@ fn check_features(
 }
 
 fn check_tls(options: &Options, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
-    let (min, max) = (&options.tls_min_version, &options.tls_max_version);
+    let min = &options.tls_min_version;
+    let max = &options.tls_max_version;
     let version = |text: &str| TlsVersion::parse(text).map_err(ConfigError::invalid);
-    let (min_version, max_version) = (version(min)?, version(max)?);
+    let min_version = version(min)?;
+    let max_version = version(max)?;
     if max_version.is_some() && min_version > max_version {
         return Err(ConfigError::invalid(format!(
             "min version ({min}) is greater than max version ({max})"

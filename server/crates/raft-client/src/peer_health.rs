@@ -269,7 +269,8 @@ impl PeerHealth {
         };
 
         // etcd's wording, which runbooks search for.
-        let (local, remote) = (format!("{local:x}"), format!("{member:x}"));
+        let local = format!("{local:x}");
+        let remote = format!("{member:x}");
         match previous_state {
             // No warning yet: the members of a new cluster start at about the same time.
             None => {}
@@ -336,7 +337,8 @@ impl Replication {
     /// [`RequestError::Unknown`] if the peer is unreachable, times out or returns an error. Safe to
     /// retry.
     pub async fn peer_status(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
-        let (call, timeout) = (PeerCall::Status as u32, self.status_timeout());
+        let call = PeerCall::Status as u32;
+        let timeout = self.status_timeout();
         let response = self
             .consensus
             .call_peer(member, call, Bytes::new(), timeout);
@@ -349,10 +351,8 @@ impl Replication {
 
 async fn ping(replication: &Replication, member: MemberId) {
     let started = Instant::now();
-    let (call, timeout) = (
-        PeerCall::Ping as u32,
-        PING_TIMEOUT.max(replication.election_timeout()),
-    );
+    let call = PeerCall::Ping as u32;
+    let timeout = PING_TIMEOUT.max(replication.election_timeout());
     let consensus = &replication.consensus;
     let response = consensus
         .call_peer(member, call, Bytes::new(), timeout)

@@ -194,7 +194,8 @@ impl DiskFile for RealFile {
     }
 
     fn compare_inode(&self, path: &Path) -> io::Result<InodeMatch> {
-        let (open, named) = (self.0.metadata()?, fs::metadata(path)?);
+        let open = self.0.metadata()?;
+        let named = fs::metadata(path)?;
         Ok(if (open.dev(), open.ino()) == (named.dev(), named.ino()) {
             InodeMatch::Same
         } else if open.nlink() == 0 && named.nlink() > 0 {

@@ -107,7 +107,8 @@ impl RaftLog {
         let (shared, writer) = open_shared_and_writer(disk, directory, identity, options, true)?;
         let writer = Arc::new(Mutex::new(Some(writer)));
         let thread = {
-            let (shared, writer) = (shared.clone(), writer.clone());
+            let shared = shared.clone();
+            let writer = writer.clone();
             thread::Builder::new()
                 .name("raft-log-writer".to_owned())
                 .spawn(move || writer::run(&shared, &writer))

@@ -248,7 +248,8 @@ impl Scan<'_> {
     /// Visits consecutive records. Returns false if they are known to be the segment's last.
     fn read_records(&mut self, visit: &mut Visitor<'_>) -> Result<bool, LogError> {
         while self.is_in_segment(self.offset) {
-            let (segment, offset) = (self.segment, self.offset);
+            let segment = self.segment;
+            let offset = self.offset;
             let record = self.reader.record(offset);
             let record = record.map_err(|error| LogError::io("read", &segment.path)(error))?;
             let Some((header, payload)) = record else {
@@ -277,7 +278,8 @@ impl Scan<'_> {
             return Ok(false);
         };
 
-        let (mut later, mut last_group) = (Some((next, header)), self.group);
+        let mut later = Some((next, header));
+        let mut last_group = self.group;
         while let Some((offset, record)) = later
             && u64::from(record.group_start) <= self.offset
         {

@@ -50,7 +50,8 @@ impl SalvagedEntry {
     }
 
     pub(crate) fn read_from(&self, disk: &dyn Disk) -> Result<Bytes, LogError> {
-        let (mut payload, offset) = (vec![0; self.payload_bytes], self.payload_offset);
+        let mut payload = vec![0; self.payload_bytes];
+        let offset = self.payload_offset;
         disk.open_read_only(&self.segment)
             .and_then(|file| file.read_at(&mut payload, offset))
             .map_err(LogError::io("read", &self.segment))?;
@@ -115,7 +116,8 @@ impl SalvagedLog {
         };
         // If this file is unreadable, the log only lacks the proof of its end.
         let synced_end = SyncedEnd::read(disk, directory);
-        let (is_end_readable, synced_end) = (synced_end.is_ok(), synced_end.ok().flatten());
+        let is_end_readable = synced_end.is_ok();
+        let synced_end = synced_end.ok().flatten();
 
         let mut log = Self {
             last_sequence: last.sequence,
@@ -273,7 +275,8 @@ fn open_segments(
     };
     names.sort();
 
-    let (mut files, mut has_failed) = (Vec::new(), Arc::default());
+    let mut files = Vec::new();
+    let mut has_failed = Arc::default();
     for name in names {
         let Some(sequence) = parse_segment_name(&name) else {
             continue;

@@ -138,7 +138,8 @@ impl Tail {
             salt: directory.new_salt(),
             previous_salt: 0,
         };
-        let (framing, mut bytes) = (header.framing(), Vec::new());
+        let framing = header.framing();
+        let mut bytes = Vec::new();
         if let Some(vote) = &self.vote {
             framing.put(&mut bytes, RecordKind::Vote, [vote, &[]]);
         }

@@ -188,7 +188,8 @@ fn damage(disk: &SimulatedDisk, random: &mut StdRng) {
 #[test]
 fn purging_a_damaged_log_keeps_its_tail_and_survives_power_failures() {
     with_seeds(150, |random| {
-        let (disk, options) = (SimulatedDisk::new(), small_options(random));
+        let disk = SimulatedDisk::new();
+        let options = small_options(random);
         let mut driver = Driver::new(Model::default());
         driver.disk = Some(disk.clone());
         let log = open(&disk, &options, false).unwrap();

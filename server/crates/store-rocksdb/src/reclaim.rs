@@ -82,7 +82,8 @@ impl SlowRange {
         keys: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Option<Self> {
         let rows = Some(keys.clone().count() as u64).filter(|rows| *rows >= BULK_DELETION_ROWS)?;
-        let (lower, upper) = (keys.clone().min()?.to_vec(), keys.max().map(Vec::from));
+        let lower = keys.clone().min()?.to_vec();
+        let upper = keys.max().map(Vec::from);
         Some(Self {
             family,
             lower,
@@ -696,7 +697,8 @@ mod tests {
         };
 
         let reclaimer = without_thread(Arc::clone(&db), directory.path());
-        let (state, mut is_allowed) = (&reclaimer.state, true);
+        let state = &reclaimer.state;
+        let mut is_allowed = true;
         add_file(0);
         state.allow_merges_that_fit(&mut is_allowed, 0).unwrap();
         // More files than it takes to stop writes.

@@ -52,7 +52,8 @@ fn files(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
 /// Flips the bits of up to 64 bytes in the middle of a file.
 fn corrupt_file(path: &Path) {
     let mut bytes = fs::read(path).expect("read the file");
-    let (middle, length) = (bytes.len() / 2, bytes.len().min(64));
+    let middle = bytes.len() / 2;
+    let length = bytes.len().min(64);
     let from = middle - length / 2;
     for byte in &mut bytes[from..from + length] {
         *byte = !*byte;

@@ -226,7 +226,8 @@ impl Reader {
             has_children: false,
         };
 
-        let (mut sampled_keys, mut sampled_bytes) = (0_u32, 0);
+        let mut sampled_keys = 0_u32;
+        let mut sampled_bytes = 0;
         for start_key in &start_keys {
             let mut request = RangeRequest {
                 key: start_key.clone(),

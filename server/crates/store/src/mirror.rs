@@ -103,7 +103,8 @@ impl Applier {
         &mut self,
         changes: &[Change],
     ) -> Result<Result<bool, MirrorError>, EngineError> {
-        let (current, received) = (self.revision(), changes[0].revision());
+        let current = self.revision();
+        let received = changes[0].revision();
         if received != current + 1 {
             return Ok(Err(MirrorError::Gap { current, received }));
         }

@@ -419,7 +419,8 @@ impl Reader {
 
         let mut collector = EventCollector::new(max_bytes, from);
         let mut result = Ok(ControlFlow::Continue(()));
-        let (first, last) = (Revision::new(from, 0), Revision::new(to, i64::MAX));
+        let first = Revision::new(from, 0);
+        let last = Revision::new(to, i64::MAX);
         self.shared
             .engine
             .scan_revisions(first, last, &mut |revision, tombstone, record| {
@@ -661,7 +662,8 @@ impl Reader {
         bytes_max: usize,
     ) -> Result<Option<Vec<Bytes>>, EngineError> {
         let prefix = id.to_be_bytes();
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         // The keys share buffers, to save an allocation per key.
         let mut buffer = BytesMut::with_capacity(TRY_LEASE_KEYS_BYTES_MAX);
         self.shared
@@ -875,14 +877,17 @@ impl Reader {
         max_bytes: usize,
         with_pairs: bool,
     ) -> Result<(), EngineError> {
-        let (mut end, mut bytes, mut group_events) = (0, 0, 1);
+        let mut end = 0;
+        let mut bytes = 0;
+        let mut group_events = 1;
         while end < scan.batches.len() {
             if end > 0 && bytes >= max_bytes {
                 scan.next = scan.batches[end].revision;
                 scan.batches.truncate(end);
                 break;
             }
-            let (start, mut events) = (end, 0);
+            let start = end;
+            let mut events = 0;
             while end < scan.batches.len() && events < group_events {
                 events += scan.batches[end].events.len();
                 end += 1;

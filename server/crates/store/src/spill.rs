@@ -92,7 +92,8 @@ pub(crate) fn scan(
     up_to: i64,
     mut visit: impl FnMut(Bytes, Revision, Revision) -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
-    let (from, to) = (Revision::new(after + 1, 0), Revision::new(up_to, i64::MAX));
+    let from = Revision::new(after + 1, 0);
+    let to = Revision::new(up_to, i64::MAX);
     try_for_each_revision(engine, from, to, |revision, tombstone, record| {
         if !tombstone || record.previous.main > after {
             return Err(EngineError::Corrupt(format!(
@@ -136,7 +137,8 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed_revision: i64) -> Result<
             } = encoding::fields(&key_value)?;
             // Do not inline the key-value pair: the disk may be nearly full, and replaying the Raft
             // log deletes the key again.
-            let (tombstone, key_value) = (false, None);
+            let tombstone = false;
+            let key_value = None;
             let row = LatestRow {
                 revision,
                 create_revision,

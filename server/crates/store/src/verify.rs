@@ -198,7 +198,8 @@ impl Verifier<'_> {
         table: Table,
         mut visit: impl FnMut(&mut Self, &[u8], &[u8]) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        let (engine, mut result) = (self.engine, Ok(()));
+        let engine = self.engine;
+        let mut result = Ok(());
         engine.scan_rows(table, b"", &mut |key, value| {
             result =
                 (self.throttle)(key.len() + value.len()).and_then(|()| visit(self, key, value));
@@ -211,7 +212,8 @@ impl Verifier<'_> {
         &mut self,
         mut visit: impl FnMut(&mut Self, &[u8], LatestRow) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        let (engine, mut result) = (self.engine, Ok(()));
+        let engine = self.engine;
+        let mut result = Ok(());
         engine.scan_latest(
             &KeyRange::all(),
             Direction::Forward,
@@ -244,7 +246,8 @@ impl Verifier<'_> {
                     actual: 0,
                 });
             }
-            let (fence, stored) = (Bytes::copy_from_slice(fence), KeyCounts::decode(count)?);
+            let fence = Bytes::copy_from_slice(fence);
+            let stored = KeyCounts::decode(count)?;
             this.blocks.push(Block {
                 fence,
                 stored,
@@ -259,7 +262,8 @@ impl Verifier<'_> {
         let progress = self.engine.get_row(Table::Meta, &GC_PROGRESS_ROW)?;
         let progress = progress.map_or(Ok(GcProgress::new()), |row| GcProgress::decode(&row))?;
 
-        let (from, to) = (Revision::NONE, Revision::new(i64::MAX, i64::MAX));
+        let from = Revision::NONE;
+        let to = Revision::new(i64::MAX, i64::MAX);
         try_for_each_revision(self.engine, from, to, |revision, tombstone, record| {
             (self.throttle)(record.key_value.0.len())?;
             ensure(
@@ -307,7 +311,8 @@ impl Verifier<'_> {
                 && (row.version != 1 || !row.previous.is_none());
             let pair = row.key_value.as_ref().map(|pair| &pair.0[..]);
             if pair.is_some() || is_link_used {
-                let (revision, checksum) = (row.revision, checksum((row.previous, pair)));
+                let revision = row.revision;
+                let checksum = checksum((row.previous, pair));
                 this.lookups.push(Lookup {
                     revision,
                     is_inline: pair.is_some(),

@@ -110,7 +110,8 @@ fn reads_are_consistent_during_writes_and_compaction() {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for first in 0..2 {
-            let (reader, done) = (reader.clone(), &done);
+            let reader = reader.clone();
+            let done = &done;
             scope.spawn(move || {
                 let mut round = first;
                 loop {
@@ -123,7 +124,8 @@ fn reads_are_consistent_during_writes_and_compaction() {
             });
         }
 
-        let (collector, collector_done) = (reader.clone(), &done);
+        let collector = reader.clone();
+        let collector_done = &done;
         scope.spawn(move || {
             while !collector_done.load(Ordering::Acquire) {
                 collector

@@ -95,7 +95,8 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
         applier.commit().expect("the engine works");
 
         let path = directory.path().join(format!("{round}"));
-        let (revision, hash) = (reader.revision(), reader.hash_kv(0).expect("hash"));
+        let revision = reader.revision();
+        let hash = reader.hash_kv(0).expect("hash");
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 engine

@@ -35,7 +35,9 @@ fn grant(id: i64) -> Request {
 }
 
 fn pair(key: &'static str, created: i64, modified: i64, lease: i64) -> Bytes {
-    let (create_revision, mod_revision, version) = (created, modified, modified - created + 1);
+    let create_revision = created;
+    let mod_revision = modified;
+    let version = modified - created + 1;
     let (key, value) = (key.into(), "value".into());
     KeyValue {
         key,

@@ -132,7 +132,8 @@ mod tests {
     #[test]
     fn a_flood_is_counted_and_leaves_the_other_clients_their_limits() {
         for flooder in [Client::Name("mallory".into()), address(1)] {
-            let (mut limits, now) = (Limits::default(), Instant::now());
+            let mut limits = Limits::default();
+            let now = Instant::now();
             let admitted = (0..10_000).filter_map(|_| limits.admit(flooder.clone(), 4096, now));
             assert_eq!(admitted.count(), 128);
 
@@ -146,7 +147,8 @@ mod tests {
 
     #[test]
     fn many_addresses_get_neither_many_lines_nor_much_memory() {
-        let (mut limits, now) = (Limits::default(), Instant::now());
+        let mut limits = Limits::default();
+        let now = Instant::now();
         let admitted = (0..100_000).filter_map(|number| limits.admit(address(number), 4096, now));
         assert_eq!(admitted.count(), 512);
         assert!(limits.clients.len() <= CLIENTS_BEFORE_CLEANUP);

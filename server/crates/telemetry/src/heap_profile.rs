@@ -308,7 +308,8 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
         kind("inuse_space", "bytes"),
     ];
     let period_type = kind("space", "bytes");
-    let (allocated_type, live_type) = (sample_types[1].kind, sample_types[3].kind);
+    let allocated_type = sample_types[1].kind;
+    let live_type = sample_types[3].kind;
 
     let empty_stack: Box<[usize]> = Box::default();
     let samples = stack_ids

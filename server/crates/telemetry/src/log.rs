@@ -478,14 +478,17 @@ fn format_line(
     message: &str,
     fields: &[(&str, Value)],
 ) -> String {
-    let (time, level, caller) = (timestamp(now), level.as_str(), short_caller(caller));
+    let time = timestamp(now);
+    let level = level.as_str();
+    let caller = short_caller(caller);
     let fields = fields
         .iter()
         .map(|(name, value)| (Value::from(*name), value));
 
     match format {
         Format::Json => {
-            let (caller, message) = (Value::from(caller), Value::from(message));
+            let caller = Value::from(caller);
+            let message = Value::from(message);
             let mut line =
                 format!(r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}"#);
             line.extend(fields.map(|(name, value)| format!(",{name}:{value}")));

@@ -173,7 +173,8 @@ impl JwtProvider {
         let (private, public) = read_keys(algorithm, options)?;
 
         backend::install();
-        let (header, validation) = (Header::new(algorithm), validation(algorithm));
+        let header = Header::new(algorithm);
+        let validation = validation(algorithm);
         Ok(Self {
             header,
             validation,
@@ -383,7 +384,8 @@ mod tests {
                 .unwrap();
             std::fs::write(file("key"), key.serialize_pem()).unwrap();
             std::fs::write(file("certificate"), certificate.pem()).unwrap();
-            let (private, public) = (file("key"), file("certificate"));
+            let private = file("key");
+            let public = file("certificate");
             let issuer = provider(&[("sign-method", method), ("priv-key", &private)]).unwrap();
             let verifier = provider(&[("sign-method", method), ("pub-key", &public)]).unwrap();
             let token = issuer.sign("alice", 7).unwrap();

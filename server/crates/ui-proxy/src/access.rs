@@ -50,7 +50,8 @@ pub enum Route {
 
 impl Route {
     fn find(method: &Method, uri: &Uri) -> Option<Self> {
-        let (path, target) = (uri.path(), uri.path_and_query()?.as_str());
+        let path = uri.path();
+        let target = uri.path_and_query()?.as_str();
         // The web UI never spells a path like this.
         if path.contains("..") || path.contains('%') {
             return None;

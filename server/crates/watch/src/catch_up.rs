@@ -373,7 +373,8 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
         if !still_reading(core, planned) {
             continue;
         }
-        let (group, chunk) = (&mut plan.groups[planned.group], &mut chunks[planned.group]);
+        let group = &mut plan.groups[planned.group];
+        let chunk = &mut chunks[planned.group];
         let next = group.next.unwrap_or(scan_end);
         if next <= planned.next {
             // The scan ended before this watcher's revision, so it has not had its turn.

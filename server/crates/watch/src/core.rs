@@ -683,7 +683,8 @@ impl Core {
 
     /// Sends the builders' contents, which start no earlier than revision `first`.
     fn deliver(&mut self, first: i64) {
-        let (mut to_pause, mut to_end) = (Vec::new(), Vec::new());
+        let mut to_pause = Vec::new();
+        let mut to_end = Vec::new();
         let mut shared = SharedEvents::new();
         self.collected_events = 0;
         let charge = Charge {

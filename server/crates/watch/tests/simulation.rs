@@ -654,7 +654,8 @@ fn previous_values_are_loaded_without_the_lock() {
             interruptions: interruptions.clone(),
         });
         let _ = interruptions.hub.set(store.hub.clone());
-        let (mut early, mut late) = (store.client(), store.client());
+        let mut early = store.client();
+        let mut late = store.client();
 
         // Catch-up releases the lock only for more than `LOCKED_LOADS_MAX` values.
         let keys: Vec<_> = (0..1025).map(|number| format!("a{number:04}")).collect();
@@ -684,7 +685,8 @@ fn previous_values_are_loaded_without_the_lock() {
             ..request("a")
         });
 
-        let (control, reader) = (late.stream.control(), store.reader.clone());
+        let control = late.stream.control();
+        let reader = store.reader.clone();
         let interruption: Interruption = Box::new(move |hub| {
             control.create(&request("b"));
             if installs_snapshot {

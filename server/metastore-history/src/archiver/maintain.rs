@@ -42,9 +42,12 @@ const CLEANUP_TASK: &str = "merge and delete files";
 pub async fn run(archiver: &Archiver) {
     let intervals_ms = |count: u32| milliseconds(archiver.interval * count);
     let mut listing: Option<(Timeline, u64)> = None;
-    let (mut next_check_ms, mut next_cleanup_ms, mut failures, mut last_timeline) =
-        (0, 0, 0, (0, 0));
-    let (mut due_since_ms, mut logged_retention_ms) = (None, None);
+    let mut next_check_ms = 0;
+    let mut next_cleanup_ms = 0;
+    let mut failures = 0;
+    let mut last_timeline = (0, 0);
+    let mut due_since_ms = None;
+    let mut logged_retention_ms = None;
     loop {
         sleep(TICK_INTERVAL).await;
         let (archived, is_standby, timelines_started) = {
@@ -380,7 +383,9 @@ async fn replace_small_files(
             "another archiver has written {name}"
         );
     }
-    let (files, first, last) = (names.len(), names.first().cloned(), names.last().cloned());
+    let files = names.len();
+    let first = names.first().cloned();
+    let last = names.last().cloned();
     delete(bucket, names, |_| {}).await?;
     if files > 0 {
         tracing::info!(
@@ -399,7 +404,8 @@ async fn replace_small_files(
 fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max_ms: i64) -> i64 {
     snapshots_ms.retain(|time_ms| *time_ms <= now_ms);
     snapshots_ms.sort_unstable();
-    let (mut later_ms, mut remaining_ms) = (now_ms, retention_ms);
+    let mut later_ms = now_ms;
+    let mut remaining_ms = retention_ms;
     for time_ms in snapshots_ms.into_iter().rev() {
         let gap_ms = (later_ms - time_ms).min(gap_max_ms);
         if remaining_ms <= gap_ms {

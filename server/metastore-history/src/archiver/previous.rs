@@ -151,7 +151,9 @@ async fn scan(
     let page_keys = (bytes_max / CACHE_BYTES_PER_PAGE_KEY).clamp(4, 64);
     // "\0" is the smallest key, and as a range end it means no upper bound.
     let nul = Bytes::from_static(b"\0");
-    let (mut boundaries, mut keys, mut bytes) = (vec![nul.clone()], 0, 0);
+    let mut boundaries = vec![nul.clone()];
+    let mut keys = 0;
+    let mut bytes = 0;
     let collect = |pair: KeyValue| {
         if keys > 0 && keys % page_keys == 0 {
             boundaries.push(Bytes::copy_from_slice(&pair.key));
@@ -285,7 +287,8 @@ impl<'a> PrevKvWatch<'a> {
 
     /// Opens a watch with the opposite `prev_kv` setting, while the current one keeps running.
     fn open_next_watch(&mut self) {
-        let (cluster, first) = (&self.archiver.cluster, self.revision + 1);
+        let cluster = &self.archiver.cluster;
+        let first = self.revision + 1;
         let with_prev_kv = !self.watch.has_prev_kv;
         self.task = Some(Box::pin(async move {
             let watch = cluster

@@ -231,7 +231,8 @@ async fn collect_versions(
     lookup: &Lookup,
     versions: &mut Vec<ArchivedVersion>,
 ) -> anyhow::Result<()> {
-    let (mut revision, mut bytes) = (lookup.before_revision, 0);
+    let mut revision = lookup.before_revision;
+    let mut bytes = 0;
     while revision > timeline.oldest_revision() {
         let mut previous = None;
         let collect = |history: History| {

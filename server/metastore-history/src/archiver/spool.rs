@@ -100,7 +100,8 @@ impl Spool {
 
     /// Enqueues a file. Must not be called concurrently.
     pub fn push(&self, extension: &str, content: &[u8]) -> anyhow::Result<()> {
-        let (bytes, used) = (content.len() as u64, self.bytes());
+        let bytes = content.len() as u64;
+        let used = self.bytes();
         ensure!(
             used == 0 || used + bytes <= self.bytes_max,
             "the spooled files have reached --spool-bytes"

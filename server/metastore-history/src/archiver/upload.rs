@@ -496,7 +496,8 @@ impl<'a> Uploader<'a> {
 
     /// Explains a gap: why neither `file` nor the cluster has the revisions that follow `end`.
     async fn gap_reason(&self, end: TimelineEnd, file: &History) -> anyhow::Result<StartReason> {
-        let (archived, next) = (end.position, file.base);
+        let archived = end.position;
+        let next = file.base;
         let is_compacted = self
             .archiver
             .cluster

@@ -105,7 +105,8 @@ fn message_name(api_version: &str, kind: &str) -> Option<&'static str> {
     }
 
     let (group, _) = group_and_version(api_version);
-    let (prefix, suffix) = (format!("{group}."), format!(".{kind}"));
+    let prefix = format!("{group}.");
+    let suffix = format!(".{kind}");
     MESSAGES
         .keys()
         .filter(|name| name.starts_with(&prefix) && name.ends_with(&suffix))

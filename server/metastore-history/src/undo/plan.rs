@@ -86,7 +86,8 @@ impl Plan {
 
         let mut plan = Self::default();
         for key in past.state.keys().chain(newer) {
-            let (target, current) = (past.state.get(key), now.state.get(key));
+            let target = past.state.get(key);
+            let current = now.state.get(key);
             if content(target) == content(current) {
                 continue;
             }
@@ -132,7 +133,8 @@ fn reason_to_skip(
     now: &Observation,
     options: &Options,
 ) -> Option<Reason> {
-    let (current, target) = (write.current.as_ref(), write.target.as_ref());
+    let current = write.current.as_ref();
+    let target = write.target.as_ref();
     if !options.overwrite && !options.exact {
         let fingerprint = |pair| past.selection.registry.fingerprint(pair);
         match (past.edit_fingerprints.get(&write.key), current.zip(target)) {

@@ -78,7 +78,8 @@ impl<'a> Printer<'a> {
 
     /// Prints the first plan.
     pub fn plan(&mut self, plan: &Plan) {
-        let (past, revision) = (self.past, self.past.revision);
+        let past = self.past;
+        let revision = self.past.revision;
         self.line(&match &past.cause {
             Some(cause) => format!("{cause}. The undo goes back to revision {revision}:"),
             None => format!("{} goes back to revision {revision}:", past.selection.text),

@@ -167,7 +167,9 @@ async fn write_all(clients: &[Client], value_bytes: usize, queue: mpsc::Receiver
     let writers: Vec<_> = clients
         .iter()
         .map(|client| {
-            let (client, queue, value) = (client.clone(), queue.clone(), value.clone());
+            let client = client.clone();
+            let queue = queue.clone();
+            let value = value.clone();
             let report = Arc::clone(&report);
             tokio::spawn(async move {
                 // The inner block releases the lock before the write.

@@ -131,7 +131,8 @@ const UNEXPECTED_RANGE_END_ERROR: &str = "--prefix and --from-key take one key a
 
 /// Builds the request for `get`. Also used by `txn`.
 pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Failure> {
-    let (prefix, from_key) = (arguments.boolean("prefix"), arguments.boolean("from-key"));
+    let prefix = arguments.boolean("prefix");
+    let from_key = arguments.boolean("from-key");
     let Some(key) = arguments.positional.first() else {
         return Err(Failure::bad_args("usage: get [options] <key> [range_end]"));
     };
@@ -308,7 +309,8 @@ async fn put(context: Context) -> Result<(), Failure> {
 
 /// Builds the request for `del`. Also used by `txn`.
 pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeRequest, Failure> {
-    let (prefix, from_key) = (arguments.boolean("prefix"), arguments.boolean("from-key"));
+    let prefix = arguments.boolean("prefix");
+    let from_key = arguments.boolean("from-key");
     let (key, end) = match arguments.positional.as_slice() {
         [key] => (key, None),
         [key, end] => (key, Some(end)),

@@ -270,7 +270,8 @@ async fn rollback(context: Context) -> Result<(), Failure> {
 
     let mut cluster = client.cluster();
     let members = cluster.member_list(pb::MemberListRequest::default());
-    let (mut target_ids, mut targets) = (BTreeSet::new(), Vec::new());
+    let mut target_ids = BTreeSet::new();
+    let mut targets = Vec::new();
     for member in client.with_timeout(members).await?.members {
         let url = member.client_ur_ls.first();
         let url =

@@ -366,10 +366,8 @@ struct Row {
 impl Report {
     /// Returns the top groups by size and by write count, sorted by descending size.
     fn rows(&self, grouping: usize) -> Vec<Row> {
-        let (stored, written) = (
-            &self.stored.totals_by_grouping[grouping],
-            &self.written.totals_by_grouping[grouping],
-        );
+        let stored = &self.stored.totals_by_grouping[grouping];
+        let written = &self.written.totals_by_grouping[grouping];
         let names: BTreeSet<_> = (stored.top(self.top, |amount| amount.bytes))
             .chain(written.top(self.top, |amount| amount.count))
             .collect();
@@ -445,7 +443,8 @@ impl Report {
             // etcd before 3.6 does not report its quota.
             let quota = Some(status.db_size_quota).filter(|quota| *quota > 0);
             let quota = quota.map(|quota| format!(" of its quota of {}", size(quota)));
-            let (used, quota) = (size(status.db_size_in_use), quota.unwrap_or_default());
+            let used = size(status.db_size_in_use);
+            let quota = quota.unwrap_or_default();
             print_line(format!(
                 "The store uses {used}{quota}, including history. Sizes below count only current values."
             ));

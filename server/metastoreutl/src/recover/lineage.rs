@@ -32,7 +32,8 @@ pub(super) fn check(directories: &[Directory]) -> Result<Lineage<'_>, Failure> {
     committed.sort_by_key(|(directory, end, _)| (*end, directory.newest()));
     let (furthest, _, all_terms) = committed.pop().expect("there is at least one directory");
 
-    let (mut proven, mut unproven) = (vec![furthest], Vec::new());
+    let mut proven = vec![furthest];
+    let mut unproven = Vec::new();
     for (directory, end, terms) in committed {
         match end.and_then(|end| Some((end, terms.precedes(end, &all_terms)?))) {
             Some((_, true)) => proven.push(directory),

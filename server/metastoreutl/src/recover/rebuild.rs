@@ -271,7 +271,8 @@ fn scan_history(
         main > last || sources.find_records(from, probe).is_some()
     };
 
-    let (mut from, mut gaps) = (Revision::new(0, 0), Gaps::new());
+    let mut from = Revision::new(0, 0);
+    let mut gaps = Gaps::new();
     while from.main <= last {
         // Continue with the first source that gets any further.
         let mut visited = Ok(());

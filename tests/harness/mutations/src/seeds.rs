@@ -134,7 +134,8 @@ mod tests {
                 .with_regressions(&[57])
                 .collect::<Vec<_>>()
         };
-        let (one, two) = (run(1), run(2));
+        let one = run(1);
+        let two = run(2);
         assert_eq!(one, run(1));
         assert_eq!((one[0], two[0], one.len()), (1, 2, 101));
         assert_eq!(

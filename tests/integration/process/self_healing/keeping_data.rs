@@ -399,7 +399,8 @@ async fn a_healthy_member_cannot_be_removed_while_another_is_under_repair() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&["--election-timeout=4000"]).await;
         let leader = cluster.leader().await;
-        let (damaged, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
+        let damaged = (leader + 1) % 3;
+        let healthy = (leader + 2) % 3;
         let request = pb::MemberRemoveRequest {
             id: member_id(&cluster.members[healthy]).await,
         };
@@ -521,7 +522,8 @@ async fn a_distant_member_does_not_postpone_a_repair() {
         };
         let cluster = Cluster::start_with_options(options, 3).await;
         let leader = cluster.leader().await;
-        let (follower, distant) = (&cluster.members[(leader + 1) % 3], (leader + 2) % 3);
+        let follower = &cluster.members[(leader + 1) % 3];
+        let distant = (leader + 2) % 3;
         fill(follower).await;
 
         let slow = Direction {

@@ -33,10 +33,8 @@ const DEFAULT_SLOW_AFTER: Duration = Duration::from_secs(1800);
 /// starts it.
 pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let (members, desired) = (
-        observed.member_list.as_ref()?.len(),
-        desired_voters(context),
-    );
+    let members = observed.member_list.as_ref()?.len();
+    let desired = desired_voters(context);
     if members >= desired || context.health != ClusterHealth::Healthy {
         return None;
     }
@@ -332,7 +330,8 @@ fn may_relocate(context: &Context<'_>) -> bool {
 /// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then
 /// surplus, so `start_new_member` or `promote_learner` removes it.
 pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
-    let (observed, persisted) = (context.observed, context.persisted);
+    let observed = context.observed;
+    let persisted = context.persisted;
     let name = persisted
         .member_to_replace
         .as_ref()
@@ -518,7 +517,8 @@ pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
 /// first.
 pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let (voters, desired) = (voters(observed).len(), context.spec.replicas);
+    let voters = voters(observed).len();
+    let desired = context.spec.replicas;
     // A member that is being replaced stays until its replacement has been promoted.
     if voters <= usize::try_from(desired).unwrap_or(1) || voters < desired_voters(context) {
         return None;

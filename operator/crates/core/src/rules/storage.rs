@@ -86,7 +86,8 @@ fn compactable_revision(context: &Context<'_>) -> Option<i64> {
 /// Compacts a store that is approaching its quota, so that writes never fail because of history
 /// alone. It records the current revision first, and compacts up to that revision later.
 pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
-    let (observed, persisted) = (context.observed, context.persisted);
+    let observed = context.observed;
+    let persisted = context.persisted;
     let mut revision = compactable_revision(context)?;
     // Compacting what has not been archived would leave a gap in the archive.
     if context.spec.history.is_some() {
@@ -149,7 +150,8 @@ pub(crate) fn grow_before_quota(context: &Context<'_>) -> Option<Step> {
 /// expands the volumes. The quota counts data rather than file size, so no defragmentation is
 /// needed.
 pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
-    let (observed, persisted) = (context.observed, context.persisted);
+    let observed = context.observed;
+    let persisted = context.persisted;
     let Some(alarm) = observed.alarm(AlarmKind::Nospace) else {
         let finish = Action::UpdateState(StateUpdate::ReclaimFinished);
         return persisted

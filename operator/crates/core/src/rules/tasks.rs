@@ -151,7 +151,8 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
 
 /// Runs a live migration task: redirects or reverts a Service, or cuts over.
 fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<Step> {
-    let (observed, spec) = (context.observed, &task.spec);
+    let observed = context.observed;
+    let spec = &task.spec;
     if context.spec.bootstrap.mirror.is_none() && !observed.is_mirroring() {
         return Some(finish(
             task,

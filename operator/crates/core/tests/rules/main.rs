@@ -2478,7 +2478,8 @@ fn failed_password_reset_is_repeated_on_the_same_member() {
     observed.members[2].template_applied_at = Some(ago(10));
     assert_waits(&spec, &observed);
 
-    let (mut new_spec, mut new_secret) = (observed.clone(), observed);
+    let mut new_spec = observed.clone();
+    let mut new_secret = observed;
     new_spec.generation += 1;
     new_secret.root_secret_version = "6".into();
     for mut observed in [new_spec, new_secret] {

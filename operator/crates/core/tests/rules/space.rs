@@ -128,7 +128,8 @@ fn failing_compactions_share_one_backoff_and_do_not_block_member_replacement() {
     observed.alarms = vec![ALARM];
     fail_member(&mut observed, 3);
     observed.members[2].claim = None;
-    let (mut backoff, name) = (Backoff::default(), ("n".to_owned(), "c".to_owned()));
+    let mut backoff = Backoff::default();
+    let name = ("n".to_owned(), "c".to_owned());
     for revision in [98, 99] {
         backoff.record_failure(&name, &Action::CompactForSpace { revision }, false);
     }

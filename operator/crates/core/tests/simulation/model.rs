@@ -352,7 +352,8 @@ impl World {
 
     /// Adds an entry to the member list, and returns its ID.
     fn add_member(&mut self, name: &str, peer_url: String, is_learner: bool) -> u64 {
-        let (id, name) = (self.next_id, name.to_owned());
+        let id = self.next_id;
+        let name = name.to_owned();
         self.next_id += 1;
         self.member_list.push(ListedMember {
             id,

@@ -112,7 +112,8 @@ async fn adoption_waits_for_the_password() {
 async fn adoption_replaces_a_password_only_with_a_chosen_one() {
     let fixture = Fixture::new().await;
     fixture.sync().await;
-    let (generated, generated_secret) = (fixture.password(), fixture.harness.get(SECRET));
+    let generated = fixture.password();
+    let generated_secret = fixture.harness.get(SECRET);
     fixture.choose_password("orders", "in use");
     fixture.edit_object(SECRET, |it| it["metadata"]["resourceVersion"] = json!("2"));
     fixture.sync().await;

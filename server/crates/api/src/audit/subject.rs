@@ -405,10 +405,8 @@ fn public_fields(message: &DynamicMessage) -> Map<String, Value> {
 fn public_value(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option<Value> {
     use prost_reflect::Value as Field;
 
-    let (is_public, is_id) = (
-        PUBLIC_FIELDS.contains(&field.name()),
-        ID_FIELDS.contains(&field.name()),
-    );
+    let is_public = PUBLIC_FIELDS.contains(&field.name());
+    let is_id = ID_FIELDS.contains(&field.name());
     Some(match value {
         Field::I64(id) if is_id => format!("{id:x}").into(),
         Field::U64(id) if is_id => format!("{id:x}").into(),

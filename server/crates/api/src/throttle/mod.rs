@@ -411,7 +411,8 @@ impl Client<'_> {
         let user = || auth.try_resolve_user(&credentials(self.headers, self.extensions));
         let user = auth.is_enabled().then(user).flatten();
 
-        let (pool, started) = (self.throttle.pool(resource), Instant::now());
+        let pool = self.throttle.pool(resource);
+        let started = Instant::now();
         let permit = pool
             .acquire(self.connection, user, self.arrived, amount)
             .await;
@@ -468,7 +469,8 @@ mod tests {
     /// Counted from its arrival, this request's patience would have ended before it was ready.
     #[tokio::test(start_paused = true)]
     async fn time_without_a_leader_does_not_count_as_time_in_a_queue() {
-        let (request_timeout, leaderless) = (Duration::from_secs(20), Duration::from_secs(16));
+        let request_timeout = Duration::from_secs(20);
+        let leaderless = Duration::from_secs(16);
 
         for (resource, seconds) in [(Resource::ListMemory, 2), (Resource::ResponseMemory, 3)] {
             let waited = seconds_until_rejection(resource, Some(request_timeout), leaderless).await;

@@ -643,7 +643,8 @@ mod tests {
         for seed in 0..200 {
             let mut random = StdRng::seed_from_u64(seed);
             let pool = Pool::new(100, 0);
-            let (mut waiters, mut permits) = (Vec::new(), Vec::new());
+            let mut waiters = Vec::new();
+            let mut permits = Vec::new();
 
             for step in 0..400 {
                 let from = connection(random.random_range(0..3), random.random_range(0..3));

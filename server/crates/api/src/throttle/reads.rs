@@ -110,7 +110,8 @@ impl Client<'_> {
     /// Returns `None` if this thread cannot afford the attempt, or might block on the disk.
     fn try_inline<T>(&self, kind: ReadKind, read: &impl Read<T>) -> Option<Attempt<T>> {
         let latency = self.member.keyspace.read_latency();
-        let (started, repaid_at) = (Instant::now(), INLINE_REPAID_AT.get());
+        let started = Instant::now();
+        let repaid_at = INLINE_REPAID_AT.get();
         if latency.is_high() || repaid_at > started + INLINE_BURST {
             return None;
         }
@@ -153,7 +154,8 @@ impl Client<'_> {
             let (memory, thread) = self
                 .wait_for_turn(Resource::ResponseMemory, memory_needed, threads)
                 .await?;
-            let (read, keyspace) = (Arc::clone(read), Arc::clone(&self.member.keyspace));
+            let read = Arc::clone(read);
+            let keyspace = Arc::clone(&self.member.keyspace);
             let attempt = run_blocking(move |_| {
                 let started = Instant::now();
                 let attempt = attempt_short(&*read);
@@ -200,7 +202,8 @@ impl Client<'_> {
             let (memory, thread) = self
                 .wait_for_turn(Resource::ListMemory, memory_needed, Resource::LongReads)
                 .await?;
-            let (read, throttle) = (Arc::clone(read), Arc::clone(self.throttle));
+            let read = Arc::clone(read);
+            let throttle = Arc::clone(self.throttle);
             let attempt = move |is_cancelled: &dyn Fn() -> bool| {
                 let _thread = thread;
                 attempt_long(&*read, &throttle, memory, bytes_max, is_cancelled)
@@ -245,7 +248,8 @@ fn attempt_long<T>(
     bytes_max: u64,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Result<(T, Permit), u64>, RequestError> {
-    let (memory, is_near_limit) = (RefCell::new(memory), Cell::new(false));
+    let memory = RefCell::new(memory);
+    let is_near_limit = Cell::new(false);
     let may_overdraw = || {
         is_near_limit.set(throttle.memory.is_near_limit());
         !is_near_limit.get()
@@ -259,7 +263,8 @@ fn attempt_long<T>(
 
     let budget = ReadBudget::long(&may_continue);
     let response = read(&budget)?;
-    let (bytes, expected) = (budget.retained_bytes(), budget.expected_bytes());
+    let bytes = budget.retained_bytes();
+    let expected = budget.expected_bytes();
     let mut memory = memory.into_inner();
 
     match response {

@@ -113,7 +113,8 @@ impl WriteCost {
             .iter()
             .filter(|compare| !compare.range_end.is_empty())
         {
-            let (key, range_end) = (compare.key.clone(), compare.range_end.clone());
+            let key = compare.key.clone();
+            let range_end = compare.range_end.clone();
             self.reads.push(RangeRequest {
                 key,
                 range_end,
@@ -405,8 +406,12 @@ mod tests {
     /// latency, and the share of the log's throughput that was used.
     fn flood(base_latency: Duration) -> (Duration, f64) {
         let limiter = WriteLimit::new(32 << 20);
-        let (start, duration) = (Instant::now(), Duration::from_secs(600));
-        let (mut now, mut limit, mut applied, mut slowest) = (start, LIMIT_MIN, 0, Duration::ZERO);
+        let start = Instant::now();
+        let duration = Duration::from_secs(600);
+        let mut now = start;
+        let mut limit = LIMIT_MIN;
+        let mut applied = 0;
+        let mut slowest = Duration::ZERO;
 
         while now - start < duration {
             let latency = base_latency.max(Duration::from_micros(limit * 10));
@@ -440,7 +445,8 @@ mod tests {
     #[tokio::test]
     async fn a_disk_whose_syncs_vary_is_no_reason_to_throttle() {
         let limiter = WriteLimit::new(32 << 20);
-        let (mut now, mut limit) = (Instant::now(), LIMIT_MIN);
+        let mut now = Instant::now();
+        let mut limit = LIMIT_MIN;
 
         for round in 0..60 {
             let latency = Duration::from_millis(if round % 10 == 0 { 2 } else { 100 });

@@ -491,7 +491,8 @@ pub(crate) async fn serve_appends(
             }
         };
 
-        let (session_number, acknowledged) = (message.session, message.acknowledged);
+        let session_number = message.session;
+        let acknowledged = message.acknowledged;
         if !recovery.can_acknowledge_leader() {
             let result = Some(recovery.rejection());
             if responses

@@ -253,7 +253,8 @@ impl Dialer {
             return connect.await;
         };
 
-        let (address, timeout) = (address.to_string(), self.progress_timeout(member));
+        let address = address.to_string();
+        let timeout = self.progress_timeout(member);
         let mut activate = self
             .handshake(member, channel, &address, connection, timeout)
             .boxed();

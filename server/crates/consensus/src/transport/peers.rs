@@ -202,7 +202,8 @@ impl Peers {
         request: &peer::LeaderLossRequest,
     ) -> bool {
         let link = self.link(voter);
-        let (body, timeout) = (control::encode(request), link.progress_timeout());
+        let body = control::encode(request);
+        let timeout = link.progress_timeout();
         let response = link.control(method::LEADER_LOSS, body, timeout).await;
         let response = response.map(control::decode::<peer::LeaderLossResponse>);
         response.is_ok_and(|response| response.is_ok_and(|response| response.is_lost))

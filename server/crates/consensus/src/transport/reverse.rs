@@ -155,7 +155,8 @@ impl ReversePool {
         // socket. That lets the pool close the socket at any time.
         let (callers_end, relays_end) = tokio::io::duplex(RELAY_BUFFER_BYTES);
         state.taken_count += 1;
-        let (pool, number) = (self.clone(), state.taken_count);
+        let pool = self.clone();
+        let number = state.taken_count;
         let task = tokio::spawn(async move {
             relay(Box::new(relays_end), idle.connection.into_stream()).await;
             pool.state.lock().in_use.remove(&number);

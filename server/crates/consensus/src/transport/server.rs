@@ -218,7 +218,8 @@ impl PeerServer {
         match channel {
             peer::Channel::Append => {
                 self.leader_loss.on_connect(sender);
-                let (raft, contact) = (self.raft.clone(), self.contact.clone());
+                let raft = self.raft.clone();
+                let contact = self.contact.clone();
                 serve_appends(connection, raft, contact, &self.invariants, &self.recovery).await;
                 self.leader_loss.on_disconnect(sender).await;
             }

@@ -305,7 +305,8 @@ impl SnapshotService {
             }
         };
 
-        let (state_machine, files) = (self.state_machine.clone(), snapshot.snapshot.clone());
+        let state_machine = self.state_machine.clone();
+        let files = snapshot.snapshot.clone();
         let mut installing = std::pin::pin!(async {
             let verify =
                 move || Ok(state_machine.verify_snapshot(&files.directory, &files.applied));

@@ -120,7 +120,8 @@ impl IdleConnections {
                 self.offers = JoinSet::new();
             }
 
-            let (server, member) = (self.server.clone(), self.member);
+            let server = self.server.clone();
+            let member = self.member;
             let offers_in_use = Arc::downgrade(&self.offers_in_use);
             self.offers.spawn(async move {
                 let Some(assigned) = server.wait_for_channel(connection, member).await else {

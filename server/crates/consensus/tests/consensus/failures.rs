@@ -81,7 +81,8 @@ async fn a_dead_follower_is_retried_with_backoff() {
     // Skip the first attempts, which have a short backoff.
     let before = attempts(&cluster);
     wait_until("several retries", || attempts(&cluster) > before + 5).await;
-    let (before, started) = (attempts(&cluster), Instant::now());
+    let before = attempts(&cluster);
+    let started = Instant::now();
     while started.elapsed() < Duration::from_secs(2) {
         cluster.propose("meanwhile").await;
         tokio::time::sleep(Duration::from_millis(10)).await;

@@ -207,10 +207,8 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     let leader = cluster.leader().await;
     let removed = 3 - leader;
     cluster.propose("first").await;
-    let (consensus, state_machine) = (
-        cluster.consensus(leader),
-        &cluster.member(leader).state_machine,
-    );
+    let consensus = cluster.consensus(leader);
+    let state_machine = &cluster.member(leader).state_machine;
 
     state_machine.is_blocked.store(true, Ordering::Relaxed);
     let handle = consensus.clone();
@@ -251,7 +249,8 @@ async fn a_read_on_a_sole_voter_sees_what_its_learner_has_applied() {
     cluster.stop(1).await;
     cluster.start(1);
     cluster.propose("second").await;
-    let (consensus, state_machine) = (cluster.consensus(1), &cluster.member(1).state_machine);
+    let consensus = cluster.consensus(1);
+    let state_machine = &cluster.member(1).state_machine;
     state_machine.is_blocked.store(true, Ordering::Relaxed);
     let handle = consensus.clone();
     let write_task = tokio::spawn(async move { handle.propose("visible".into()).await });

@@ -148,7 +148,8 @@ impl Connector for PipeConnector {
         let PeerAddress::Tcp { port, .. } = address else {
             panic!("the simulated network uses only TCP addresses");
         };
-        let (pipes, member) = (self.0.clone(), self.1);
+        let pipes = self.0.clone();
+        let member = self.1;
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
             if pipes.established_only.load(Ordering::Relaxed) {
@@ -811,7 +812,8 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_needs_no_new_connection() {
     let (cluster, leader) = start_with_leader(frequent_snapshots(), 1).await;
-    let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let lagging_id = leader % 3 + 1;
+    let next = (leader + 1) % 3 + 1;
     let lagging_follower = &cluster.members[&lagging_id];
     let state_machine = &cluster.state_machines[&lagging_id];
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -844,7 +846,8 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let seed = metastore_mutations::seed();
     let (cluster, leader) = start_with_leader(frequent_snapshots(), seed).await;
     let consensus = &cluster.members[&leader];
-    let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let lagging_id = leader % 3 + 1;
+    let next = (leader + 1) % 3 + 1;
 
     *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
     let writer_task = write_continuously(consensus);
@@ -928,7 +931,8 @@ async fn snapshots_to_catch_up(free_bytes: u64, seed: u64) -> u64 {
         ..default_options()
     };
     let (cluster, leader) = start_with_leader(options, seed).await;
-    let (consensus, follower) = (&cluster.members[&leader], leader % 3 + 1);
+    let consensus = &cluster.members[&leader];
+    let follower = leader % 3 + 1;
     let write = async |count| {
         for _ in 0..count {
             consensus.propose(vec![7; 50_000].into()).await.unwrap();
@@ -1074,7 +1078,8 @@ async fn a_busy_leader_batches_proposals_only_on_fast_links() {
         let mut writes = tokio::task::JoinSet::new();
         let mut appends = 0;
         for _ in 0..40 {
-            let (proposer, last) = (consensus.clone(), consensus.log_state().last);
+            let proposer = consensus.clone();
+            let last = consensus.log_state().last;
             writes.spawn(async move { proposer.propose("write".into()).await.unwrap() });
             tokio::time::sleep(Duration::from_millis(1)).await;
             appends += usize::from(consensus.log_state().last != last);

@@ -168,7 +168,8 @@ impl BlockParser<'_> {
 fn huffman_decode(encoded: &[u8]) -> Option<(Vec<u8>, usize)> {
     let mut text = Vec::with_capacity(encoded.len() * 8 / LETTER_BITS_MIN);
     let mut text_bits = 0;
-    let (mut code, mut code_bits) = (0_u16, 0);
+    let mut code = 0_u16;
+    let mut code_bits = 0;
     for position in 0..encoded.len() * 8 {
         let bit = encoded[position / 8] >> (7 - position % 8) & 1;
         code = code << 1 | u16::from(bit);

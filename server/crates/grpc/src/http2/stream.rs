@@ -125,7 +125,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
         // The previous poll may have left requests in the buffer.
         self.inspect_incoming();
         if self.incoming.ready().is_empty() {
-            let (socket, buffer) = (Pin::new(&mut self.socket), self.incoming.buffer());
+            let socket = Pin::new(&mut self.socket);
+            let buffer = self.incoming.buffer();
             let Poll::Ready(result) = poll_read_buf(socket, context, buffer) else {
                 self.read_budget = 0;
                 return Poll::Pending;

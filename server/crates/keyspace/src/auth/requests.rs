@@ -56,14 +56,16 @@ impl AuthManager {
     }
 
     async fn hash(&self, password: String) -> Result<Bytes, RequestError> {
-        let (cost, salt) = (self.bcrypt_cost, rand::random());
+        let cost = self.bcrypt_cost;
+        let salt = rand::random();
         self.run_bcrypt(cost, move || password::hash(&password, cost, salt))
             .await?
     }
 
     async fn verify(&self, password: &str, hash: &Bytes) -> Result<bool, RequestError> {
         let cost = BcryptCost::of_hash(hash);
-        let (password, hash) = (password.to_owned(), hash.clone());
+        let password = password.to_owned();
+        let hash = hash.clone();
         self.run_bcrypt(cost, move || password::verify(&password, &hash))
             .await
     }
@@ -392,7 +394,8 @@ mod tests {
         let (sender, receiver) = std::sync::mpsc::channel::<()>();
         let receiver = Arc::new(parking_lot::Mutex::new(receiver));
         for _ in 0..permits + 5 {
-            let (started_hashes, receiver) = (Arc::clone(&started_hashes), Arc::clone(&receiver));
+            let started_hashes = Arc::clone(&started_hashes);
+            let receiver = Arc::clone(&receiver);
             let login = auth.run_bcrypt(BcryptCost::default(), move || {
                 started_hashes.fetch_add(1, Ordering::Relaxed);
                 // Blocks until the test ends.

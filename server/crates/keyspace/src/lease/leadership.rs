@@ -97,7 +97,8 @@ pub async fn revoke_due_leases(
     timeout: Duration,
     limit: usize,
 ) -> u64 {
-    let (consensus, leases) = (&keyspace.replication.consensus, keyspace.leases());
+    let consensus = &keyspace.replication.consensus;
+    let leases = keyspace.leases();
     let mut revoked = 0;
     while revoked < limit {
         let revokes = next_batch(keyspace, term, limit - revoked)

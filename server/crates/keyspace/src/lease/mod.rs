@@ -241,7 +241,8 @@ impl Keyspace {
         let mut response = self.replication.call_leader(&call, self, timeout).await?;
         if request.keys && response.ttl >= 0 {
             self.replication.catch_up_with_leader().await?;
-            let (id, reader) = (LeaseId(request.id), self.reader());
+            let id = LeaseId(request.id);
+            let reader = self.reader();
             // A lease can have many keys, so do not block the runtime.
             let keys = tokio::task::spawn_blocking(move || reader.lease_keys(id));
             response.keys = keys.await.map_err(|_| EtcdError::Stopped)??;

@@ -126,7 +126,8 @@ impl KeyValueProxy {
         let request: PutRequest = decode(message.clone())?;
         let interval = Interval::of_key(&request.key);
         let path = rpc::PUT.path();
-        let (prefix, strip) = (Namespace::prefix_put, Namespace::strip_put);
+        let prefix = Namespace::prefix_put;
+        let strip = Namespace::strip_put;
         let forward = self
             .kv
             .write(path, headers, request, message, prefix, strip);
@@ -142,10 +143,8 @@ impl KeyValueProxy {
             range_end: request.range_end.clone(),
         };
         let path = rpc::DELETE_RANGE.path();
-        let (prefix, strip) = (
-            Namespace::prefix_delete_range,
-            Namespace::strip_delete_range,
-        );
+        let prefix = Namespace::prefix_delete_range;
+        let strip = Namespace::strip_delete_range;
         let forward = self
             .kv
             .write(path, headers, request, message, prefix, strip);
@@ -159,7 +158,8 @@ impl KeyValueProxy {
         let mut changed = Vec::new();
         collect_invalidations(&request, &mut changed);
         let path = rpc::TXN.path();
-        let (prefix, strip) = (Namespace::prefix_txn, Namespace::strip_txn);
+        let prefix = Namespace::prefix_txn;
+        let strip = Namespace::strip_txn;
         let forward = self
             .kv
             .write(path, headers, request, message, prefix, strip);

@@ -452,7 +452,8 @@ impl Proxy {
             Some(log) => RequestBody::Local(log.request(Body::new(body))),
             None => body,
         });
-        let (this, log) = (&*self, &log);
+        let this = &*self;
+        let log = &log;
         counters::observe(rpc, request, |request| async move {
             let response = this.dispatch(rpc, request.map(RequestBody::Local)).await;
             match log {

@@ -247,7 +247,8 @@ impl Driver {
 
     /// Forged records, a part of one of the log's own files, or nothing.
     fn hostile_bytes(&self, random: &mut StdRng) -> Vec<u8> {
-        let (kind, offset) = (random.random_range(0..4), random.random_range(0..2_000) * 8);
+        let kind = random.random_range(0..4);
+        let offset = random.random_range(0..2_000) * 8;
         let file_number: usize = random.random_range(0..100);
         let copy = || {
             let disk = self.disk.as_ref()?;
@@ -349,7 +350,8 @@ impl Driver {
             );
         }
 
-        let (term, disk) = (self.term, self.disk.take());
+        let term = self.term;
+        let disk = self.disk.take();
         *self = Self {
             disk,
             ..Self::new(actual)

@@ -74,7 +74,8 @@ impl Model {
             self.scan_latest(&all, Direction::Forward, usize::MAX),
             "latest"
         );
-        let (from, to) = (Revision::NONE, Revision::new(i64::MAX, i64::MAX));
+        let from = Revision::NONE;
+        let to = Revision::new(i64::MAX, i64::MAX);
         assert_eq!(
             scan_revisions(engine, from, to),
             self.scan_revisions(from, to),

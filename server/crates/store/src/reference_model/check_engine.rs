@@ -262,10 +262,8 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
 fn check_history_index(reader: &Reader) {
     let engine = reader.engine();
     let mut expected = Vec::new();
-    let (from, to) = (
-        Revision::new(reader.compact_revision() + 1, 0),
-        Revision::new(i64::MAX, 0),
-    );
+    let from = Revision::new(reader.compact_revision() + 1, 0);
+    let to = Revision::new(i64::MAX, 0);
     engine
         .scan_revisions(from, to, &mut |revision, tombstone, record| {
             let fields = encoding::fields(&record.key_value).expect("a stored pair");
@@ -314,7 +312,8 @@ pub fn execute(applier: &mut Applier, request: Request) {
 }
 
 fn count_all(reader: &Reader) -> i64 {
-    let (key, range_end) = ("\0".into(), "\0".into());
+    let key = "\0".into();
+    let range_end = "\0".into();
     let request = RangeRequest {
         key,
         range_end,

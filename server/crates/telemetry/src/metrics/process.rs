@@ -81,7 +81,8 @@ pub fn anonymous_bytes() -> Option<u64> {
     let text = str::from_utf8(&buffer[..length]).ok()?;
 
     let mut pages = text.split(' ').skip(1).map(|it| it.parse::<u64>().ok());
-    let (resident, shared) = (pages.next()??, pages.next()??);
+    let resident = pages.next()??;
+    let shared = pages.next()??;
     Some(resident.saturating_sub(shared) * page_size() as u64)
 }
 
