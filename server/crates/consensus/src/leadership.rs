@@ -287,11 +287,12 @@ impl Leadership {
             .last_quorum_acked
             .map(|at| openraft::Instant::elapsed(&*at));
         let leader_state = self.leader_state.lock();
-        let election_or_heartbeat_age = leader_state
-            .since
-            .max(leader_state.acked_at)
-            .filter(|_| leader_state.term == term)
-            .map(|since| since.elapsed());
+        let election_or_heartbeat_age = if leader_state.term == term {
+            let latest = leader_state.since.max(leader_state.acked_at);
+            latest.map(|since| since.elapsed())
+        } else {
+            None
+        };
         match (openraft_ack_age, election_or_heartbeat_age) {
             (Some(left), Some(right)) => Some(left.min(right)),
             (Some(age), None) | (None, Some(age)) => Some(age),
@@ -348,9 +349,11 @@ impl Leadership {
             .is_none_or(|sampled_at| now - sampled_at >= self.election_timeout)
         {
             let end = data.last_log.map(position);
-            let before = leader_state
-                .log_end_sampled_at
-                .map_or(end, |_| leader_state.log_end_samples[1]);
+            let before = if leader_state.log_end_sampled_at.is_some() {
+                leader_state.log_end_samples[1]
+            } else {
+                end
+            };
             leader_state.log_end_samples = [before, end];
             leader_state.log_end_sampled_at = Some(now);
         }

@@ -642,13 +642,15 @@ impl PeriodicWork {
         let Role {
             is_leader, term, ..
         } = self.leadership.role();
+
+        // A member that is not the leader also takes the requests, and so discards them.
+        let recovering_peers = self.peers.take_recovering();
+        if !is_leader {
+            return;
+        }
+
         let vote = RaftVote::new_committed(term, self.options.member_id.0);
-        for recovering in self
-            .peers
-            .take_recovering()
-            .into_iter()
-            .filter(|_| is_leader)
-        {
+        for recovering in recovering_peers {
             let raft = self.raft.clone();
             let peers = self.peers.clone();
             let timeout = self.options.election_timeout;

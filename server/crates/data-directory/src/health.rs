@@ -591,7 +591,9 @@ impl StorageHealth for Health {
     fn persist(&self) -> io::Result<()> {
         let mut stored = self.stored.lock();
         let record = self.record();
-        if let Some(path) = self.path.as_ref().filter(|_| *stored != record) {
+        if let Some(path) = &self.path
+            && *stored != record
+        {
             metadata_file::write(path, &record)?;
             *stored = record;
         }

@@ -108,14 +108,18 @@ impl Storage {
             .repair
             .as_ref()
             .filter(|repair| repair.kind != CorruptionKind::Log);
-        let damaged = (record.corruption.as_ref())
+        let damaged = record
+            .corruption
+            .as_ref()
             .filter(|known| known.kind != CorruptionKind::Log && known.state == State::Damaged);
         let reason = under_repair
             .map(|repair| &repair.reason)
             .or(damaged.map(|known| &known.reason));
-        if let Some(reason) = reason.filter(|_| self.force_new_cluster).cloned() {
+        if self.force_new_cluster
+            && let Some(reason) = reason
+        {
             return Err(RepairError::Unrepairable {
-                reason,
+                reason: reason.clone(),
                 advice: FORCE_NEW_CLUSTER_ADVICE,
             });
         }

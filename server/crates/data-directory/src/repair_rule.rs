@@ -337,7 +337,11 @@ fn while_stopped(situation: &Situation) -> Action {
         ..
     } = *situation;
     let is_voluntary = situation.stage == Stage::Restarted(Restart::ForRepair);
-    let waited = situation.waited.filter(|_| kind != CorruptionKind::Hash);
+    let waited = if kind == CorruptionKind::Hash {
+        None
+    } else {
+        situation.waited
+    };
     if waited.is_some_and(|waited| is_voluntary || waited >= WAIT_ELECTION_TIMEOUTS) {
         return Action::Run;
     }

@@ -186,7 +186,9 @@ impl Member {
             record.client_urls.clone_from(&self.options.client_urls);
         }
         if is_anonymous {
-            (record.name, record.peer_urls, record.client_urls) = Default::default();
+            record.name.clear();
+            record.peer_urls.clear();
+            record.client_urls.clear();
         }
 
         let recent = if is_local {

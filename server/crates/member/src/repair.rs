@@ -165,7 +165,10 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
     let stage = health
         .take_restart()
         .map_or(Stage::Started, Stage::Restarted);
-    let Some(corruption) = health.corruption().filter(|_| !storage.force_new_cluster) else {
+    if storage.force_new_cluster {
+        return Ok(());
+    }
+    let Some(corruption) = health.corruption() else {
         return Ok(());
     };
 

@@ -192,7 +192,8 @@ impl Member {
                 let budget = Duration::from_secs_f64(cost as f64 / rate as f64);
                 thread::sleep(budget.saturating_sub(burst_started.elapsed()));
             }
-            (cost, burst_started) = (0, Instant::now());
+            cost = 0;
+            burst_started = Instant::now();
         }
     }
 
@@ -228,11 +229,10 @@ impl Member {
 
 /// Frees disk space for the repair in progress, and cleans up once it has finished.
 pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
-    let Some(kind) = member
-        .health
-        .kind_of_latest_repair()
-        .filter(|_| member.options.use_os_threads)
-    else {
+    if !member.options.use_os_threads {
+        return;
+    }
+    let Some(kind) = member.health.kind_of_latest_repair() else {
         return;
     };
 
@@ -303,7 +303,8 @@ pub(crate) async fn run(member: Arc<Member>) {
         // exponential backoff.
         let is_intact = member.health.corruption().is_none();
         if is_intact || was_idle {
-            (rechecked_at, recheck_delay) = (now, RECHECK_INTERVAL_MIN);
+            rechecked_at = now;
+            recheck_delay = RECHECK_INTERVAL_MIN;
         }
         let is_recheck = now - rechecked_at >= recheck_delay;
 
@@ -312,7 +313,8 @@ pub(crate) async fn run(member: Arc<Member>) {
             let _ = member.scrub(ScrubRate::Urgent).await;
         } else if (is_scheduled || is_recheck) && member.scrubs.running.try_lock().is_some() {
             last_attempt = Some(now);
-            (rechecked_at, recheck_delay) = (now, (2 * recheck_delay).min(RETRY_INTERVAL));
+            rechecked_at = now;
+            recheck_delay = (2 * recheck_delay).min(RETRY_INTERVAL);
             let member = Arc::clone(&member);
             tokio::spawn(async move { member.scrub(ScrubRate::Limited).await });
         } else if is_intact {

@@ -104,7 +104,9 @@ impl Observer {
             ),
             apply_delay: self.apply_delay(member, &counters, now),
             cores,
-            is_sending_snapshot: (counters.peers.values())
+            is_sending_snapshot: counters
+                .peers
+                .values()
                 .any(|peer| peer.snapshots_sent.in_flight > 0),
             is_receiving_snapshot: is_receiving_snapshot(&counters),
             was_made_leader: counters.transfers_received > transfers_before,
@@ -127,7 +129,10 @@ impl Observer {
 }
 
 fn is_receiving_snapshot(counters: &CounterValues) -> bool {
-    (counters.peers.values()).any(|peer| peer.snapshots_received.in_flight > 0)
+    counters
+        .peers
+        .values()
+        .any(|peer| peer.snapshots_received.in_flight > 0)
 }
 
 fn cpu_seconds(member: &Member) -> f64 {

@@ -357,7 +357,9 @@ async fn ping(replication: &Replication, member: MemberId) {
     let response = consensus
         .call_peer(member, call, Bytes::new(), timeout)
         .await;
-    (replication.peer_health).record_response(member, &response, started.elapsed());
+    replication
+        .peer_health
+        .record_response(member, &response, started.elapsed());
 
     match response {
         // An error response, for example during startup, still shows that the peer is reachable.

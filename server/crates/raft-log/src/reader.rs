@@ -265,7 +265,8 @@ impl Scan<'_> {
                 header,
                 payload,
             })?;
-            (self.group, self.group_start) = (header.group, header.group_start.into());
+            self.group = header.group;
+            self.group_start = header.group_start.into();
             self.offset += header.record_bytes();
         }
         Ok(false)
@@ -309,8 +310,9 @@ impl Scan<'_> {
             may_hide_end: self.bounds.is_last && !is_before_synced_end,
             is_in_last_write: self.bounds.is_last && later.is_none(),
         }))?;
-        (self.offset, self.group, self.group_start) =
-            (next, header.group, header.group_start.into());
+        self.offset = next;
+        self.group = header.group;
+        self.group_start = header.group_start.into();
         Ok(true)
     }
 

@@ -134,9 +134,9 @@ impl SalvagedLog {
             log.report(&last.path, "the file is partly unreadable");
             log.has_intact_end = false;
         }
-        log.intact_from = log
-            .intact_from
-            .filter(|_| log.has_intact_end && is_end_readable);
+        if !log.has_intact_end || !is_end_readable {
+            log.intact_from = None;
+        }
         log.has_intact_end &= synced_end.is_some() && log.knows_last_entry();
         if log.damage.is_empty() && log.lacks_entries() {
             log.damage.push("a segment is missing".to_owned());
@@ -181,7 +181,9 @@ impl SalvagedLog {
     /// Unknown records, of this size if that is known, may have appended or truncated any entries.
     fn forget_position(&mut self, bytes: Option<u64>) {
         let is_small = bytes.is_some_and(|bytes| bytes < REPLACEMENT_BYTES_MIN);
-        self.last = self.last.filter(|_| is_small);
+        if !is_small {
+            self.last = None;
+        }
         self.next = None;
         self.intact_from = None;
     }
@@ -190,7 +192,12 @@ impl SalvagedLog {
     /// start of a segment whose predecessor is gone.
     fn knows_last_entry(&self) -> bool {
         let readable = self.entries.last().map(|entry| entry.position);
-        let known = [readable.filter(|_| readable == self.last), self.committed];
+        let readable_last = if readable == self.last {
+            readable
+        } else {
+            None
+        };
+        let known = [readable_last, self.committed];
         let known_next = known.into_iter().filter_map(next_index).max().unwrap_or(0);
         self.next.is_some_and(|next| next <= known_next)
     }

@@ -523,7 +523,8 @@ impl State {
         for mut range in ranges {
             // Universal compaction always rewrites the whole table.
             if range.family == Table::DeletedKeys.name() {
-                (range.lower, range.upper) = (Vec::new(), None);
+                range.lower = Vec::new();
+                range.upper = None;
             }
 
             let mut files = self.db.live_files()?;

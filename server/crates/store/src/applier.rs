@@ -704,7 +704,7 @@ impl Applier {
         self.record_change(write, key, row, pair, event, previous_pair.as_ref(), live)?;
         Ok(PutResponse {
             header: header(write.main()),
-            prev_kv: previous_pair.filter(|_| needs_previous),
+            prev_kv: if needs_previous { previous_pair } else { None },
         })
     }
 
@@ -847,16 +847,15 @@ impl Applier {
         let tombstone = row.tombstone;
 
         if !event.previous.is_none() {
-            let loaded_pair =
-                previous_pair.filter(|_| live.is_some_and(|live| live.revision == event.previous));
-            event.previous_key_value = match loaded_pair {
-                Some(pair) => Some(pair.clone()),
-                None if self.prev_kv_bytes < self.prev_kv_bytes_max => {
+            let previous_is_live = live.is_some_and(|live| live.revision == event.previous);
+            event.previous_key_value = match previous_pair {
+                Some(pair) if previous_is_live => Some(pair.clone()),
+                _ if self.prev_kv_bytes < self.prev_kv_bytes_max => {
                     let pair = self.pair_at(event.previous)?;
                     self.prev_kv_bytes += pair.0.len();
                     Some(pair)
                 }
-                None => None,
+                _ => None,
             };
         }
 

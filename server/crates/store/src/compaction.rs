@@ -115,7 +115,8 @@ fn scan_window(
 ) -> Result<GarbageBatch, EngineError> {
     let mut batch = GarbageBatch::default();
     let mut superseded = Vec::new();
-    let (mut record_count, mut key_bytes) = (0, 0);
+    let mut record_count = 0;
+    let mut key_bytes = 0;
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
 

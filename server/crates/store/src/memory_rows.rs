@@ -61,7 +61,8 @@ impl Rows {
                 chunk.push((*revision, *tombstone, record.clone()));
             }
         }
-        in_range.next().and(last)
+        let has_more = in_range.next().is_some();
+        if has_more { last } else { None }
     }
 
     pub fn delete_revision(&mut self, revision: Revision) -> Option<RevisionRecord> {

@@ -796,7 +796,7 @@ impl Reader {
 
         let mut counter = |range: &KeyRange| self.count_at(view, range, revision);
         let result = range::execute(view, request, revision, &mut counter).inspect_err(|_| {
-            if let Some(budget) = view.budget().filter(|_| !is_short) {
+            if !is_short && let Some(budget) = view.budget() {
                 let limit = usize::try_from(request.limit)
                     .ok()
                     .filter(|limit| *limit > 0);
@@ -858,10 +858,11 @@ impl Reader {
                     .net_change(range, revision, counts.revision, changes_max);
             (sum, counts.revision, key_delta)
         };
-        let Some(key_delta) = key_delta.filter(|_| sum.full_block_keys > 0) else {
-            return count_live(view, range, revision);
+
+        let mut count = match key_delta {
+            Some(key_delta) if sum.full_block_keys > 0 => sum.full_block_keys - key_delta,
+            _ => return count_live(view, range, revision),
         };
-        let mut count = sum.full_block_keys - key_delta;
         for partial in &sum.partial {
             count += count_live(view, partial, counts_revision)?;
         }

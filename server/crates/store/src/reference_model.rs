@@ -325,9 +325,11 @@ impl ReferenceModel {
         self.write(changes, put.key.clone(), Some((value, lease)));
         PutResponse {
             header: header(changes.revision()),
-            prev_kv: previous
-                .filter(|_| put.prev_kv)
-                .map(|pair| EncodedKeyValue::from(&pair)),
+            prev_kv: if put.prev_kv {
+                previous.map(|pair| EncodedKeyValue::from(&pair))
+            } else {
+                None
+            },
         }
     }
 

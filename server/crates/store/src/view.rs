@@ -303,7 +303,8 @@ pub(crate) fn scan_live(
                 return ControlFlow::Continue(());
             }
             let (up_to, after) = split_after(&range, direction, key);
-            (chunk_range, rest) = (up_to, Some(after));
+            chunk_range = up_to;
+            rest = Some(after);
             ControlFlow::Break(())
         })?;
 
@@ -508,7 +509,9 @@ fn resolve(
 fn undo_single_overwrite(row: &mut LatestRow, revision: i64) {
     if row.revision.main > revision && !row.previous.is_none() && row.previous.main <= revision {
         row.revision = std::mem::replace(&mut row.previous, Revision::NONE);
-        (row.version, row.lease, row.key_value) = (row.version - 1, 0, None);
+        row.version -= 1;
+        row.lease = 0;
+        row.key_value = None;
     }
 }
 
@@ -555,7 +558,8 @@ pub(crate) fn load_pairs(
     mut on_pair: impl FnMut(usize, EncodedKeyValue),
 ) -> Result<(), ScanError> {
     view.charge(lookups.len() * ROWS_PER_LOOKUP)?;
-    let (mut loaded, mut bytes) = (0, 0);
+    let mut loaded = 0;
+    let mut bytes = 0;
     for chunk in lookups.chunks(MULTI_GET_RECORDS) {
         // Sizes are known only after a read, so charge for the previous chunk.
         let chunk_bytes = std::mem::take(&mut bytes);

@@ -21,10 +21,9 @@ use metastore_store::{Engine, Importer, MemoryEngine, StoreOptions, Table, open,
 use prost::Message;
 
 fn put(key: &'static str, lease: i64) -> Request {
-    let (key, value) = (key.into(), "value".into());
     Request::Put(PutRequest {
-        key,
-        value,
+        key: key.into(),
+        value: "value".into(),
         lease,
         ..PutRequest::default()
     })
@@ -38,13 +37,12 @@ fn pair(key: &'static str, created: i64, modified: i64, lease: i64) -> Bytes {
     let create_revision = created;
     let mod_revision = modified;
     let version = modified - created + 1;
-    let (key, value) = (key.into(), "value".into());
     KeyValue {
-        key,
+        key: key.into(),
         create_revision,
         mod_revision,
         version,
-        value,
+        value: "value".into(),
         lease,
     }
     .encode_to_vec()

@@ -247,11 +247,13 @@ impl Dialer {
     ) -> Result<Connection, DialError> {
         let connect = self.connect(member, channel).boxed();
         let standby = self.with_standby(member, |pool| pool.open.pop());
-        let Some((address, connection)) =
-            standby.filter(|_| !self.resolver.is_removed(MemberId(member)))
-        else {
+        let Some((address, connection)) = standby else {
             return connect.await;
         };
+        if self.resolver.is_removed(MemberId(member)) {
+            drop(connection);
+            return connect.await;
+        }
 
         let address = address.to_string();
         let timeout = self.progress_timeout(member);

@@ -89,7 +89,11 @@ impl PeerLink {
 
     pub(crate) fn matched_index(&self, term: u64) -> Option<u64> {
         let matched = self.matched.lock();
-        matched.index.filter(|_| matched.term == term)
+        if matched.term == term {
+            matched.index
+        } else {
+            None
+        }
     }
 }
 

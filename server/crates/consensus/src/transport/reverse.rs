@@ -116,7 +116,11 @@ impl ReversePool {
     pub(crate) fn reason_for_use(&self) -> Option<String> {
         let state = self.state.lock();
         let is_in_use = state.has_responded && !state.in_use.is_empty();
-        state.dial_error.clone().filter(|_| is_in_use)
+        if is_in_use {
+            state.dial_error.clone()
+        } else {
+            None
+        }
     }
 
     /// Adds a connection that the peer has offered.

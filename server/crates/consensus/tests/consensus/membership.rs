@@ -257,7 +257,11 @@ async fn a_read_on_a_sole_voter_sees_what_its_learner_has_applied() {
     let applied_on_learner = eventually("the learner has applied the write", || {
         let learner = cluster.member(2);
         let applied = learner.consensus.status().applied;
-        applied.filter(|_| applied > consensus.status().applied)
+        if applied > consensus.status().applied {
+            applied
+        } else {
+            None
+        }
     })
     .await;
     let read = with_timeout("a read", consensus.read_index())

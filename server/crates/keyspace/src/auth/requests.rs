@@ -347,10 +347,12 @@ impl Keyspace {
     pub async fn set_root_password(&self, new_password: &str) -> Result<bool, RequestError> {
         self.linearize().await?;
         let state = self.auth().state();
-        let root = state.user(ROOT).filter(|user| !user.has_no_password());
-        let Some(root) = root.filter(|_| state.enabled && !self.is_mirroring()) else {
+        let Some(root) = state.user(ROOT) else {
             return Ok(false);
         };
+        if root.has_no_password() || !state.enabled || self.is_mirroring() {
+            return Ok(false);
+        }
 
         // Verifying an excessive hash could take days, so it is replaced without that.
         let hash = &root.record.password;

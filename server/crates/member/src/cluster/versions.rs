@@ -277,10 +277,12 @@ pub async fn monitor_downgrade(member: Arc<Member>) {
         return;
     };
     while member.replication.sleep(interval).await {
-        let target = member.member_list.current().downgrade_version();
-        let Some(target) = target.filter(|_| member.replication.is_leader()) else {
+        let Some(target) = member.member_list.current().downgrade_version() else {
             continue;
         };
+        if !member.replication.is_leader() {
+            continue;
+        }
         if !is_downgraded(target, &member.member_versions().await) {
             continue;
         }

@@ -238,12 +238,12 @@ impl Listener for PeerListener {
                     (Some(_), true) => detect_tls(stream).await?,
                     _ => (tls.is_some(), stream),
                 };
-                let stream: BoxedStream = match tls.filter(|_| is_tls) {
-                    None => Box::new(stream),
-                    Some(tls) => match tls.accept(stream, &remote).await {
+                let stream: BoxedStream = match tls {
+                    Some(tls) if is_tls => match tls.accept(stream, &remote).await {
                         Some(accepted) => Box::new(accepted.stream),
                         None => return Ok(None),
                     },
+                    _ => Box::new(stream),
                 };
                 negotiate(stream, is_tls, &*handler).await
             }) as Negotiation)

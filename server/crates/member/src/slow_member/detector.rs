@@ -123,7 +123,8 @@ impl Condition {
     }
 
     fn clear(&mut self) {
-        (self.score, self.raised) = (Duration::ZERO, None);
+        self.score = Duration::ZERO;
+        self.raised = None;
     }
 }
 
@@ -193,8 +194,10 @@ impl Detector {
             self.since_handover = Some(Duration::ZERO);
         }
 
-        let excuse = self.excuse.filter(|_| now.leader == Some(now.id));
-        let excuse = excuse.map_or_else(String::new, |it| format!("; it stays the leader, {it}"));
+        let excuse = match self.excuse {
+            Some(it) if now.leader == Some(now.id) => format!("; it stays the leader, {it}"),
+            _ => String::new(),
+        };
         Verdict {
             slow: self.slow.raised.clone().map(|evidence| evidence + &excuse),
             stalled: self.stalled.raised.clone(),
@@ -242,7 +245,8 @@ impl Detector {
     /// Looks for a reason to keep the leadership. It holds until the slowness is over.
     fn update_excuse(&mut self, now: &Observation, is_delayed: bool) {
         if self.slow.score.is_zero() {
-            (self.excuse, self.loaded_samples) = (None, 0);
+            self.excuse = None;
+            self.loaded_samples = 0;
             return;
         }
         if now.was_made_leader {
@@ -257,7 +261,9 @@ impl Detector {
         // Load would follow the leadership to the next member. Starvation and slow links never
         // raise the CPU usage.
         let has_more_load = now.cores >= BUSY_CORES.max(LOAD_FACTOR * self.average_cores);
-        self.loaded_samples += u32::from(has_more_load);
+        if has_more_load {
+            self.loaded_samples += 1;
+        }
         if self.loaded_samples >= LOAD_SAMPLES {
             self.excuse = Some("as its load has risen, and would follow the leadership");
         }
@@ -290,8 +296,11 @@ impl Detector {
         }
 
         if self.stalled.raised.is_none() {
-            let served = self.since_return.map(|it| it + elapsed);
-            self.since_return = was_withdrawn.then_some(Duration::ZERO).or(served);
+            self.since_return = if was_withdrawn {
+                Some(Duration::ZERO)
+            } else {
+                self.since_return.map(|it| it + elapsed)
+            };
         }
     }
 
@@ -350,7 +359,9 @@ impl Detector {
                 && peer.storage_delay_ms < millis(self.election_timeout)
                 && (is_stalled || !self.has_handed_over(peer, INELIGIBLE_FOR))
         };
-        let mut candidates: Vec<_> = (now.peers.iter())
+        let mut candidates: Vec<_> = now
+            .peers
+            .iter()
             .filter(|(_, peer)| is_fit(peer))
             .filter_map(|(id, _)| Some((round_trip(now, *id)?, *id)))
             .collect();
