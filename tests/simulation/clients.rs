@@ -248,8 +248,10 @@ impl Client {
 
     fn random_endpoint(&mut self) -> Endpoint {
         let is_sticky = self.id >= FIRST_STICKY_CLIENT && self.random.random_bool(0.99);
-        let last = self.last_endpoint.take().filter(|_| is_sticky);
-        last.unwrap_or_else(|| self.shared.random_endpoint(&mut self.random))
+        match self.last_endpoint.take() {
+            Some(last) if is_sticky => last,
+            _ => self.shared.random_endpoint(&mut self.random),
+        }
     }
 
     async fn get(&mut self, key: &str) -> Option<Action> {

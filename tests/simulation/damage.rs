@@ -175,10 +175,10 @@ impl Member {
 
         let member_dir = self.store.directory().join("member");
         // Earlier damage may not have been repaired yet.
-        let Some(newest) = segments
-            .last()
-            .filter(|_| member_dir.join("store").exists())
-        else {
+        if !member_dir.join("store").exists() {
+            return;
+        }
+        let Some(newest) = segments.last() else {
             return;
         };
 

@@ -222,7 +222,8 @@ impl PermissionWorkload {
             Some(Err(RequestError::Etcd(EtcdError::AuthOldRevision | EtcdError::UserEmpty))) => {
                 None
             }
-            Some(Err(_)) | None => indeterminate_write.filter(|_| access != Access::Revoked),
+            Some(Err(_)) | None if access == Access::Revoked => None,
+            Some(Err(_)) | None => indeterminate_write,
         };
 
         if let Some(action) = action {

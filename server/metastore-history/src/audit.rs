@@ -38,7 +38,8 @@ impl AuditLog {
                 &[name.plural(), name.namespace.unwrap_or_default(), object].map(str::to_owned),
             )
         };
-        let requests = [requests(name.name), requests("").filter(|_| wants_deletion)]
+        let collection_requests = if wants_deletion { requests("") } else { None };
+        let requests = [requests(name.name), collection_requests]
             .into_iter()
             .flatten()
             .flatten();

@@ -73,18 +73,21 @@ impl RevisionClock {
             });
         // Ignore a Pod's `deletionTimestamp`: it is the end of the grace period, not the time of
         // the write.
-        let deleted_ms = object
-            .deletion_ms()
-            .filter(|_| object.name.resource != "pods");
+        let deleted_ms = if object.name.resource == "pods" {
+            None
+        } else {
+            object.deletion_ms()
+        };
+        let created_ms = if event.pair.version == 1 {
+            object.created_ms()
+        } else {
+            None
+        };
         let managed_fields_times = object
             .managers()
             .iter()
             .map(|manager| Some(manager.time?.milliseconds()));
-        let times = [
-            renewed_ms,
-            deleted_ms,
-            object.created_ms().filter(|_| event.pair.version == 1),
-        ];
+        let times = [renewed_ms, deleted_ms, created_ms];
         times
             .into_iter()
             .chain(managed_fields_times)

@@ -271,10 +271,8 @@ impl Cluster {
             .await?;
         }
 
-        if let Some((first, last)) = keys
-            .first()
-            .zip(keys.last())
-            .filter(|_| keys.len() > POINT_READS_MAX)
+        if keys.len() > POINT_READS_MAX
+            && let (Some(first), Some(last)) = (keys.first(), keys.last())
         {
             ranges.push(KeyRange::new(
                 first.clone(),
@@ -489,7 +487,8 @@ impl Cluster {
                 }
                 Ok(Err(error)) => match error.downcast_ref() {
                     Some(Compacted(compact_revision)) if last < first_revision => {
-                        (first_revision, last) = (*compact_revision, compact_revision - 1);
+                        first_revision = *compact_revision;
+                        last = compact_revision - 1;
                         watch = self.watch(range, first_revision).await?;
                     }
                     _ => return Err(error),
@@ -580,11 +579,11 @@ impl Watch {
             }
 
             // The next fragment may continue the last revision.
-            let partial_revision = self
-                .fragments
-                .last()
-                .filter(|_| response.fragment)
-                .map(Event::revision);
+            let partial_revision = if response.fragment {
+                self.fragments.last().map(Event::revision)
+            } else {
+                None
+            };
             let ready_count = self
                 .fragments
                 .partition_point(|event| Some(event.revision()) != partial_revision);

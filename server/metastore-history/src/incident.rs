@@ -115,8 +115,8 @@ impl Incident {
             .non_routine_changes()
             .filter(|(key, _)| is_counted(key))
         {
-            match registry.parse_key(key).filter(|_| !change.kind.is_empty()) {
-                Some(name) => {
+            match registry.parse_key(key) {
+                Some(name) if !change.kind.is_empty() => {
                     // If the value is unavailable, `kind` is the resource name. `min` prefers the
                     // capitalised kind.
                     let (_, number, kind) = kinds.entry(name.resource).or_insert((
@@ -124,10 +124,11 @@ impl Incident {
                         0,
                         &change.kind,
                     ));
-                    (*number, *kind) = (*number + 1, (*kind).min(&change.kind));
+                    *number += 1;
+                    *kind = (*kind).min(&change.kind);
                     namespaces.extend(scope(name).map(str::as_bytes).map(printable));
                 }
-                None => keys.push(key),
+                _ => keys.push(key),
             }
         }
 
@@ -394,9 +395,11 @@ impl Detector {
 
         let is_edit = !event.is_deletion && !is_terminating(&after);
         let object = before.as_ref().or(after.as_ref());
-        let name = registry
-            .parse_key(&event.pair.key)
-            .filter(|_| object.is_some() || event.is_missing_previous());
+        let name = if object.is_some() || event.is_missing_previous() {
+            registry.parse_key(&event.pair.key)
+        } else {
+            None
+        };
         // Times are estimated from timestamps in Kubernetes objects, so the estimate may be stale
         // for other keys.
         if name.is_none() && when.is_estimate {
@@ -448,7 +451,7 @@ impl Detector {
             None => link_plain_key(&mut candidate, &event.pair.key, is_batch, gap_ms),
         }
 
-        if let Some(name) = name.filter(|_| !is_edit) {
+        if !is_edit && let Some(name) = name {
             candidate.anchor_links.extend(
                 object
                     .and_then(Object::uid)
@@ -472,11 +475,10 @@ impl Detector {
         before: Option<&Object>,
         after: Option<&Object>,
     ) -> bool {
-        let Some(previous) = event
-            .previous
-            .as_ref()
-            .filter(|_| !candidate.change.is_routine)
-        else {
+        if candidate.change.is_routine {
+            return false;
+        }
+        let Some(previous) = &event.previous else {
             return false;
         };
 
@@ -583,8 +585,8 @@ impl Detector {
             candidate.change.is_routine = release.is_none() && !is_deployed;
             if let Some((_, deployed_record)) = release {
                 candidate.change.deleted_value_hash = hash(&deployed_record.value);
-                (candidate.change.helm_release, candidate.by) =
-                    (Some(deployed_record), Some("helm".into()));
+                candidate.change.helm_release = Some(deployed_record);
+                candidate.by = Some("helm".into());
             }
         }
 
@@ -766,8 +768,11 @@ impl Detector {
             }
         };
 
-        let others = linked.into_iter().filter(|_| !change.is_routine);
-        let others: Vec<_> = others
+        if change.is_routine {
+            linked.clear();
+        }
+        let others: Vec<_> = linked
+            .into_iter()
             .flat_map(|other| std::mem::replace(&mut self.incidents[other], Err(index)))
             .collect();
         let Ok(incident) = &mut self.incidents[index] else {

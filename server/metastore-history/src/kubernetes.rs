@@ -238,10 +238,11 @@ impl<'a> ObjectKey<'a> {
         let (word, group) = word
             .split_once('.')
             .map_or((&word[..], None), |(a, b)| (a, Some(b)));
-        let resource_group = self
-            .resource
-            .split_once('/')
-            .filter(|_| self.crd_name().is_some());
+        let resource_group = if self.crd_name().is_some() {
+            self.resource.split_once('/')
+        } else {
+            None
+        };
         let plural = self.plural();
         let is_full_name = plural
             .strip_prefix(word)

@@ -187,7 +187,8 @@ impl Printer<'_> {
             {
                 let missing: MissingRevisions = error.downcast()?;
                 eprintln!("{missing}");
-                (after, is_complete) = (missing.last, false);
+                after = missing.last;
+                is_complete = false;
             }
 
             eprintln!(
@@ -227,10 +228,13 @@ impl Printer<'_> {
         let before = previous
             .as_ref()
             .and_then(|previous| registry.object(previous));
-        let manager = object
-            .as_ref()
-            .and_then(|object| object.writer(before.as_ref()));
-        let manager = manager.filter(|_| !begins_deletion && !event.is_missing_previous());
+        let manager = if begins_deletion || event.is_missing_previous() {
+            None
+        } else {
+            object
+                .as_ref()
+                .and_then(|object| object.writer(before.as_ref()))
+        };
         let manager_time_ms = manager
             .and_then(|manager| manager.time)
             .map(Time::milliseconds);
@@ -238,9 +242,8 @@ impl Printer<'_> {
         let terminating = object
             .as_ref()
             .filter(|object| begins_deletion && object.name.resource != "pods");
-        if let Some(deletion_ms) = terminating
-            .and_then(Object::deletion_ms)
-            .filter(|_| when.is_estimate)
+        if when.is_estimate
+            && let Some(deletion_ms) = terminating.and_then(Object::deletion_ms)
         {
             when = RevisionTime {
                 time_ms: Some(deletion_ms),
@@ -259,13 +262,9 @@ impl Printer<'_> {
 
         let is_direct_write =
             (object.is_some() || before.is_some()) && (is_batch || was_deleted || is_stale);
-        self.deleted_uids.extend(
-            before
-                .as_ref()
-                .filter(|_| begins_deletion)
-                .and_then(Object::uid)
-                .map(str::to_owned),
-        );
+        if begins_deletion && let Some(uid) = before.as_ref().and_then(Object::uid) {
+            self.deleted_uids.insert(uid.to_owned());
+        }
 
         if when.time_ms.is_some_and(|time_ms| time_ms < self.since_ms) {
             return;

@@ -377,7 +377,7 @@ impl RestorePointSearch<'_> {
                 .collect();
             // A time estimated from a single key is unreliable.
             let when = RevisionTime {
-                time_ms: when.time_ms.filter(|_| !when.is_estimate),
+                time_ms: if when.is_estimate { None } else { when.time_ms },
                 ..when
             };
             return Ok(PastState {
@@ -665,8 +665,8 @@ impl RestorePointSearch<'_> {
 
         let mut undo_selection = selection.narrowed(keys);
         if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
-            (undo_selection.includes_subject, undo_selection.roots) =
-                (true, selection.roots.clone());
+            undo_selection.includes_subject = true;
+            undo_selection.roots = selection.roots.clone();
         }
 
         // A deletion that is still in progress will delete more objects.
@@ -756,12 +756,9 @@ impl RestorePointSearch<'_> {
                 let first = ranges.iter().map(|range| *range.start()).min().unwrap_or(1);
                 let mut events = Vec::new();
                 let collect = |revision_events: &[Event], when: RevisionTime| {
-                    events.extend(
-                        revision_events
-                            .iter()
-                            .filter(|_| ranges.iter().any(|range| range.contains(&when.revision)))
-                            .cloned(),
-                    )
+                    if ranges.iter().any(|range| range.contains(&when.revision)) {
+                        events.extend_from_slice(revision_events);
+                    }
                 };
                 reader.revisions(&KeyRange::all(), first, collect).await?;
 

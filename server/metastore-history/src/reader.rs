@@ -108,7 +108,8 @@ impl<'a> Reader<'a> {
                 reader.continuity = reader
                     .continuity(newest, &end, &selection.probe_key())
                     .await;
-                (reader.end, reader.damage) = (Some(end), damage.map(|damage| damage.to_string()));
+                reader.end = Some(end);
+                reader.damage = damage.map(|damage| damage.to_string());
             }
         }
         Ok(reader)

@@ -73,7 +73,8 @@ impl Status {
 
     /// Sets the end of the newest timeline.
     pub fn set_end(&mut self, end: TimelineEnd) {
-        (self.until, self.revision) = (Some(format_time(end.complete_ms)), end.position.revision);
+        self.until = Some(format_time(end.complete_ms));
+        self.revision = end.position.revision;
         self.lag_seconds = seconds_since(end.complete_ms);
     }
 
@@ -89,7 +90,8 @@ impl Status {
                 .max(timeline.snapshots.first().map_or(0, |file| file.time_ms));
             status.set_end(end);
             let entry = &mut status.timelines[index];
-            (entry.until, entry.revision) = (status.until.clone(), Some(status.revision));
+            entry.until = status.until.clone();
+            entry.revision = Some(status.revision);
             let mut problem = damage.map(anyhow::Error::from);
             if let (None, Some(directory)) = (&problem, verify_scratch_dir) {
                 problem = timeline

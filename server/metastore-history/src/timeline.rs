@@ -423,9 +423,11 @@ impl Timeline {
                 .first()
                 .is_some_and(|first| first.until_ms <= time_ms)
             {
-                (low, files) = (middle.first_revision, &files[files.len() / 2 + 1..])
+                low = middle.first_revision;
+                files = &files[files.len() / 2 + 1..];
             } else {
-                (high, files) = (middle.first_revision, &files[..files.len() / 2])
+                high = middle.first_revision;
+                files = &files[..files.len() / 2];
             }
         }
 
@@ -526,7 +528,10 @@ impl Timeline {
                 Err(error) => error,
             };
 
-            let Some(earlier) = earlier_files.next().filter(|_| file.name == best.name) else {
+            if file.name != best.name {
+                return Err(error);
+            }
+            let Some(earlier) = earlier_files.next() else {
                 return Err(error);
             };
             eprintln!(

@@ -17,9 +17,9 @@ pub fn lock_or_warn() {
     let limit = getrlimit(Resource::Memlock).current;
     let has_ipc_lock =
         capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
-    let result = match limit.filter(|_| !has_ipc_lock) {
-        Some(limit) => Err(format!("this process may lock only {limit} bytes")),
-        None => mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
+    let result = match limit {
+        Some(limit) if !has_ipc_lock => Err(format!("this process may lock only {limit} bytes")),
+        _ => mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
             .map_err(|error| error.to_string()),
     };
 

@@ -177,8 +177,11 @@ impl Routes {
             .query()
             .and_then(|query| query.split('&').next());
         // A request with a body means what it means to etcd: a proxy may have approved that body.
-        let parameter = parameter.filter(|_| request.body().size_hint().exact() == Some(0));
-        let view = parameter.and_then(|parameter| find_own(&format!("{sent}?{parameter}")));
+        let has_empty_body = request.body().size_hint().exact() == Some(0);
+        let view = match parameter {
+            Some(parameter) if has_empty_body => find_own(&format!("{sent}?{parameter}")),
+            _ => None,
+        };
         if path::clean(sent) == sent
             && let Some(route) = view.or_else(|| find_own(sent))
         {

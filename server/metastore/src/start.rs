@@ -353,10 +353,11 @@ impl BoundSockets {
         listeners::generate_certificates(config)?;
         // As in etcd's `PeerURLsMapAndToken`: without a peer CA, members discovered through DNS are
         // verified against the domain.
-        let server_name = config
-            .discovery_srv
-            .clone()
-            .filter(|_| config.peer_tls.trusted_ca_file.is_none());
+        let server_name = if config.peer_tls.trusted_ca_file.is_none() {
+            config.discovery_srv.clone()
+        } else {
+            None
+        };
         Ok(Self {
             peer_sockets: listeners::bind_peers(config)?,
             client_sockets: listeners::bind_clients(config)?,
@@ -715,9 +716,8 @@ fn serve(
         member.ready.send_replace(true);
 
         for socket in client_sockets {
-            if let Some(mirror_settings) = mirror_settings
-                .clone()
-                .filter(|_| socket.is_waiting_for_address())
+            if let Some(mirror_settings) = mirror_settings.clone()
+                && socket.is_waiting_for_address()
             {
                 let keyspace = Arc::clone(&member.keyspace);
                 let threads = Arc::clone(&threads);

@@ -132,11 +132,12 @@ fn try_installer(script: &str) -> Option<PathBuf> {
         .stderr(std::process::Stdio::inherit())
         .output()
         .expect("bash is needed to install the test tools");
+    if !output.status.success() {
+        return None;
+    }
+
     let text = String::from_utf8_lossy(&output.stdout);
-    text.lines()
-        .last()
-        .filter(|_| output.status.success())
-        .map(PathBuf::from)
+    text.lines().last().map(PathBuf::from)
 }
 
 /// `target/<profile>/metastore`, or `METASTORE_BIN` if set. Our other binaries are in the same

@@ -60,10 +60,11 @@ struct Attempt {
 impl Attempt {
     fn is_denied(&self) -> bool {
         // The texts of errors also occur in etcd's metrics.
-        let response = self
-            .response
-            .as_ref()
-            .filter(|_| self.route.path != "/metrics");
+        if self.route.path == "/metrics" {
+            return false;
+        }
+
+        let response = self.response.as_ref();
         response.is_some_and(|text| DENIALS.iter().any(|it| text.contains(it)))
     }
 

@@ -161,9 +161,11 @@ async fn gateway_authorization_matches_etcd() {
         let identity_count = stores[0].1.len();
         for identity in 0..identity_count {
             let name = stores[0].1[identity].0;
-            let watches = DENIED_WATCHES.iter().map(|body| ("watch", *body));
-            let calls = CALLS.iter().copied();
-            for (path, body) in calls.chain(watches.filter(|_| name != "root")) {
+            let mut calls = CALLS.to_vec();
+            if name != "root" {
+                calls.extend(DENIED_WATCHES.iter().map(|body| ("watch", *body)));
+            }
+            for (path, body) in calls {
                 let mut responses = Vec::new();
                 for (store, identities) in &stores {
                     let request = post(&format!("/v3/{path}"), body);

@@ -919,7 +919,7 @@ fn subcommands(help: &str) -> Vec<String> {
             in_command_list = true;
         } else if line.is_empty() {
             in_command_list = false;
-        } else if let (true, Some(name)) = (in_command_list, line.split_whitespace().next()) {
+        } else if in_command_list && let Some(name) = line.split_whitespace().next() {
             names.push(name.to_owned());
         }
     }

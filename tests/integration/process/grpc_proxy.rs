@@ -876,10 +876,8 @@ async fn proxy_health_and_metrics_match_etcd() {
         let mut metric_families = Vec::new();
         for (proxy, mut member) in start_both_proxies(&["--enable-pprof"]).await {
             let address = &proxy.address;
-            let (health, proxy_health) = (
-                http::get(address, "/health"),
-                http::get(address, "/proxy/health"),
-            );
+            let health = http::get(address, "/health");
+            let proxy_health = http::get(address, "/proxy/health");
             for response in [&health, &proxy_health] {
                 assert_eq!(response.status, 200, "{}", response.text());
                 assert_eq!(response.text(), r#"{"health":"true","reason":""}"#);

@@ -363,7 +363,8 @@ async fn writes_proceed_while_large_leases_expire_together() {
             let revision = client.put("other", "").await.unwrap();
             let between = revision - previous - 1;
             assert!(between < 12, "a put waited for {between} revocations");
-            (previous, revoked) = (revision, revoked + between);
+            previous = revision;
+            revoked += between;
         }
     })
     .await;

@@ -110,13 +110,16 @@ async fn etcdctl_certificate_auth_matches_etcd() {
                 .map(|member| {
                     let ca = Some(certificates.ca.as_path());
                     let output = etcdctl(&member.endpoint(), ca, Some(pair), line);
-                    let text = combined_output(&output)
-                        .lines()
-                        .filter(|line| !line.starts_with("{\"level\""))
-                        .filter(|_| line != "member list" || !output.status.success())
-                        .collect::<Vec<_>>()
-                        .join("\n")
-                        .replace(&member.address(), "ADDRESS");
+                    let text = if line == "member list" && output.status.success() {
+                        String::new()
+                    } else {
+                        combined_output(&output)
+                            .lines()
+                            .filter(|line| !line.starts_with("{\"level\""))
+                            .collect::<Vec<_>>()
+                            .join("\n")
+                            .replace(&member.address(), "ADDRESS")
+                    };
                     // Drop the duration of health checks.
                     let text = match text.split_once("took = ") {
                         Some((before, _)) => before.to_owned(),

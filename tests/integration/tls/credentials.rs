@@ -49,11 +49,9 @@ async fn a_mirror_with_credentials_refuses_to_start_with_an_open_listener() {
         builder.flag(format!("{flag}=https://{address},http://{address}"))
     };
     let ca = certificates.ca.display();
-    let (client, http, peer) = (
-        "--listen-client-urls",
-        "--listen-client-http-urls",
-        "--listen-peer-urls",
-    );
+    let client = "--listen-client-urls";
+    let http = "--listen-client-http-urls";
+    let peer = "--listen-peer-urls";
 
     for (builder, open_flag) in [
         (plaintext(), client),

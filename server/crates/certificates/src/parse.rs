@@ -209,7 +209,12 @@ fn check_syntax(oid: &[u8], mut value: Reader<'_>) -> Option<()> {
     let mut policies = BTreeSet::new();
     for mut item in items.all(Reader::sequence)? {
         match oid {
-            POLICIES => policies.insert(item.large_oid()?).then_some(())?,
+            POLICIES => {
+                let is_new = policies.insert(item.large_oid()?);
+                if !is_new {
+                    return None;
+                }
+            }
             POLICY_MAPPINGS => item.read(OID).and(item.read(OID)).map(drop)?,
             AUTHORITY_INFO_ACCESS => item.oid().and(item.optional(URI)).map(drop)?,
             CRL_DISTRIBUTION_POINTS if item.is_at(CONSTRUCTED) => {

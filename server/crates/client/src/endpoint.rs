@@ -131,7 +131,8 @@ impl Endpoint {
         });
 
         let connection = Connection::new(transport, options.dial_timeout, move || {
-            let (target, [count_received, count_sent]) = (dial_target.clone(), inspectors.clone());
+            let target = dial_target.clone();
+            let [count_received, count_sent] = inspectors.clone();
             async move {
                 let stream = InspectReader::new(target.connect().await?, count_received);
                 Ok(Box::new(InspectWriter::new(stream, count_sent)) as BoxedStream)
@@ -252,11 +253,10 @@ impl Endpoint {
         let path = request.uri.path();
         let headers = &request.headers;
         // The verification needs the token that a login returns.
-        let verifier = self
-            .verifier
-            .as_ref()
-            .filter(|_| path != rpc::AUTHENTICATE.path());
-        let Some(verifier) = verifier else {
+        if path == rpc::AUTHENTICATE.path() {
+            return Ok(());
+        }
+        let Some(verifier) = &self.verifier else {
             return Ok(());
         };
         let Some(expected) = verifier.expected(is_idempotent(path)) else {

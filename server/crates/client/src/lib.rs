@@ -370,11 +370,11 @@ impl Cluster {
         Resp: Message + Default,
     {
         let request = request(path, &HeaderMap::new(), one_message(message));
-        let timeout = self
-            .0
-            .options
-            .failover_timeout
-            .filter(|_| preferred.is_none());
+        let timeout = if preferred.is_none() {
+            self.0.options.failover_timeout
+        } else {
+            None
+        };
         decode(self.send_unary(preferred, timeout, request).await?)
     }
 

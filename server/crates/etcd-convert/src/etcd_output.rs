@@ -109,7 +109,9 @@ impl EtcdRestore {
                     builder.row(key, value).map_err(build_error)
                 })?,
             }
-            if let ("key", Some(revision)) = (&name[..], bumped_revision) {
+            if name == "key"
+                && let Some(revision) = bumped_revision
+            {
                 let row = builder.row(&revision.to_key(false), &[]);
                 row.map_err(build_error)?;
             }

@@ -111,9 +111,11 @@ impl Verifier for SourceIdentity {
 
         // Without a source, a read may find out which cluster the endpoints lead to. A write was
         // forwarded just before the cutover, and may only go to the former source.
-        let former_id = keyspace
-            .filter(|_| !is_idempotent)
-            .map(|keyspace| keyspace.source_cluster_id());
+        let former_id = if is_idempotent {
+            None
+        } else {
+            keyspace.map(|keyspace| keyspace.source_cluster_id())
+        };
         let id = self.pinned_id.lock().or(former_id)?;
         Some(ExpectedCluster {
             id,

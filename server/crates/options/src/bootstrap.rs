@@ -125,11 +125,12 @@ impl Config {
     /// Returns the reason if [`Config::initial_cluster`] needs to resolve a host name, and cannot.
     #[must_use]
     pub fn unresolved_peer_url(&self) -> Option<AddressMismatch> {
+        if self.initial_cluster_state != ClusterState::New {
+            return None;
+        }
+
         let cluster = InitialCluster::parse(&self.initial_cluster_text).ok()?;
-        let local_urls = cluster
-            .members
-            .get(&self.name)
-            .filter(|_| self.initial_cluster_state == ClusterState::New)?;
+        let local_urls = cluster.members.get(&self.name)?;
         check_same_addresses(&self.initial_advertise_peer_urls, local_urls)
             .err()
             .filter(|reason| matches!(reason, AddressMismatch::Unresolved(..)))

@@ -141,9 +141,11 @@ impl Signer<Vec<u8>> for Key {
 
 impl Verifier<Vec<u8>> for Key {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
-        self.is_valid(message, signature)
-            .then_some(())
-            .ok_or_else(Error::new)
+        if self.is_valid(message, signature) {
+            Ok(())
+        } else {
+            Err(Error::new())
+        }
     }
 }
 

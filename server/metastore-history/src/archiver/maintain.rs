@@ -66,7 +66,9 @@ pub async fn run(archiver: &Archiver) {
         if now_ms() < next_check_ms && !is_new_timeline {
             continue;
         }
-        listing.take_if(|_| is_new_timeline);
+        if is_new_timeline {
+            listing = None;
+        }
 
         let snapshot_if_due = async {
             let access_version = format!(
@@ -324,7 +326,9 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         (start, end) = (last.base.revision, last.last_revision());
     }
 
-    let (mut merged, mut bytes, mut names): (Option<History>, _, _) = (None, 0, Vec::new());
+    let mut merged: Option<History> = None;
+    let mut bytes = 0;
+    let mut names = Vec::new();
     for file in small_files {
         let Some(mut history) = read_if_intact(bucket, &file.name).await? else {
             continue;
@@ -345,7 +349,8 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
                 replace_small_files(timeline, merged.take(), std::mem::take(&mut names)).await?;
                 bytes = 0;
             }
-            (end, bytes) = (history.last_revision(), bytes + history.encoded_len());
+            end = history.last_revision();
+            bytes += history.encoded_len();
             match &mut merged {
                 Some(merged) => merged.append(history),
                 None => merged = Some(history),
@@ -411,7 +416,8 @@ fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max
         if remaining_ms <= gap_ms {
             break;
         }
-        (later_ms, remaining_ms) = (time_ms, remaining_ms - gap_ms);
+        later_ms = time_ms;
+        remaining_ms -= gap_ms;
     }
     later_ms.saturating_sub(remaining_ms)
 }

@@ -158,7 +158,8 @@ async fn scan(
         if keys > 0 && keys % page_keys == 0 {
             boundaries.push(Bytes::copy_from_slice(&pair.key));
         }
-        (keys, bytes) = (keys + 1, bytes + memory_bytes(&pair));
+        keys += 1;
+        bytes += memory_bytes(&pair);
         bytes <= bytes_max
     };
 
@@ -368,7 +369,9 @@ impl<'a> PrevKvWatch<'a> {
         }
         tracing::info!("the keys do not fit into --cache-bytes; falling back to prev_kv");
         if self.watch.has_prev_kv {
-            (self.cache, self.task, self.switch_revision) = (None, None, None)
+            self.cache = None;
+            self.task = None;
+            self.switch_revision = None;
         } else {
             self.open_next_watch()
         }

@@ -253,7 +253,8 @@ async fn collect_versions(
         timeline.read(revision - 1, revision, collect).await?;
 
         let Some(previous) = previous else { break };
-        (revision, bytes) = (previous.mod_revision, bytes + previous.value.len());
+        revision = previous.mod_revision;
+        bytes += previous.value.len();
         if versions.len() == VERSIONS_MAX || bytes > VERSIONS_BYTES_MAX && !versions.is_empty() {
             break;
         }

@@ -164,7 +164,8 @@ impl<'a> Uploader<'a> {
                 Ok(Some(end)) => return end,
                 Ok(None) => {
                     spool.pop();
-                    (backoff, self.last_processed_ms) = (RETRY_DELAY, now_ms());
+                    backoff = RETRY_DELAY;
+                    self.last_processed_ms = now_ms();
                 }
                 Err(_) => {
                     self.newest = None;
@@ -257,7 +258,8 @@ impl<'a> Uploader<'a> {
 
             // Another archiver may have filled the gap, or begun a timeline.
             if !has_fresh_listing {
-                (self.newest, has_fresh_listing) = (None, true);
+                self.newest = None;
+                has_fresh_listing = true;
                 continue;
             }
 
@@ -299,9 +301,11 @@ impl<'a> Uploader<'a> {
         }
 
         let mut progress = self.archiver.progress.lock();
-        (progress.is_standby, progress.archived) = (!is_created, None);
+        progress.is_standby = !is_created;
+        progress.archived = None;
         progress.timelines_started += 1;
-        (self.newest, self.heartbeat_ms) = (None, 0);
+        self.newest = None;
+        self.heartbeat_ms = 0;
         Ok(())
     }
 

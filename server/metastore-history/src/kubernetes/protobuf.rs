@@ -163,6 +163,10 @@ fn add_fields(
     message: &str,
     depth: usize,
 ) -> Option<()> {
+    if depth >= DEPTH_MAX {
+        return None;
+    }
+
     let push = |object: &mut Map<String, Value>, name: &str, value| {
         object
             .entry(name)
@@ -171,7 +175,7 @@ fn add_fields(
             .map(|list| list.push(value))
     };
 
-    for (number, raw) in fields(bytes).filter(|_| depth < DEPTH_MAX)? {
+    for (number, raw) in fields(bytes)? {
         let Some(field) = MESSAGES.get(message).and_then(|fields| fields.get(&number)) else {
             push(object, &number.to_string(), convert(raw, "!", depth)?)?;
             continue;

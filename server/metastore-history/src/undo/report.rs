@@ -91,7 +91,9 @@ impl<'a> Printer<'a> {
             self.row(verb, &keys, "");
             keys.len()
         });
-        (self.report.create, self.report.change, self.report.delete) = (create, change, delete);
+        self.report.create = create;
+        self.report.change = change;
+        self.report.delete = delete;
 
         for (reason, keys) in &plan.skipped {
             self.row(reason.verb(), keys, reason.text);

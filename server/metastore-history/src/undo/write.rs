@@ -84,13 +84,13 @@ impl Writer<'_> {
         // A transaction whose response was lost may have been executed.
         let live = self.cluster.get(write.key.clone(), 0).await?;
         let content = |pair: &KeyValue| (pair.value.clone(), pair.lease);
-        Ok(
-            if live.as_ref().map(content) == write.target.as_ref().map(content) {
-                Outcome::Written(live.filter(|_| was_resent).map(|pair| pair.mod_revision))
-            } else {
-                Outcome::Conflict
-            },
-        )
+        if live.as_ref().map(content) != write.target.as_ref().map(content) {
+            Ok(Outcome::Conflict)
+        } else if was_resent {
+            Ok(Outcome::Written(live.map(|pair| pair.mod_revision)))
+        } else {
+            Ok(Outcome::Written(None))
+        }
     }
 }
 

@@ -287,7 +287,10 @@ async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Resu
         for pair in &page.kvs {
             usage.add(&decode_pair(pair));
         }
-        let Some(last) = page.kvs.last().filter(|_| page.more) else {
+        if !page.more {
+            return Ok(());
+        }
+        let Some(last) = page.kvs.last() else {
             return Ok(());
         };
 

@@ -290,7 +290,11 @@ impl Directory {
         };
 
         let end = applied.max(log.entries.last().map(|entry| entry.position));
-        end.filter(|_| applied >= log.purged && end >= log.committed)
+        if applied >= log.purged && end >= log.committed {
+            end
+        } else {
+            None
+        }
     }
 
     pub fn usable_copies(&self) -> impl Iterator<Item = &StoreCopy> {

@@ -152,9 +152,11 @@ impl<'a> History<'a> {
     /// The entries that lead from `start` to [`Self::end_from`], in order.
     pub fn entries_from(&self, start: Option<LogPosition>) -> Vec<&'a SalvagedEntry> {
         let entry = |position: Option<LogPosition>| {
-            self.entries
-                .get(&position.filter(|_| position > start)?)
-                .copied()
+            if position > start {
+                self.entries.get(&position?).copied()
+            } else {
+                None
+            }
         };
         let mut entries: Vec<_> =
             std::iter::successors(entry(self.end_from(start)), |later| entry(later.previous))

@@ -105,7 +105,10 @@ fn check_log_belongs_to_store(
                 index: LogIndex(index),
                 ..start
             };
-            let Some(entry) = entries.get(&position).filter(|_| Some(position) <= applied) else {
+            if Some(position) > applied {
+                break;
+            }
+            let Some(entry) = entries.get(&position) else {
                 break;
             };
 

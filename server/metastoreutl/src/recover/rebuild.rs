@@ -370,7 +370,11 @@ fn read_pair(engine: &dyn Engine, key: &[u8], revision: Revision) -> Option<Enco
         return Some(record.key_value);
     }
     let row = engine.get_latest(key, RowParts::All).ok()??;
-    row.key_value.filter(|_| row.revision == revision)
+    if row.revision == revision {
+        row.key_value
+    } else {
+        None
+    }
 }
 
 /// Finds the keys whose current version is in a gap. A small value has a second copy in the

@@ -117,7 +117,9 @@ impl Iterator for Seeds {
 
 impl Drop for Seeds {
     fn drop(&mut self) {
-        if let Some(seed) = self.current.filter(|_| std::thread::panicking()) {
+        if std::thread::panicking()
+            && let Some(seed) = self.current
+        {
             eprintln!("replay with SEED={seed}");
         }
     }
