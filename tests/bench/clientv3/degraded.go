@@ -25,12 +25,12 @@ const (
 	healthyPeriod   = 10 * time.Second
 	requestInterval = 20 * time.Millisecond
 	requestTimeout  = 10 * time.Second
-	// proxyAddress is the source of the connections that the proxies of the sick member open.
+	// proxyAddress is the source of the connections that the proxies of the faulty member open.
 	proxyAddress = "127.0.0.9"
 )
 
-// sickness is a fault of one machine, which is that of the first member.
-type sickness struct {
+// machineFault is a fault of one machine, which is that of the first member.
+type machineFault struct {
 	name  string
 	roles []string
 	// grace is the time in which the cluster must have reacted. With 0, it must not react.
@@ -42,9 +42,9 @@ type sickness struct {
 }
 
 var (
-	bothRoles  = []string{"leader", "follower"}
-	onlyLeader = []string{"leader"}
-	sicknesses = []sickness{
+	bothRoles     = []string{"leader", "follower"}
+	onlyLeader    = []string{"leader"}
+	machineFaults = []machineFault{
 		{"slow-syncs", bothRoles, 0, false, (*machine).slowSyncs},
 		{"frozen-disk", bothRoles, 15 * time.Second, false, (*machine).freezeDisk},
 		{"two-iops", bothRoles, 15 * time.Second, false, (*machine).throttleDisk},
@@ -71,7 +71,7 @@ var (
 )
 
 func degradedWorkloads() (result []workload) {
-	for _, s := range sicknesses {
+	for _, s := range machineFaults {
 		for _, role := range s.roles {
 			name := s.name + "/" + role
 			result = append(result, workload{name: name, run: func(c *cluster, _ int) { c.degrade(name, s, role == "leader") }})
@@ -80,10 +80,10 @@ func degradedWorkloads() (result []workload) {
 	return result
 }
 
-// machine is the disk and the network of the sick member.
+// machine is the disk and the network of the faulty member.
 type machine struct {
 	*cluster
-	sick     *member
+	faulty   *member
 	isLeader bool
 	// delay is the one-way delay of its links.
 	delay atomic.Int64
@@ -101,10 +101,10 @@ func (m *machine) iptables(format string, args ...any) {
 
 // prepareMachine gives the first member a disk of its own, and routes its links through proxies.
 func (c *cluster) prepareMachine() {
-	m := &machine{cluster: c, sick: c.members[0]}
+	m := &machine{cluster: c, faulty: c.members[0]}
 	c.machine = m
 
-	image, dir := filepath.Join(c.dir, "disk"), c.dataDir(m.sick)
+	image, dir := filepath.Join(c.dir, "disk"), c.dataDir(m.faulty)
 	check(os.Mkdir(dir, 0o700))
 	m.run("mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", image, "8G")
 	m.run("mount", "-o", "loop", image, dir)
@@ -118,7 +118,7 @@ func (c *cluster) prepareMachine() {
 		target := must(url.Parse(to.peerURL))
 		proxyPort := m.startProxy(target.Host)
 		for _, from := range c.members {
-			if (from == m.sick) != (to == m.sick) {
+			if (from == m.faulty) != (to == m.faulty) {
 				m.iptables("-t nat -A OUTPUT -p tcp --dport %s -m owner --gid-owner %d -j REDIRECT --to-ports %d", target.Port(), c.groupID(from), proxyPort)
 			}
 		}
@@ -177,10 +177,10 @@ func (m *machine) slowSyncs() func() {
 	defer m.isPaused.Store(false)
 	time.Sleep(time.Second)
 
-	m.stop(m.sick, syscall.SIGTERM)
-	m.sick.wrapper = strings.Fields("strace --daemonize --follow-forks --seccomp-bpf --quiet=all --output=/dev/null " +
+	m.stop(m.faulty, syscall.SIGTERM)
+	m.faulty.wrapper = strings.Fields("strace --daemonize --follow-forks --seccomp-bpf --quiet=all --output=/dev/null " +
 		"--trace=fsync,fdatasync --inject=fsync,fdatasync:delay_exit=400000")
-	m.start(m.sick, "existing")
+	m.start(m.faulty, "existing")
 	m.assignRole()
 	// gRPC reconnects with a backoff.
 	time.Sleep(2 * time.Second)
@@ -188,12 +188,12 @@ func (m *machine) slowSyncs() func() {
 }
 
 func (m *machine) freezeDisk() func() {
-	m.run("fsfreeze", "--freeze", m.dataDir(m.sick))
-	return func() { m.run("fsfreeze", "--unfreeze", m.dataDir(m.sick)) }
+	m.run("fsfreeze", "--freeze", m.dataDir(m.faulty))
+	return func() { m.run("fsfreeze", "--unfreeze", m.dataDir(m.faulty)) }
 }
 
 func (m *machine) throttleDisk() func() {
-	device := strings.TrimSpace(string(must(exec.Command("mountpoint", "--fs-devno", m.dataDir(m.sick)).Output())))
+	device := strings.TrimSpace(string(must(exec.Command("mountpoint", "--fs-devno", m.dataDir(m.faulty)).Output())))
 	write := func(dir, name string, value any) {
 		check(os.WriteFile(filepath.Join(dir, name), fmt.Append(nil, value), 0o644))
 	}
@@ -201,7 +201,7 @@ func (m *machine) throttleDisk() func() {
 	const parent, file = "/sys/fs/cgroup/blkio", "blkio.throttle.write_iops_device"
 	if _, err := os.Stat(parent); err != nil {
 		// With cgroup v2, the member has to stay in the cgroup that limits its memory.
-		cgroup := filepath.Join("/sys/fs/cgroup", filepath.Base(m.dir)+m.sick.name)
+		cgroup := filepath.Join("/sys/fs/cgroup", filepath.Base(m.dir)+m.faulty.name)
 		write(cgroup, "io.max", device+" wiops=2")
 		return func() { write(cgroup, "io.max", device+" wiops=max") }
 	}
@@ -209,10 +209,10 @@ func (m *machine) throttleDisk() func() {
 	cgroup := filepath.Join(parent, filepath.Base(m.dir))
 	check(os.Mkdir(cgroup, 0o755))
 	write(cgroup, file, device+" 2")
-	write(cgroup, "cgroup.procs", m.sick.process.Pid)
+	write(cgroup, "cgroup.procs", m.faulty.process.Pid)
 	return func() {
 		write(cgroup, file, device+" 0")
-		write(parent, "cgroup.procs", m.sick.process.Pid)
+		write(parent, "cgroup.procs", m.faulty.process.Pid)
 		check(os.Remove(cgroup))
 	}
 }
@@ -222,7 +222,7 @@ func (m *machine) starve() func() {
 	var isHealed atomic.Bool
 	var group sync.WaitGroup
 	group.Go(func() {
-		for process := m.sick.process; !isHealed.Load(); time.Sleep(20 * time.Millisecond) {
+		for process := m.faulty.process; !isHealed.Load(); time.Sleep(20 * time.Millisecond) {
 			process.Signal(syscall.SIGSTOP)
 			time.Sleep(400 * time.Millisecond)
 			process.Signal(syscall.SIGCONT)
@@ -288,7 +288,7 @@ func (m *machine) status(of *member) *clientv3.StatusResponse {
 	return retry(m.cluster, func(ctx context.Context) (*clientv3.StatusResponse, error) { return m.Status(ctx, of.clientURL) })
 }
 
-// assignRole makes the sick member the leader or a follower.
+// assignRole makes the faulty member the leader or a follower.
 func (m *machine) assignRole() {
 	target := m.status(m.members[map[bool]int{false: 1}[m.isLeader]]).Header.MemberId
 	retry(m.cluster, func(ctx context.Context) (any, error) {
@@ -354,7 +354,7 @@ func (r *recorder) between(from, to time.Time) (p50, p90, failures float64) {
 }
 
 // degrade measures what clients see while the first member has a fault.
-func (c *cluster) degrade(name string, s sickness, isLeader bool) {
+func (c *cluster) degrade(name string, s machineFault, isLeader bool) {
 	m := c.machine
 	m.isLeader = isLeader
 	m.assignRole()
@@ -382,8 +382,8 @@ func (c *cluster) degrade(name string, s sickness, isLeader bool) {
 		end = time.Now()
 
 		heal()
-		sick := c.connectTo(m.sick)
-		retry(c, func(ctx context.Context) (any, error) { return sick.Put(ctx, "rejoined", "") })
+		faultyClient := c.connectTo(m.faulty)
+		retry(c, func(ctx context.Context) (any, error) { return faultyClient.Put(ctx, "rejoined", "") })
 		c.report(row{"rejoins after", "s"}, time.Since(end).Seconds())
 	})
 	requests.inFlight.Wait()
@@ -420,9 +420,9 @@ func (c *cluster) degrade(name string, s sickness, isLeader bool) {
 }
 
 // observeFault waits for the end of the fault, and reports how the cluster has reacted.
-func (m *machine) observeFault(s sickness) {
+func (m *machine) observeFault(s machineFault) {
 	begin, first := time.Now(), m.status(m.members[1])
-	led, withdrawals := 0.0, 0.0
+	led, stallReports := 0.0, 0.0
 	for ; time.Since(begin) < *faultDuration && m.ctx.Err() == nil; time.Sleep(time.Second) {
 		if m.status(m.members[1]).Leader == first.Leader {
 			led = math.Ceil(time.Since(begin).Seconds())
@@ -430,7 +430,7 @@ func (m *machine) observeFault(s sickness) {
 		if s.grace == 0 {
 			for _, member := range m.members {
 				if strings.Contains(httpGet(m.ctx, member.clientURL+"/metrics"), `metastore_slow_member{reason="storage"} 1`) {
-					withdrawals++
+					stallReports++
 				}
 			}
 		}
@@ -438,7 +438,7 @@ func (m *machine) observeFault(s sickness) {
 
 	elections := float64(m.status(m.members[1]).RaftTerm - first.RaftTerm)
 	if s.grace == 0 {
-		m.report(falseReactions, elections+withdrawals)
+		m.report(falseReactions, elections+stallReports)
 		return
 	}
 	m.report(row{"new terms", ""}, elections)
