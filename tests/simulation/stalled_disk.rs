@@ -62,7 +62,7 @@ fn stall(mut simulation: Simulation, is_leader: bool) -> Result<String, String> 
 fn withdrawn_members(simulation: &mut Simulation) -> Result<Vec<u64>, String> {
     let ids = simulation.invoke_all(&simulation.running(), |member| {
         let id = member.replication.member_id.0;
-        Box::pin(async move { member.withdrawal_reason().map(|_| id) })
+        Box::pin(async move { member.storage_stall_reason().map(|_| id) })
     })?;
     Ok(ids.into_iter().flatten().collect())
 }

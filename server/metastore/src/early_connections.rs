@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 const STARTUP_HOLD_TIMEOUT: Duration = Duration::from_secs(60);
 /// A withdrawn member declines a connection after this time. That is well within gRPC's 20 seconds,
 /// and rare enough that the handshakes of many clients cost little.
-const WITHDRAWN_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+const STALLED_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this long after a withdrawal, a load balancer may still pick this member. A connection is
 /// then held only briefly, so that its client soon tries another.
 const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(20);
@@ -33,25 +33,25 @@ const PEEK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether new connections must pass [`admit`].
 pub fn are_held(member: &Member) -> bool {
-    !*member.ready.borrow() || member.withdrawal.borrow().is_some()
+    !*member.ready.borrow() || member.storage_stall.borrow().is_some()
 }
 
 /// Holds a connection, and returns it with what is to be done with it, or `None` if it is to be
 /// closed.
 pub async fn admit(socket: StreamSocket, member: &Member) -> Option<(DetachedSocket, Reception)> {
     let mut ready = member.ready.subscribe();
-    let mut withdrawal = member.withdrawal.subscribe();
-    let withdrawn_for = withdrawal.borrow().as_ref().map(|it| it.since.elapsed());
-    let timeout = match withdrawn_for {
+    let mut stall = member.storage_stall.subscribe();
+    let stalled_for = stall.borrow().as_ref().map(|it| it.since.elapsed());
+    let timeout = match stalled_for {
         Some(time) if time < LOAD_BALANCER_DELAY => BRIEF_HOLD_TIMEOUT,
-        Some(_) => WITHDRAWN_HOLD_TIMEOUT,
+        Some(_) => STALLED_HOLD_TIMEOUT,
         None => STARTUP_HOLD_TIMEOUT,
     };
 
     // These cannot fail while `member` holds the senders.
     let is_serving = async {
         let _ = ready.wait_for(|is_ready| *is_ready).await;
-        let _ = withdrawal.wait_for(Option::is_none).await;
+        let _ = stall.wait_for(Option::is_none).await;
     };
     let is_browser = async {
         match &socket {
@@ -62,7 +62,7 @@ pub async fn admit(socket: StreamSocket, member: &Member) -> Option<(DetachedSoc
     let reception = tokio::select! {
         () = is_serving => Reception::Serve,
         true = is_browser => Reception::Serve,
-        () = tokio::time::sleep(timeout) => withdrawn_for.and(Some(Reception::Decline))?,
+        () = tokio::time::sleep(timeout) => stalled_for.and(Some(Reception::Decline))?,
     };
     Some((socket.detach().ok()?, reception))
 }

@@ -63,11 +63,11 @@ impl ConnectionService for Routes {
         }
         // For connections that were taken for a browser's. Calls that cross the GOAWAY are served.
         let member = self.services.member();
-        if let Some(withdrawal) = &*member.withdrawal.borrow()
-            && withdrawal.since.elapsed() > member.replication.election_timeout()
+        if let Some(stall) = &*member.storage_stall.borrow()
+            && stall.since.elapsed() > member.replication.election_timeout()
         {
             let status = StatusCode::SERVICE_UNAVAILABLE;
-            return std::future::ready(http_response::error(status, &withdrawal.reason)).boxed();
+            return std::future::ready(http_response::error(status, &stall.reason)).boxed();
         }
         if *member.ready.borrow() {
             return self.handle_grpc(request, remote);
@@ -289,7 +289,7 @@ impl Routes {
 
         if matches!(route.handler, Handler::Gateway | Handler::Plain)
             && !is_keep_alive(request.uri().path())
-            && let Some(reason) = self.services.member().withdrawal_reason()
+            && let Some(reason) = self.services.member().storage_stall_reason()
         {
             body.drain_if_small().await;
             return http_response::error(StatusCode::SERVICE_UNAVAILABLE, &reason);

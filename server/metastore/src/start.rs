@@ -171,7 +171,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
         () = repair::wait_until_repair_is_due(Arc::clone(&running.member)) => ExitReason::Repair,
         never = pause_before_removal(&running.member, &clients) => match never {},
-        never = follow_withdrawals(&running.member, &clients) => match never {},
+        never = stop_serving_during_storage_stalls(&running.member, &clients) => match never {},
     };
     // Stopping flushes the store.
     guard.check();
@@ -823,17 +823,20 @@ async fn pause_before_removal(member: &Member, clients: &ClientThreads) -> Infal
 }
 
 /// Lets the clients go while the member cannot serve them, in the same order as [`drain`].
-async fn follow_withdrawals(member: &Member, clients: &ClientThreads) -> Infallible {
+async fn stop_serving_during_storage_stalls(
+    member: &Member,
+    clients: &ClientThreads,
+) -> Infallible {
     let replication = &member.replication;
     let connections = clients.connections();
-    let mut withdrawal = member.withdrawal.subscribe();
+    let mut stall = member.storage_stall.subscribe();
     // A probe's new connection keeps `go_away` from returning.
     let timeout = replication.election_timeout();
     let go_away = async || drop(tokio::time::timeout(timeout, connections.go_away()).await);
 
     // The waits cannot fail while `member` holds the sender.
     loop {
-        let _ = withdrawal.wait_for(Option::is_some).await;
+        let _ = stall.wait_for(Option::is_some).await;
         go_away().await;
         replication.drain(Drain::ExceptKeepAlives);
 
@@ -841,7 +844,7 @@ async fn follow_withdrawals(member: &Member, clients: &ClientThreads) -> Infalli
         tokio::time::sleep(timeout).await;
         go_away().await;
 
-        let _ = withdrawal.wait_for(Option::is_none).await;
+        let _ = stall.wait_for(Option::is_none).await;
         replication.resume();
     }
 }
@@ -921,8 +924,8 @@ async fn choose_successor(member: &Member, timeout: Duration) -> Option<MemberId
     peers.retain(|peer| voters.contains(&peer.id));
     let reports = replication.peer_health.reports();
     peers.sort_by_cached_key(|peer| {
-        let is_slow =
-            (reports.get(&peer.id)).is_some_and(|it| it.is_slow || it.is_behind || it.is_withdrawn);
+        let is_slow = (reports.get(&peer.id))
+            .is_some_and(|it| it.is_slow || it.is_behind || it.is_storage_stalled);
         let active_for = replication.peer_health.active_for(peer.id);
         (!is_slow, peer.matched, active_for)
     });

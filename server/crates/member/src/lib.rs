@@ -46,7 +46,7 @@ use tokio::time::Instant;
 pub use self::archivers::LookupError;
 pub use self::cluster::SharedMemberList;
 pub use self::log_observer::LogObserver;
-pub use self::slow_member::Withdrawal;
+pub use self::slow_member::StorageStall;
 pub use self::state_machine::{MemberListResult, StateMachine};
 
 /// A feature gate, as reported in the metrics.
@@ -139,9 +139,9 @@ pub struct Member {
     /// Changes when the leader announces this member's removal. The removal may still fail.
     pub removal_announced: tokio::sync::watch::Sender<()>,
     /// Set while the member cannot serve, and its clients must use the others.
-    pub withdrawal: tokio::sync::watch::Sender<Option<Withdrawal>>,
+    pub storage_stall: tokio::sync::watch::Sender<Option<StorageStall>>,
     /// The evidence, while the peers wait much longer for this member than for each other.
-    slowness: parking_lot::Mutex<Option<String>>,
+    peer_delay: parking_lot::Mutex<Option<String>>,
     /// The connected history archivers.
     pub archivers: archivers::Archivers,
 }
@@ -190,8 +190,8 @@ impl Member {
             metric_samples: recent::MetricSamples::default(),
             ready: tokio::sync::watch::Sender::default(),
             removal_announced: tokio::sync::watch::Sender::default(),
-            withdrawal: tokio::sync::watch::Sender::default(),
-            slowness: parking_lot::Mutex::default(),
+            storage_stall: tokio::sync::watch::Sender::default(),
+            peer_delay: parking_lot::Mutex::default(),
             archivers: archivers::Archivers::default(),
         }
     }

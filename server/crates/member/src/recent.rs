@@ -104,8 +104,8 @@ impl Member {
             "disk_free_bytes": disk.map(|disk| disk.free),
             "disk_size_bytes": disk.map(|disk| disk.total),
             "storage_problem": self.health.problem(),
-            "slowness": *self.slowness.lock(),
-            "withdrawal": self.withdrawal_reason(),
+            "slowness": *self.peer_delay.lock(),
+            "withdrawal": self.storage_stall_reason(),
             // 0 except on the leader.
             "mirror_source_revision": METRICS.mirror_source_revision.get(),
             "measurements": samples,

@@ -26,7 +26,7 @@ const TARGETS_MAX: usize = 64;
 
 /// Why a member has let its clients go.
 #[derive(Clone, Debug)]
-pub struct Withdrawal {
+pub struct StorageStall {
     /// When it did so.
     pub since: Instant,
     /// The evidence, as a sentence for logs and errors.
@@ -165,14 +165,17 @@ pub(crate) async fn monitor(member: Arc<Member>) {
             ..verdict.report
         });
         if !verdict.successors.is_empty() {
-            tokio::spawn(hand_over(Arc::clone(&member), verdict.successors));
+            tokio::spawn(transfer_leadership(Arc::clone(&member), verdict.successors));
         }
     }
 }
 
 /// Passes a verdict on to the metrics, the log and the listeners.
 fn publish(member: &Member, verdict: &Verdict) {
-    for (reason, evidence) in [("peer_delay", &verdict.slow), ("storage", &verdict.stalled)] {
+    for (reason, evidence) in [
+        ("peer_delay", &verdict.peer_delay),
+        ("storage", &verdict.storage_stall),
+    ] {
         let gauge = METRICS.slow_member.with_label_values(&[reason]);
         gauge.set(i64::from(evidence.is_some()));
     }
@@ -187,33 +190,33 @@ fn publish(member: &Member, verdict: &Verdict) {
         event(level, format!("{id} {text}"));
     };
 
-    let was_slow = std::mem::replace(&mut *member.slowness.lock(), verdict.slow.clone());
-    match (was_slow, &verdict.slow) {
+    let was_slow = std::mem::replace(&mut *member.peer_delay.lock(), verdict.peer_delay.clone());
+    match (was_slow, &verdict.peer_delay) {
         (None, Some(evidence)) => announce(Level::Warn, format!("is slow: {evidence}")),
         (Some(_), None) => announce(Level::Info, "is no longer slow".to_owned()),
         _ => {}
     }
 
-    let was_withdrawn = member.withdrawal.borrow().is_some();
-    match (was_withdrawn, &verdict.stalled) {
+    let was_stalled = member.storage_stall.borrow().is_some();
+    match (was_stalled, &verdict.storage_stall) {
         (false, Some(evidence)) => {
             let text = format!("cannot serve, and sends its clients elsewhere: {evidence}");
             announce(Level::Error, text);
-            member.withdrawal.send_replace(Some(Withdrawal {
+            member.storage_stall.send_replace(Some(StorageStall {
                 since: Instant::now(),
                 reason: format!("this member cannot serve: {evidence}"),
             }));
         }
         (true, None) => {
             announce(Level::Info, "serves clients again".to_owned());
-            member.withdrawal.send_replace(None);
+            member.storage_stall.send_replace(None);
         }
         _ => {}
     }
 }
 
 /// Transfers the leadership to the first of `successors` whose storage is intact.
-async fn hand_over(member: Arc<Member>, successors: Vec<MemberId>) {
+async fn transfer_leadership(member: Arc<Member>, successors: Vec<MemberId>) {
     let replication = &member.replication;
     let term = replication.term();
     let timeout = replication.request_timeout();
@@ -254,9 +257,9 @@ async fn hand_over(member: Arc<Member>, successors: Vec<MemberId>) {
 
 impl Member {
     /// Why this member has let its clients go, if it has.
-    pub fn withdrawal_reason(&self) -> Option<String> {
-        let withdrawal = self.withdrawal.borrow();
-        withdrawal.as_ref().map(|it| it.reason.clone())
+    pub fn storage_stall_reason(&self) -> Option<String> {
+        let stall = self.storage_stall.borrow();
+        stall.as_ref().map(|it| it.reason.clone())
     }
 }
 

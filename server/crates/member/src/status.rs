@@ -65,7 +65,7 @@ impl Member {
                 .unwrap_or_default(),
             db_size_quota: keyspace.space().quota_bytes().map_or(-1, u64::cast_signed),
             quota_used_bytes: size.logical_bytes.cast_signed(),
-            is_slow: self.slowness.lock().is_some() || self.withdrawal.borrow().is_some(),
+            is_slow: self.peer_delay.lock().is_some() || self.storage_stall.borrow().is_some(),
             is_mirroring: keyspace.is_mirroring(),
             downgrade_info: Some(DowngradeInfo {
                 enabled: member_list.downgrade_target.is_some(),

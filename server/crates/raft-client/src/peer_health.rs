@@ -77,10 +77,10 @@ pub struct PeerReport {
     pub is_behind: bool,
     /// Whether the member has let its clients go.
     #[prost(bool, tag = "7")]
-    pub is_withdrawn: bool,
+    pub is_storage_stalled: bool,
     /// Milliseconds since the member last tried to hand over the leadership because it was slow.
     #[prost(uint64, optional, tag = "8")]
-    pub since_handover_ms: Option<u64>,
+    pub since_transfer_ms: Option<u64>,
 }
 
 impl PeerReport {

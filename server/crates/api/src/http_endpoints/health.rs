@@ -79,7 +79,7 @@ fn alarms(member: &Member) -> Vec<AlarmType> {
 
 async fn read(member: &Member, serializable: bool) -> Result<(), RequestError> {
     if !serializable {
-        if let Some(reason) = member.withdrawal_reason() {
+        if let Some(reason) = member.storage_stall_reason() {
             return Err(RequestError::Unavailable(reason));
         }
         if let Some(stall) = member.keyspace.mirror().stall() {

@@ -20,10 +20,10 @@ const STORAGE_FACTOR: u32 = 4;
 /// How many observations of its storage a member remembers.
 const STORAGE_SAMPLES: usize = 16;
 /// Storage is frozen, not just slow, if one operation takes this many election timeouts.
-const FROZEN_AFTER: u32 = 5;
+const HUNG_AFTER: u32 = 5;
 /// For how many election timeouts a member must be unable to serve before it withdraws. It returns
 /// after [`RETURN_FACTOR`] times as long without evidence.
-const WITHDRAW_AFTER: u32 = 3;
+const STALLED_AFTER: u32 = 3;
 const RETURN_FACTOR: u32 = 4;
 /// It may be its clients' only endpoint, so it returns sooner if it has been up to date, and
 /// has not waited for its storage, for this many election timeouts.
@@ -35,7 +35,7 @@ const RELAPSE_WITHIN: u32 = 60;
 const CATCH_UP_WITHIN: u32 = 60;
 /// A member hands over at most once in this many election timeouts. If its successor becomes slow
 /// within that time, the cause has followed the leadership.
-const HANDOVER_INTERVAL: u32 = 30;
+const TRANSFER_INTERVAL: u32 = 30;
 /// For this many election timeouts, a member that has handed over is not chosen as a successor.
 const INELIGIBLE_FOR: u32 = 600;
 /// The load has risen if a member uses this many cores, and [`LOAD_FACTOR`] times its average.
@@ -78,9 +78,9 @@ pub(super) struct Observation {
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     /// The evidence, while the peers wait much longer for this member than for each other.
-    pub(super) slow: Option<String>,
+    pub(super) peer_delay: Option<String>,
     /// The evidence, while the member must keep clients away.
-    pub(super) stalled: Option<String>,
+    pub(super) storage_stall: Option<String>,
     /// The members to hand the leadership to, best first. Usually empty.
     pub(super) successors: Vec<MemberId>,
     /// The detector's part of this member's report.
@@ -130,7 +130,7 @@ impl Condition {
 
 pub(super) struct Detector {
     election_timeout: Duration,
-    may_hand_over: bool,
+    may_transfer_leadership: bool,
     slow: Condition,
     /// Why a handover would not help with the present slowness, or is not wanted.
     excuse: Option<&'static str>,
@@ -143,30 +143,30 @@ pub(super) struct Detector {
     average_cores: f64,
     /// The observations of a higher load since the present slowness began.
     loaded_samples: u32,
-    since_handover: Option<Duration>,
+    since_transfer: Option<Duration>,
 }
 
 impl Detector {
-    pub(super) fn new(election_timeout: Duration, may_hand_over: bool) -> Self {
+    pub(super) fn new(election_timeout: Duration, may_transfer_leadership: bool) -> Self {
         Self {
             election_timeout,
-            may_hand_over,
+            may_transfer_leadership,
             slow: Condition::new(SLOW_AFTER * election_timeout, 1),
             excuse: None,
-            stalled: Condition::new(WITHDRAW_AFTER * election_timeout, RETURN_FACTOR),
+            stalled: Condition::new(STALLED_AFTER * election_timeout, RETURN_FACTOR),
             storage_delays: VecDeque::new(),
             since_slow_storage: Duration::ZERO,
             recovered_for: Duration::ZERO,
             since_return: None,
             average_cores: 0.0,
             loaded_samples: 0,
-            since_handover: None,
+            since_transfer: None,
         }
     }
 
     pub(super) fn update(&mut self, now: &Observation) -> Verdict {
         let elapsed = now.elapsed.min(ELAPSED_MAX);
-        self.since_handover = self.since_handover.map(|since| since + now.elapsed);
+        self.since_transfer = self.since_transfer.map(|since| since + now.elapsed);
         if self.storage_delays.len() == STORAGE_SAMPLES {
             self.storage_delays.pop_front();
         }
@@ -182,7 +182,7 @@ impl Detector {
         let stall = self.stall_evidence(now);
         // Hand over one observation after the withdrawal, so that requests in flight complete.
         let is_stalled = stall.is_some() && self.stalled.raised.is_some();
-        self.update_withdrawal(now, stall, elapsed);
+        self.update_stall(now, stall, elapsed);
 
         let is_slow = is_delayed && self.slow.raised.is_some() && self.excuse.is_none();
         let successors = if is_slow || is_stalled {
@@ -191,7 +191,7 @@ impl Detector {
             Vec::new()
         };
         if !successors.is_empty() {
-            self.since_handover = Some(Duration::ZERO);
+            self.since_transfer = Some(Duration::ZERO);
         }
 
         let excuse = match self.excuse {
@@ -199,15 +199,15 @@ impl Detector {
             _ => String::new(),
         };
         Verdict {
-            slow: self.slow.raised.clone().map(|evidence| evidence + &excuse),
-            stalled: self.stalled.raised.clone(),
+            peer_delay: self.slow.raised.clone().map(|evidence| evidence + &excuse),
+            storage_stall: self.stalled.raised.clone(),
             successors,
             report: PeerReport {
                 storage_delay_ms: millis(self.storage_delay()),
                 is_slow: self.slow.raised.is_some(),
                 is_behind: now.is_behind,
-                is_withdrawn: self.stalled.raised.is_some(),
-                since_handover_ms: self.since_handover.map(millis),
+                is_storage_stalled: self.stalled.raised.is_some(),
+                since_transfer_ms: self.since_transfer.map(millis),
                 ..PeerReport::default()
             },
         }
@@ -269,13 +269,13 @@ impl Detector {
         }
 
         let mut peers = now.peers.values();
-        if peers.any(|peer| self.has_handed_over(peer, HANDOVER_INTERVAL)) {
+        if peers.any(|peer| self.has_transferred_within(peer, TRANSFER_INTERVAL)) {
             self.excuse = Some("as the previous leader was slow, too");
         }
     }
 
-    fn update_withdrawal(&mut self, now: &Observation, stall: Option<String>, elapsed: Duration) {
-        let was_withdrawn = self.stalled.raised.is_some();
+    fn update_stall(&mut self, now: &Observation, stall: Option<String>, elapsed: Duration) {
+        let was_stalled = self.stalled.raised.is_some();
         self.stalled.update(stall, elapsed);
 
         let pending = now.log_delay.max(now.apply_delay);
@@ -291,12 +291,12 @@ impl Detector {
         let relapse_within = RELAPSE_WITHIN * self.election_timeout;
         let is_relapse = self.since_return.is_some_and(|it| it < relapse_within);
         let has_recovered = self.recovered_for >= RECOVERED_AFTER * self.election_timeout;
-        if was_withdrawn && has_recovered && !is_relapse {
+        if was_stalled && has_recovered && !is_relapse {
             self.stalled.clear();
         }
 
         if self.stalled.raised.is_none() {
-            self.since_return = if was_withdrawn {
+            self.since_return = if was_stalled {
                 Some(Duration::ZERO)
             } else {
                 self.since_return.map(|it| it + elapsed)
@@ -304,17 +304,17 @@ impl Detector {
         }
     }
 
-    fn is_storage_frozen(&self, now: &Observation) -> bool {
-        now.log_delay.max(now.apply_delay) >= FROZEN_AFTER * self.election_timeout
+    fn is_storage_hung(&self, now: &Observation) -> bool {
+        now.log_delay.max(now.apply_delay) >= HUNG_AFTER * self.election_timeout
     }
 
     fn is_storage_slow(&self, now: &Observation) -> bool {
-        now.log_delay >= self.election_timeout || self.is_storage_frozen(now)
+        now.log_delay >= self.election_timeout || self.is_storage_hung(now)
     }
 
-    fn has_handed_over(&self, peer: &PeerReport, election_timeouts: u32) -> bool {
+    fn has_transferred_within(&self, peer: &PeerReport, election_timeouts: u32) -> bool {
         let within = millis(election_timeouts * self.election_timeout);
-        peer.since_handover_ms.is_some_and(|since| since < within)
+        peer.since_transfer_ms.is_some_and(|since| since < within)
     }
 
     fn stall_evidence(&self, now: &Observation) -> Option<String> {
@@ -327,9 +327,9 @@ impl Detector {
         let pending = now.log_delay.max(now.apply_delay);
         let is_slow = self.is_storage_slow(now) && pending >= STORAGE_FACTOR * others;
 
-        let cannot_serve = if now.leader == Some(now.id) {
+        let has_evidence = if now.leader == Some(now.id) {
             // A leader serves without its log until its queue is full. Then all writes stop.
-            self.is_storage_frozen(now) && is_slow && self.may_hand_over
+            self.is_storage_hung(now) && is_slow && self.may_transfer_leadership
         } else {
             // Once it has withdrawn, a member also has to catch up before it returns.
             let lags = now.is_behind || now.leader.is_none();
@@ -337,7 +337,7 @@ impl Detector {
                 && self.since_slow_storage < CATCH_UP_WITHIN * self.election_timeout;
             lags && (is_slow || is_catching_up)
         };
-        cannot_serve.then(|| {
+        has_evidence.then(|| {
             format!(
                 "it is waiting for its storage, which recently took {} ms, against {} ms on its peers",
                 self.storage_delay().as_millis(),
@@ -347,17 +347,17 @@ impl Detector {
     }
 
     fn successors(&self, now: &Observation, is_stalled: bool) -> Vec<MemberId> {
-        let interval = HANDOVER_INTERVAL * self.election_timeout;
-        let is_due = self.since_handover.is_none_or(|since| since >= interval);
-        if !self.may_hand_over || now.leader != Some(now.id) || !is_due {
+        let interval = TRANSFER_INTERVAL * self.election_timeout;
+        let is_due = self.since_transfer.is_none_or(|since| since >= interval);
+        if !self.may_transfer_leadership || now.leader != Some(now.id) || !is_due {
             return Vec::new();
         }
 
         let is_fit = |peer: &PeerReport| {
             peer.leader == now.id.0
-                && !(peer.is_slow || peer.is_behind || peer.is_withdrawn)
+                && !(peer.is_slow || peer.is_behind || peer.is_storage_stalled)
                 && peer.storage_delay_ms < millis(self.election_timeout)
-                && (is_stalled || !self.has_handed_over(peer, INELIGIBLE_FOR))
+                && (is_stalled || !self.has_transferred_within(peer, INELIGIBLE_FOR))
         };
         let mut candidates: Vec<_> = now
             .peers
@@ -395,7 +395,7 @@ fn round_trip(now: &Observation, peer: MemberId) -> Option<Duration> {
 fn working_quorum(peers: &Reports, quorum: usize) -> Option<impl Iterator<Item = &PeerReport>> {
     let followers_of = move |leader| {
         let peers = peers.values();
-        peers.filter(move |peer| peer.leader == leader && leader != 0 && !peer.is_withdrawn)
+        peers.filter(move |peer| peer.leader == leader && leader != 0 && !peer.is_storage_stalled)
     };
     let mut leaders = peers.values().map(|peer| peer.leader);
     let leader = leaders.find(|leader| followers_of(*leader).count() >= quorum)?;
@@ -473,13 +473,13 @@ mod tests {
         now.peers.values_mut().for_each(|peer| peer.leader = 2);
     }
 
-    fn freeze_follower(now: &mut Observation) {
+    fn stall_follower(now: &mut Observation) {
         follow(now);
         (now.is_behind, now.log_delay) = (true, ms(6000));
     }
 
-    fn run(voters: u64, may_hand_over: bool, phases: &[Phase]) -> Vec<(u64, Verdict)> {
-        let mut detector = Detector::new(ms(1000), may_hand_over);
+    fn run(voters: u64, may_transfer_leadership: bool, phases: &[Phase]) -> Vec<(u64, Verdict)> {
+        let mut detector = Detector::new(ms(1000), may_transfer_leadership);
         let mut verdicts = Vec::new();
         for (seconds, change) in phases {
             let mut observation = healthy(voters);
@@ -493,7 +493,7 @@ mod tests {
     }
 
     /// The second and the target of each handover.
-    fn handovers(voters: u64, phases: &[Phase]) -> Vec<(u64, u64)> {
+    fn transfers(voters: u64, phases: &[Phase]) -> Vec<(u64, u64)> {
         let verdicts = run(voters, true, phases).into_iter();
         verdicts
             .filter_map(|(second, verdict)| Some((second, verdict.successors.first()?.0)))
@@ -501,21 +501,21 @@ mod tests {
     }
 
     /// The seconds at which the member withdraws, returns, withdraws again, and so on.
-    fn withdrawals(voters: u64, phases: &[Phase]) -> Vec<u64> {
-        let mut was_withdrawn = false;
+    fn stall_changes(voters: u64, phases: &[Phase]) -> Vec<u64> {
+        let mut was_stalled = false;
         let mut verdicts = run(voters, true, phases);
         verdicts.retain(|(_, verdict)| {
-            let is_withdrawn = verdict.stalled.is_some();
-            std::mem::replace(&mut was_withdrawn, is_withdrawn) != is_withdrawn
+            let is_stalled = verdict.storage_stall.is_some();
+            std::mem::replace(&mut was_stalled, is_stalled) != is_stalled
         });
         verdicts.into_iter().map(|(second, _)| second).collect()
     }
 
     #[test]
     #[rustfmt::skip]
-    fn a_slow_leader_hands_over() {
+    fn a_slow_leader_transfers_leadership() {
         let check = |name, voters, phases: &[Phase], expected: &[(u64, u64)]| {
-            assert_eq!(handovers(voters, phases), expected, "{name}");
+            assert_eq!(transfers(voters, phases), expected, "{name}");
         };
 
         check("starved", 3, &[(20, starve)], &[(14, 2)]);
@@ -531,7 +531,7 @@ mod tests {
         check("the first peer has a slow disk", 3,
             &[(20, |now| { starve(now); peer(now, 2).storage_delay_ms = 1000 })], &[(14, 3)]);
         check("the first peer has handed over", 3,
-            &[(20, |now| { starve(now); peer(now, 2).since_handover_ms = Some(100_000) })], &[(14, 3)]);
+            &[(20, |now| { starve(now); peer(now, 2).since_transfer_ms = Some(100_000) })], &[(14, 3)]);
         check("one of five is down, and one is far", 5, &[(20, |now| {
             starve(now);
             set_links(now, |from, to| to != 1 && (from == 2 || to == 2), 200, 200);
@@ -543,7 +543,7 @@ mod tests {
     #[rustfmt::skip]
     fn the_leadership_stays() {
         let check = |name, voters, phases: &[Phase]| {
-            assert_eq!(handovers(voters, phases), [], "{name}");
+            assert_eq!(transfers(voters, phases), [], "{name}");
         };
 
         check("healthy", 3, &[(600, |_| {})]);
@@ -561,7 +561,7 @@ mod tests {
         check("a snapshot", 3, &[(600, |now| { starve(now); now.is_sending_snapshot = true })]);
         check("a flood", 3, &[(10, |_| {}), (600, |now| { starve(now); now.cores = 0.5 })]);
         check("the cause follows the leader", 3, &[
-            (5, |now| { starve(now); peer(now, 2).since_handover_ms = Some(5000) }),
+            (5, |now| { starve(now); peer(now, 2).since_transfer_ms = Some(5000) }),
             (600, starve),
         ]);
         check("move-leader to a slow member", 3, &[
@@ -579,7 +579,7 @@ mod tests {
         check("one voter", 1, &[(600, |now| now.log_delay = ms(60_000))]);
         check("no peer is fit", 3, &[(600, |now| {
             starve(now);
-            peer(now, 2).is_withdrawn = true;
+            peer(now, 2).is_storage_stalled = true;
             peer(now, 3).is_slow = true;
         })]);
         check("peers without measurements", 3,
@@ -592,68 +592,72 @@ mod tests {
         let phases: [Phase; 2] = [(60, starve), (60, |now| now.log_delay = ms(60_000))];
         let verdicts = run(3, false, &phases);
 
-        assert!(verdicts.iter().any(|(_, verdict)| verdict.slow.is_some()));
+        assert!(
+            verdicts
+                .iter()
+                .any(|(_, verdict)| verdict.peer_delay.is_some())
+        );
         for (_, verdict) in verdicts {
-            assert!(verdict.successors.is_empty() && verdict.stalled.is_none());
+            assert!(verdict.successors.is_empty() && verdict.storage_stall.is_none());
         }
     }
 
     #[test]
     #[rustfmt::skip]
-    fn a_member_that_cannot_serve_withdraws_and_returns() {
+    fn a_storage_stall_begins_and_ends() {
         let check = |name, phases: &[Phase], expected: &[u64]| {
-            assert_eq!(withdrawals(3, phases), expected, "{name}");
+            assert_eq!(stall_changes(3, phases), expected, "{name}");
         };
 
-        check("frozen log", &[(60, freeze_follower), (60, follow)], &[2, 61]);
-        check("a relapse", &[[(10, freeze_follower as Change), (20, follow)]; 2].concat(), &[2, 11, 32, 51]);
-        check("a second stall, much later", &[[(10, freeze_follower as Change), (90, follow)]; 2].concat(), &[2, 11, 102, 111]);
-        check("the disk is still slow", &[(10, freeze_follower), (60, |now| { follow(now); now.log_delay = ms(500) })], &[2, 21]);
-        check("it lags for another reason", &[(10, freeze_follower), (600, |now| { follow(now); now.is_behind = true })], &[2, 81]);
+        check("frozen log", &[(60, stall_follower), (60, follow)], &[2, 61]);
+        check("a relapse", &[[(10, stall_follower as Change), (20, follow)]; 2].concat(), &[2, 11, 32, 51]);
+        check("a second stall, much later", &[[(10, stall_follower as Change), (90, follow)]; 2].concat(), &[2, 11, 102, 111]);
+        check("the disk is still slow", &[(10, stall_follower), (60, |now| { follow(now); now.log_delay = ms(500) })], &[2, 21]);
+        check("it lags for another reason", &[(10, stall_follower), (600, |now| { follow(now); now.is_behind = true })], &[2, 81]);
         check("a long snapshot", &[
-            (10, freeze_follower),
+            (10, stall_follower),
             (600, |now| { follow(now); (now.is_behind, now.is_receiving_snapshot) = (true, true) }),
             (60, follow),
         ], &[2, 611]);
         check("frozen store", &[(60, |now| { follow(now); (now.is_behind, now.apply_delay) = (true, ms(5000)) })], &[2]);
-        check("it has lost the leader", &[(60, |now| { freeze_follower(now); (now.is_behind, now.leader) = (false, None) })], &[2]);
-        check("stalled half of the time", &[[(1, freeze_follower as Change), (1, follow)]; 30].concat(), &[6]);
-        check("catching up", &[(10, freeze_follower), (50, |now| { follow(now); now.is_behind = true }), (60, follow)], &[2, 61]);
+        check("it has lost the leader", &[(60, |now| { stall_follower(now); (now.is_behind, now.leader) = (false, None) })], &[2]);
+        check("stalled half of the time", &[[(1, stall_follower as Change), (1, follow)]; 30].concat(), &[6]);
+        check("catching up", &[(10, stall_follower), (50, |now| { follow(now); now.is_behind = true }), (60, follow)], &[2, 61]);
         check("the others elect a leader", &[
-            (10, freeze_follower),
-            (3, |now| { freeze_follower(now); peer(now, 3).leader = 0 }),
-            (10, freeze_follower),
+            (10, stall_follower),
+            (3, |now| { stall_follower(now); peer(now, 3).leader = 0 }),
+            (10, stall_follower),
         ], &[2]);
-        check("the others lose their quorum", &[(10, freeze_follower), (60, |now| { freeze_follower(now); now.peers.pop_last(); })], &[2, 21]);
+        check("the others lose their quorum", &[(10, stall_follower), (60, |now| { stall_follower(now); now.peers.pop_last(); })], &[2, 21]);
     }
 
     #[test]
     #[rustfmt::skip]
-    fn the_clients_stay() {
+    fn other_problems_are_no_storage_stall() {
         let check = |name, voters, change: Change| {
-            assert_eq!(withdrawals(voters, &[(600, change)]), [0; 0], "{name}");
+            assert_eq!(stall_changes(voters, &[(600, change)]), [0; 0], "{name}");
         };
 
         check("healthy", 3, follow);
         check("starved", 3, |now| { starve(now); follow(now); now.is_behind = true });
-        check("a slow disk", 3, |now| { freeze_follower(now); now.log_delay = ms(900) });
+        check("a slow disk", 3, |now| { stall_follower(now); now.log_delay = ms(900) });
         check("a leader with a slow disk", 3, |now| now.log_delay = ms(4000));
-        check("frozen, but up to date", 3, |now| { freeze_follower(now); now.is_behind = false });
+        check("frozen, but up to date", 3, |now| { stall_follower(now); now.is_behind = false });
         check("catching up from a snapshot", 3, |now| { follow(now); now.is_behind = true });
         check("a large entry", 3, |now| { follow(now); (now.is_behind, now.apply_delay) = (true, ms(4000)) });
         check("all disks are slow", 3, |now| {
-            freeze_follower(now);
+            stall_follower(now);
             now.peers.values_mut().for_each(|peer| peer.storage_delay_ms = 2000);
         });
-        check("partitioned", 3, |now| { freeze_follower(now); now.peers.clear() });
-        check("another member is down", 3, |now| { freeze_follower(now); now.peers.pop_last(); });
-        check("another member has withdrawn", 3, |now| { freeze_follower(now); peer(now, 3).is_withdrawn = true });
+        check("partitioned", 3, |now| { stall_follower(now); now.peers.clear() });
+        check("another member is down", 3, |now| { stall_follower(now); now.peers.pop_last(); });
+        check("another member has withdrawn", 3, |now| { stall_follower(now); peer(now, 3).is_storage_stalled = true });
         check("the others have no leader", 3, |now| {
-            freeze_follower(now);
+            stall_follower(now);
             now.peers.values_mut().for_each(|peer| peer.leader = 0);
         });
-        check("the others disagree on the leader", 3, |now| { freeze_follower(now); peer(now, 3).leader = 3 });
-        check("two voters", 2, freeze_follower);
-        check("one voter", 1, freeze_follower);
+        check("the others disagree on the leader", 3, |now| { stall_follower(now); peer(now, 3).leader = 3 });
+        check("two voters", 2, stall_follower);
+        check("one voter", 1, stall_follower);
     }
 }
