@@ -117,9 +117,11 @@ impl Services {
         let bytes_max = self.options().receive_bytes_max;
         let body = Announced::peek(body).await;
         // An oversized message is rejected without being read.
-        let bytes = Some(body.message_bytes)
-            .filter(|bytes| *bytes <= bytes_max)
-            .unwrap_or(0) as u64;
+        let bytes = if body.message_bytes <= bytes_max {
+            body.message_bytes as u64
+        } else {
+            0
+        };
         let is_large = bytes > CALL_BYTES / 8;
         if is_large && !memory.try_resize(CALL_BYTES + bytes) && !is_exempt() {
             let error = self.throttle().reject(Resource::RequestMemory);
@@ -198,9 +200,10 @@ impl Services {
         let response = handler(request).await;
 
         let is_buffered = matches!(response.body(), ResponseBody::Full(_));
-        match slot.0.lock().take().filter(|_| is_buffered) {
-            Some(memory) => response.map(|body| hold(body, memory)),
-            None => response,
+        let response_memory = slot.0.lock().take();
+        match response_memory {
+            Some(memory) if is_buffered => response.map(|body| hold(body, memory)),
+            _ => response,
         }
     }
 }

@@ -113,8 +113,10 @@ impl Caller {
 
     fn user(&self) -> Option<Arc<str>> {
         let auth = self.services.member().keyspace.auth();
-        auth.is_enabled()
-            .then(|| auth.try_resolve_user(&self.credentials))?
+        if !auth.is_enabled() {
+            return None;
+        }
+        auth.try_resolve_user(&self.credentials)
     }
 
     /// Begins the line for one request of a stream, such as the creation of a watch.
@@ -253,7 +255,7 @@ impl Line {
         }
 
         // The name of a failed login is not verified.
-        let name = user.clone().filter(|_| !is_failed_login);
+        let name = if is_failed_login { None } else { user.clone() };
         let is_anonymous_read = user.is_none()
             && self.level == AuditLevel::Reads
             && self.caller.services.member().keyspace.auth().is_enabled();
@@ -410,8 +412,12 @@ impl Audit {
             None => None,
         };
         line.caller.credentials = std::mem::take(&mut caller.credentials);
-        (line.rpc, line.level, line.subject) = (Some(rpc), level, subject);
-        (line.revision, line.is_admitted, line.status) = (None, None, None);
+        line.rpc = Some(rpc);
+        line.level = level;
+        line.subject = subject;
+        line.revision = None;
+        line.is_admitted = None;
+        line.status = None;
         line.may_delete_many = may_delete_many;
         drop(line);
         Self {
@@ -426,10 +432,14 @@ impl Audit {
         level: Option<AuditLevel>,
         request: &mut Request<B>,
     ) -> Self {
-        // A request may turn out to be a write.
-        let Some(level) = level.filter(|_| services.logs(AuditLevel::Admin)) else {
+        let Some(level) = level else {
             return Self::default();
         };
+        // A request may turn out to be a write.
+        if !services.logs(AuditLevel::Admin) {
+            return Self::default();
+        }
+
         let line = Arc::new(Mutex::new(Line::for_http(services, request, level)));
         request
             .extensions_mut()

@@ -37,10 +37,10 @@ pub(crate) fn success(
     mut message: impl Message + 'static,
     length: usize,
 ) -> Response<ResponseBody> {
-    let Some(chunks) = (length >= LARGE_BYTES)
-        .then(|| take_chunks(&mut message))
-        .flatten()
-    else {
+    if length < LARGE_BYTES {
+        return call::success(message);
+    }
+    let Some(chunks) = take_chunks(&mut message) else {
         return call::success(message);
     };
 
@@ -114,7 +114,11 @@ fn field(tag: u32, length: usize, content: Chunks) -> Chunks {
 
 fn whole(message: &impl Message) -> Chunks {
     let bytes = Bytes::from(message.encode_to_vec());
-    Box::new(Some(bytes).filter(|bytes| !bytes.is_empty()).into_iter())
+    if bytes.is_empty() {
+        Box::new(iter::empty())
+    } else {
+        Box::new(iter::once(bytes))
+    }
 }
 
 fn pairs(tag: u32, pairs: Vec<EncodedKeyValue>) -> Chunks {

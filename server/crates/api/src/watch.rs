@@ -330,7 +330,8 @@ impl WatchBody {
     /// stream, because trailers cannot follow half a message. clientv3 resumes after a reset.
     fn next_piece(&mut self) -> Result<Frame<Bytes>, Status> {
         let Some(piece) = self.hub_stream.next_piece() else {
-            (self.unsent_event_bytes, self.state) = (0, StreamState::Closed);
+            self.unsent_event_bytes = 0;
+            self.state = StreamState::Closed;
             self.metrics.end(Code::Unavailable);
             return Err(Status::unavailable(EVICTED));
         };
@@ -357,7 +358,9 @@ impl HttpBody for WatchBody {
             this.poll_requests(context);
             this.poll_interrupted(context);
         }
-        if let (StreamState::Open, Some(batch_delay)) = (&this.state, &mut this.batch_delay) {
+        if matches!(this.state, StreamState::Open)
+            && let Some(batch_delay) = &mut this.batch_delay
+        {
             ready!(batch_delay.poll_unpin(context));
         }
 

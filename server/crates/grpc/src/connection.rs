@@ -188,9 +188,11 @@ impl HttpOptions {
         Self {
             http1,
             http2,
-            ping_interval_min: Some(options.ping_interval_min)
-                .filter(|interval| !interval.is_zero())
-                .unwrap_or(CLIENT_PING_INTERVAL_MIN_DEFAULT),
+            ping_interval_min: if options.ping_interval_min.is_zero() {
+                CLIENT_PING_INTERVAL_MIN_DEFAULT
+            } else {
+                options.ping_interval_min
+            },
         }
     }
 }
@@ -459,7 +461,9 @@ async fn serve_tls(
     };
 
     // The client has a verified certificate.
-    if let (Some(admitted), Some(_)) = (&admitted, &common_name) {
+    if common_name.is_some()
+        && let Some(admitted) = &admitted
+    {
         admitted.set_authenticated();
     }
 

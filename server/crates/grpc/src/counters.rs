@@ -270,7 +270,8 @@ struct MessageCounter {
 impl MessageCounter {
     /// Returns how many messages end in `data`, and how many payload bytes it contains.
     fn feed(&mut self, mut data: &[u8]) -> (u64, usize) {
-        let (mut messages, mut bytes) = (0, 0);
+        let mut messages = 0;
+        let mut bytes = 0;
         while !data.is_empty() {
             if self.prefix_filled < PREFIX_BYTES {
                 let taken = data.len().min(PREFIX_BYTES - self.prefix_filled);

@@ -145,7 +145,9 @@ async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<OpenChann
     let (first_frame_sender, is_declined) = oneshot::channel();
     let mut first_frame_sender = Some(first_frame_sender);
     let stream = InspectReader::new(stream, move |bytes: &[u8]| {
-        if let (false, Some(first_frame_sender)) = (bytes.is_empty(), first_frame_sender.take()) {
+        if let Some(first_frame_sender) = first_frame_sender.take()
+            && !bytes.is_empty()
+        {
             // The client may have given up.
             let _ = first_frame_sender.send(bytes.starts_with(DECLINING_FRAMES));
         }

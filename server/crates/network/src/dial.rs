@@ -50,6 +50,9 @@ pub async fn connect_to(address: &str) -> io::Result<TcpStream> {
 pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     let (host, _) = host_and_port(address)?;
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    if is_local {
+        return connect_to(address).await;
+    }
 
     let env_var = |name: &str| {
         let values = [name.to_owned(), name.to_lowercase()].map(std::env::var);
@@ -64,10 +67,7 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
         .no(env_var("NO_PROXY"))
         .build();
 
-    let target = format!("https://{address}")
-        .parse::<Uri>()
-        .ok()
-        .filter(|_| !is_local);
+    let target = format!("https://{address}").parse::<Uri>().ok();
     let Some((proxy, target)) = target.and_then(|uri| Some((rules.intercept(&uri)?, uri))) else {
         return connect_to(address).await;
     };

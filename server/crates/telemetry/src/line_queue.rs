@@ -63,20 +63,18 @@ impl State {
             QUEUED_BYTES_MAX
         };
         let fits = *self.bytes_mut(is_bulk) < bytes_max;
-        if let (false, Some((Item::Dropped(count), _))) = (fits, self.items.back_mut()) {
+        if !fits && let Some((Item::Dropped(count), _)) = self.items.back_mut() {
             *count += 1;
             return false;
         }
 
-        *self.bytes_mut(is_bulk) += if fits { line.len() } else { 0 };
-        self.items.push_back((
-            if fits {
-                Item::Line(line)
-            } else {
-                Item::Dropped(1)
-            },
-            is_bulk,
-        ));
+        let item = if fits {
+            *self.bytes_mut(is_bulk) += line.len();
+            Item::Line(line)
+        } else {
+            Item::Dropped(1)
+        };
+        self.items.push_back((item, is_bulk));
         self.queued_count += 1;
         fits
     }

@@ -31,7 +31,10 @@ impl Secret {
         let target = uri.path_and_query()?.as_str().strip_prefix('/')?;
         let (secret, rest) = target.split_at(target.find('/')?);
         let is_correct = bool::from(secret.as_bytes().ct_eq(self.0.as_bytes()));
-        rest.parse().ok().filter(|_| is_correct)
+        if !is_correct {
+            return None;
+        }
+        rest.parse().ok()
     }
 }
 

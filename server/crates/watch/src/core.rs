@@ -562,7 +562,8 @@ impl Core {
                 // Finish the earlier revisions, so that other threads see a consistent state.
                 core.deliver(first);
                 core.dispatched_revision = number - 1;
-                (first, bytes) = (number, 0);
+                first = number;
+                bytes = 0;
 
                 let history = Arc::clone(&core.history);
                 let wakers = std::mem::take(&mut core.wakers);
@@ -603,7 +604,8 @@ impl Core {
             // loaded above.
             if bytes > bytes_max {
                 core.deliver(first);
-                (first, bytes) = (number + 1, 0);
+                first = number + 1;
+                bytes = 0;
             }
         }
 
@@ -661,7 +663,8 @@ impl Core {
                         });
                         if builder.must_yield(self.collected_events) {
                             self.collected_events -= builder.len();
-                            (group.builder, group.has_yielded) = (None, true);
+                            group.builder = None;
+                            group.has_yielded = true;
                         } else {
                             self.collected_events += 1;
                             builder.push(revision.revision, encoded);

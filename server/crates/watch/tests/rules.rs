@@ -993,7 +993,8 @@ fn catch_up_reads_the_history_once_for_a_slow_client() {
     let mut client = store.client();
     client.create(&starting_at(watch("a"), 2));
     client.create(&starting_at(watch("b"), 2));
-    let (mut scans, mut events) = (0, 0);
+    let mut scans = 0;
+    let mut events = 0;
     for _ in 0..100 {
         while store.hub.catch_up_step().unwrap() {
             scans += 1;

@@ -221,7 +221,8 @@ impl KeyRange {
         let ends: Option<Vec<_>> = ranges.iter().map(|range| range.end()).collect();
         let end = ends.and_then(|ends| ends.into_iter().max());
         let first = ranges.iter().min_by_key(|range| &range.key)?;
-        let lease = Some(first.lease).filter(|lease| ranges.iter().all(|it| it.lease == *lease));
+        let has_one_lease = ranges.iter().all(|it| it.lease == first.lease);
+        let lease = if has_one_lease { first.lease } else { 0 };
         Some(Self {
             deleted: ranges.iter().map(|range| range.deleted).sum(),
             is_merged: true,
@@ -229,7 +230,7 @@ impl KeyRange {
                 first.op,
                 &first.key,
                 end.as_deref().unwrap_or(UNBOUNDED),
-                lease.unwrap_or(0),
+                lease,
             )
         })
     }
@@ -240,14 +241,15 @@ impl KeyRange {
         if !self.range_end.is_empty() {
             insert_key(&mut fields, "range_end", &self.range_end);
         }
-        fields.extend(
-            (self.lease != 0).then(|| ("lease".into(), format!("{:x}", self.lease).into())),
-        );
-        fields.extend(
-            self.deleted
-                .map(|deleted| ("deleted".into(), deleted.into())),
-        );
-        fields.extend(self.is_merged.then(|| ("merged".into(), true.into())));
+        if self.lease != 0 {
+            fields.insert("lease".into(), format!("{:x}", self.lease).into());
+        }
+        if let Some(deleted) = self.deleted {
+            fields.insert("deleted".into(), deleted.into());
+        }
+        if self.is_merged {
+            fields.insert("merged".into(), true.into());
+        }
         fields.into()
     }
 }

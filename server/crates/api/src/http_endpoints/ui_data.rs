@@ -76,8 +76,10 @@ pub(super) async fn recent<B>(
     recent["is_admin"] = is_admin.into();
     let auth = member.keyspace.auth();
     let has_user = !is_anonymous && auth.is_enabled();
-    let user = auth.try_resolve_user(&credentials).filter(|_| has_user);
-    recent["user"] = user.as_deref().into();
+    recent["user"] = match auth.try_resolve_user(&credentials) {
+        Some(user) if has_user => Value::from(&*user),
+        _ => Value::Null,
+    };
     Ok(recent)
 }
 

@@ -34,7 +34,10 @@ pub(crate) fn decoded_bytes<Req: 'static>(message: &[u8]) -> u64 {
 
 /// Returns `None` if the message is malformed.
 fn txn_bytes(message: &[u8], depth: u32) -> Option<usize> {
-    let (mut compares, mut successes, mut failures, mut nested_bytes) = (0, 0, 0, 0);
+    let mut compares = 0;
+    let mut successes = 0;
+    let mut failures = 0;
+    let mut nested_bytes = 0;
 
     for field in fields(message) {
         let (tag, operation) = field?;

@@ -408,8 +408,11 @@ impl Client<'_> {
 
     async fn wait(&self, resource: Resource, amount: u64) -> Permit {
         let auth = self.member.keyspace.auth();
-        let user = || auth.try_resolve_user(&credentials(self.headers, self.extensions));
-        let user = auth.is_enabled().then(user).flatten();
+        let user = if auth.is_enabled() {
+            auth.try_resolve_user(&credentials(self.headers, self.extensions))
+        } else {
+            None
+        };
 
         let pool = self.throttle.pool(resource);
         let started = Instant::now();

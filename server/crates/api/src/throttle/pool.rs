@@ -432,10 +432,11 @@ impl Permit {
     /// Changes the amount, or returns false if it does not fit. Waiters go first, unless this
     /// permit has waited itself.
     pub fn try_resize(&mut self, amount: u64) -> bool {
-        let Some(more) = amount.checked_sub(self.amount).filter(|more| *more > 0) else {
+        if amount <= self.amount {
             self.resize(amount);
             return true;
-        };
+        }
+        let more = amount - self.amount;
 
         let mut state = self.pool.state.lock();
         let held = state.held(self.connection);

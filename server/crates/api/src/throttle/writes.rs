@@ -159,14 +159,18 @@ impl Client<'_> {
                 .held(self.connection)
                 > BUSY_CONNECTION_BYTES
         };
-        cost.reads
-            .extend(cost.get_on_conflict.take().filter(|_| is_busy()));
+        if let Some(get) = cost.get_on_conflict.take()
+            && is_busy()
+        {
+            cost.reads.push(get);
+        }
 
         let mut total = PROPOSAL_COST + cost.operations + request_bytes / BYTES_PER_COST;
         let mut memory = None;
         if !cost.reads.is_empty() {
             let (read_cost, permit) = Box::pin(self.measure(cost.reads)).await?;
-            (total, memory) = (total + read_cost, permit);
+            total += read_cost;
+            memory = permit;
         }
 
         let pool = self.throttle.pool(Resource::Writes);
@@ -372,7 +376,8 @@ impl WriteLimit {
 
         // Under constant load, only a drained queue shows the latency without queueing.
         if now - state.probed > PROBE_INTERVAL.max(100 * base_latency) {
-            (state.lowest_latency, state.probed) = (latency, now);
+            state.lowest_latency = latency;
+            state.probed = now;
             return Some(LIMIT_MIN);
         }
 
@@ -415,7 +420,8 @@ mod tests {
 
         while now - start < duration {
             let latency = base_latency.max(Duration::from_micros(limit * 10));
-            (applied, slowest) = (applied + limit, slowest.max(latency));
+            applied += limit;
+            slowest = slowest.max(latency);
             limit = limiter
                 .observe(now, now + latency, || busy(limit))
                 .unwrap_or(limit);

@@ -115,7 +115,7 @@ impl<S: LocalService> RequestContext<S> {
     /// 7240).
     fn wait_seconds(&self, query: &Query) -> Result<Option<i64>, Problem> {
         if let Some(seconds) = query.integer("wait", 0)? {
-            return Ok(Some(seconds.min(WAIT_SECONDS_MAX)).filter(|seconds| *seconds > 0));
+            return Ok((seconds > 0).then_some(seconds.min(WAIT_SECONDS_MAX)));
         }
         // RFC 7240 requires ignoring unknown preferences.
         Ok(header_values(&self.parts.headers, PREFER)

@@ -101,17 +101,17 @@ impl<S: LocalService> RequestContext<S> {
             pairs.iter().map(|kv| kv_to_json(kv, with_values)).collect(),
         );
 
-        let next = pairs
-            .last()
-            .filter(|_| response.more)
-            .map(|last| next_page_url(prefix, &last.key, revision, limit, with_values))
-            .map(|url| {
-                if serializable {
-                    url + "&serializable=true"
-                } else {
-                    url
-                }
-            });
+        let next = if response.more
+            && let Some(last) = pairs.last()
+        {
+            let mut url = next_page_url(prefix, &last.key, revision, limit, with_values);
+            if serializable {
+                url.push_str("&serializable=true");
+            }
+            Some(url)
+        } else {
+            None
+        };
         if let Some(next) = &next {
             page.insert("next".into(), next.clone().into());
         }

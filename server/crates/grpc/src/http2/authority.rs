@@ -44,11 +44,12 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
         .filter(|(flag, _)| flags & flag != 0)
         .map(|(_, bytes)| bytes)
         .sum::<usize>();
-    let padding = payload
-        .first()
-        .filter(|_| flags & PADDED.0 != 0)
-        .copied()
-        .unwrap_or(0);
+    let is_padded = flags & PADDED.0 != 0;
+    let padding = if is_padded {
+        payload.first().copied().unwrap_or(0)
+    } else {
+        0
+    };
     let end = payload.len().saturating_sub(padding.into());
     let Some(block) = payload.get_mut(start..end) else {
         return;
@@ -180,7 +181,8 @@ fn huffman_decode(encoded: &[u8]) -> Option<(Vec<u8>, usize)> {
         if let Some(character) = character {
             text.push(*character);
             text_bits = position + 1;
-            (code, code_bits) = (0, 0);
+            code = 0;
+            code_bits = 0;
         } else if code_bits == CODE_BITS_MAX {
             return None;
         }

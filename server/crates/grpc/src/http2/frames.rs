@@ -137,10 +137,11 @@ impl FrameQueue {
             };
             let start = self.inspected + HEADER_BYTES;
             let fits = header.payload_bytes <= PAYLOAD_BYTES_MAX;
-            let payload = self
-                .bytes
-                .get_mut(start..start + header.payload_bytes)
-                .filter(|_| fits);
+            let payload = if fits {
+                self.bytes.get_mut(start..start + header.payload_bytes)
+            } else {
+                None
+            };
             if payload.is_none() && header.kind == HEADERS && fits {
                 return;
             }

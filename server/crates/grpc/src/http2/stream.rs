@@ -172,7 +172,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
         self.outgoing.buffer().extend_from_slice(bytes);
         let pings = &mut self.pings;
         self.outgoing.inspect(|header, _| {
-            if let (frames::HEADERS | frames::DATA, Some(pings)) = (header.kind, &mut *pings) {
+            if matches!(header.kind, frames::HEADERS | frames::DATA)
+                && let Some(pings) = &mut *pings
+            {
                 pings.record_response();
             }
             ControlFlow::Continue(())

@@ -200,11 +200,15 @@ impl ServerTls {
         };
 
         let mut reason = None;
-        if let (true, Some(address)) = (self.verifies_sans, remote.address) {
+        if self.verifies_sans
+            && let Some(address) = remote.address
+        {
             let san_check = addresses::check(&certificate, address.ip()).await;
             reason = san_check.err().map(|error| error.to_string());
         }
-        if let (None, Some(revocations)) = (&reason, &self.revocations) {
+        if reason.is_none()
+            && let Some(revocations) = &self.revocations
+        {
             reason = revocations
                 .check(chain)
                 .err()

@@ -183,11 +183,11 @@ fn listen_tls(options: &Options) -> anyhow::Result<Option<TlsSettings>> {
             .rsplit_once(':')
             .map_or("", |(host, _)| host)
             .trim_matches(['[', ']']);
-        let hosts: Vec<_> = Some(host)
-            .filter(|host| !host.is_empty())
-            .map(str::to_owned)
-            .into_iter()
-            .collect();
+        let hosts = if host.is_empty() {
+            Vec::new()
+        } else {
+            vec![host.to_owned()]
+        };
         let years = options.self_signed_cert_validity;
         let generated = tls::generate(&directory, &hosts, years)?;
         settings.use_self_signed(&generated.cert_file, &generated.key_file);
@@ -239,7 +239,8 @@ fn bind_metrics(
     let address = Address::from_url(&parsed)?;
     let socket = BoundSocket::bind(&address, false)?;
     tracing::info!(address = url, "gRPC proxy listening for metrics");
-    Ok((socket, endpoint(tls.filter(|_| secure), Traffic::Metrics)?))
+    let tls = if secure { tls } else { None };
+    Ok((socket, endpoint(tls, Traffic::Metrics)?))
 }
 
 async fn connect(options: &Options) -> anyhow::Result<Cluster> {

@@ -139,7 +139,7 @@ fn parse_duration_flag(text: &str) -> anyhow::Result<Duration> {
 }
 
 fn optional_path(text: &str) -> Option<std::path::PathBuf> {
-    Some(text).filter(|text| !text.is_empty()).map(Into::into)
+    (!text.is_empty()).then(|| text.into())
 }
 
 impl Options {

@@ -203,7 +203,8 @@ impl ClientStream {
     fn choose_id(&self, requested: i64) -> Option<i64> {
         let mut watches = self.watches.lock();
         if requested != 0 {
-            return Some(requested).filter(|id| !watches.by_id.contains_key(id));
+            let is_free = !watches.by_id.contains_key(&requested);
+            return is_free.then_some(requested);
         }
         let free = (watches.next_id..).find(|id| !watches.by_id.contains_key(id))?;
         watches.next_id = free + 1;
