@@ -1,7 +1,8 @@
 //! Degraded conditions: high latency, low bandwidth, slow disks and process pauses.
 //!
-//! Each test prints its measurements. `make bench SUITE=degraded` also runs them against etcd, and
-//! tabulates both.
+//! Each test prints its measurements, which `--nocapture` shows. `METASTORE_TEST_SUBJECT=etcd`
+//! measures etcd for comparison. On an idle machine, `METASTORE_TEST_SUBJECT=metastore` checks
+//! stricter thresholds.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -26,7 +27,7 @@ async fn with_test_timeout(test: impl Future<Output = ()>) {
     metastore_tests::with_test_timeout(TEST_TIMEOUT, test).await;
 }
 
-/// Prints a row of the `make bench SUITE=degraded` table.
+/// Prints one measurement.
 fn report(row: impl Display, value: impl Display) {
     println!("\ndegraded: {row}: {value}");
 }
@@ -35,8 +36,8 @@ fn milliseconds(time: Duration) -> String {
     format!("{} ms", time.as_millis())
 }
 
-/// Returns `goal` under `make bench SUITE=degraded`, which has the machine to itself, and the
-/// looser `when_busy` otherwise.
+/// Returns `goal` with `METASTORE_TEST_SUBJECT=metastore`, which is meant for an idle machine, and
+/// the looser `when_busy` otherwise.
 fn threshold<T>(goal: T, when_busy: T) -> T {
     match std::env::var("METASTORE_TEST_SUBJECT").as_deref() {
         Ok("metastore") => goal,
