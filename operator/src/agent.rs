@@ -163,7 +163,8 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         match take_snapshot(settings, &next_file).await {
             Ok(next) => {
                 std::fs::rename(&next_file, &file)?;
-                (created_at, (snapshot, live)) = (now, next);
+                created_at = now;
+                (snapshot, live) = next;
             }
             Err(error) => {
                 tracing::warn!(%error, "keeping the earlier snapshot");

@@ -187,7 +187,9 @@ pub async fn reconcile_backup_once(
 
     let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
     let new_outcome = serialize_backup_outcome(&decision.status).filter(|new| Some(new) != outcome);
-    if let Some(new) = new_outcome.filter(|_| !observed.is_expired) {
+    if !observed.is_expired
+        && let Some(new) = new_outcome
+    {
         merge_annotations(
             &api,
             &observed.name,
@@ -199,7 +201,7 @@ pub async fn reconcile_backup_once(
         write_status(&api, &observed.name, &decision.status).await?;
     }
     let is_finished = matches!(observed.job, JobState::Succeeded(_) | JobState::Failed(_));
-    if let Some(purpose) = awaited_purpose.filter(|_| is_finished) {
+    if is_finished && let Some(purpose) = awaited_purpose {
         let job = job_name(&observed.name, purpose);
         delete_lingering_job(&context.client, &observed.namespace, &job).await?;
     }
@@ -362,12 +364,12 @@ fn build_job(
     };
 
     let job = job_name(name, purpose);
-    match cluster.filter(|_| purpose == JobPurpose::Backup) {
-        Some((cluster, origin)) => {
+    match cluster {
+        Some((cluster, origin)) if purpose == JobPurpose::Backup => {
             let endpoint = cluster.client_url(member, uses_tls);
             builder.backup(&job, source, &cluster, &endpoint, to_json(origin))
         }
-        None => builder.for_artifact(&job, purpose.as_str(), source),
+        _ => builder.for_artifact(&job, purpose.as_str(), source),
     }
 }
 

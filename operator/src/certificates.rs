@@ -186,8 +186,9 @@ pub(crate) async fn observe(
             let ca = ca_by_name.get(ca);
             if leaf.needs_issuing(secret.as_ref(), ca, now, renewal_horizon) {
                 observed.due.push(leaf.secret.clone());
-                let missing_ca = leaf.ca.clone().filter(|_| ca.is_none());
-                observed.missing_cas.extend(missing_ca);
+                if ca.is_none() {
+                    observed.missing_cas.extend(leaf.ca.clone());
+                }
             }
         }
 
@@ -431,7 +432,7 @@ fn issue(
     ca: &CertificateAuthority,
     existing: Option<&Secret>,
 ) -> anyhow::Result<TlsEntries> {
-    let kept = existing.filter(|_| !ca.has_signing_key());
+    let kept = if ca.has_signing_key() { None } else { existing };
     let kept = kept.and_then(|it| secret_string(it, "tls.crt").zip(secret_string(it, "tls.key")));
     let (certificate, key) = match kept {
         Some(key_pair) => key_pair,
@@ -477,7 +478,9 @@ pub(crate) async fn issue_for_user(
     // The successor of a lost CA signs no server certificate until clients have had a long pause to
     // trust it. A user's certificate could expire meanwhile, and only the members must trust it.
     let mut kept = existing;
-    if let Some(expiry) = due_expiry.filter(|_| !ca.has_signing_key()) {
+    if !ca.has_signing_key()
+        && let Some(expiry) = due_expiry
+    {
         let bundle = current_trust_bundle(api, &leaves).await?;
         let delay = to_signed(PEER_ROTATION_DELAY);
         let is_trusted = bundle == Some(ca.trust_bundle())
@@ -777,8 +780,10 @@ impl CertificateAuthority {
     /// # Errors
     /// Fails if the CA's certificate or key is not valid PEM. Restore or delete its Secret.
     pub fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
-        let next = self.next.as_ref().filter(|_| !self.has_signing_key());
-        let (certificate, key) = next.unwrap_or(&self.current);
+        let (certificate, key) = match &self.next {
+            Some(next) if !self.has_signing_key() => next,
+            _ => &self.current,
+        };
         Ok(Issuer::from_ca_cert_pem(
             certificate,
             KeyPair::from_pem(key)?,

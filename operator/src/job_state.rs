@@ -125,8 +125,9 @@ fn is_kept_running_by_sidecar(pod: &Pod, has_succeeded: bool) -> bool {
             .as_ref()
             .is_some_and(|state| state.running.is_some())
     });
-    let termination = agent_termination(pod).filter(|_| sidecar_is_running);
-    termination.is_some_and(|termination| (termination.exit_code == 0) == has_succeeded)
+    sidecar_is_running
+        && agent_termination(pod)
+            .is_some_and(|termination| (termination.exit_code == 0) == has_succeeded)
 }
 
 fn last_message(pods: &[Pod], succeeded: bool) -> Option<String> {

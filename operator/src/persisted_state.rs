@@ -97,9 +97,10 @@ fn parse_replacement(line: &str) -> anyhow::Result<(String, Timestamp)> {
 }
 
 fn json_unless_default<T: Default + PartialEq + Serialize>(value: &T) -> Option<String> {
-    serde_json::to_string(value)
-        .ok()
-        .filter(|_| *value != T::default())
+    if *value == T::default() {
+        return None;
+    }
+    serde_json::to_string(value).ok()
 }
 
 /// Serializes the state as ConfigMap data.

@@ -30,8 +30,11 @@ impl Session {
         });
 
         let token = clients.values().find_map(MemberClient::token);
-        let token = token.filter(|_| observed.login == LoginState::Operator);
-        let login = token.map(|token| (fingerprint(passwords), token.to_owned()));
+        let login = if observed.login == LoginState::Operator {
+            token.map(|token| (fingerprint(passwords), token.to_owned()))
+        } else {
+            None
+        };
         Self { clients, login }
     }
 }

@@ -102,7 +102,9 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
     // A cluster that cannot be read is no excuse.
     let known = cluster.as_ref().ok().and_then(Option::as_ref);
     let key = (namespace, user.name_any());
-    (context.telemetry).record_user(&key, user_needs_attention(user, known));
+    context
+        .telemetry
+        .record_user(&key, user_needs_attention(user, known));
 
     let cluster = cluster?;
     let Some((reason, message)) = user_wait_reason(user, cluster.as_ref()) else {
@@ -124,13 +126,13 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
         .as_ref()
         .and_then(|persisted| persisted.cluster_id);
     let id = format!("{:x}", id.unwrap_or(0));
-    let client = applier.leader().ok();
-    let admin = client
-        .filter(|_| may_change_users(cluster.spec, observed))
-        .map(|client| UserAdmin {
+    let admin = match applier.leader() {
+        Ok(client) if may_change_users(cluster.spec, observed) => Some(UserAdmin {
             client,
             cluster_id: &id,
-        });
+        }),
+        _ => None,
+    };
     let uses_tls = observed.service_uses_tls(cluster.spec);
     if let Err(error) = sync_users(applier.context, cluster, uses_tls, admin, applier.now).await {
         tracing::warn!(

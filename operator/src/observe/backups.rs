@@ -189,7 +189,8 @@ impl Outcomes {
                 _ if is_from_the_future(taken_at, now) => continue,
                 JobPhase::Succeeded => {
                     outcomes.succeeded_at = Some(taken_at);
-                    (outcomes.last_failed, outcomes.verification_failed) = (None, None);
+                    outcomes.last_failed = None;
+                    outcomes.verification_failed = None;
                 }
                 JobPhase::Failed if status.has_condition(conditions::VERIFIED, "False") => {
                     outcomes.verification_failed = Some(backup.name_any())

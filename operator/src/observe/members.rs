@@ -201,8 +201,10 @@ fn restore_result(pod: &Pod) -> Option<String> {
         .flatten();
     let restore = containers.find(|container| container.name == names::RESTORE_CONTAINER)?;
     let termination = restore.state.as_ref()?.terminated.as_ref()?;
-    let message = termination.message.clone();
-    message.filter(|_| termination.exit_code == 0)
+    if termination.exit_code != 0 {
+        return None;
+    }
+    termination.message.clone()
 }
 
 /// When the server container started. `None` if it is not running or has restarted.

@@ -120,7 +120,8 @@ impl<'a> AdminSession<'a> {
         let written =
             written.with_context(|| format!("recording users in the ConfigMap {name}"))?;
 
-        (self.record, self.identity) = (record, Some(written.metadata));
+        self.record = record;
+        self.identity = Some(written.metadata);
         Ok(())
     }
 
@@ -381,7 +382,7 @@ impl<'a> AdminSession<'a> {
         let password = login.map_or("", |login| login.password.as_str());
         let is_current = login.is_some_and(|login| login.is_current);
         let in_effect = || login.map(|login| login.applied.clone());
-        *applied = in_effect().filter(|_| is_current);
+        *applied = if is_current { in_effect() } else { None };
 
         let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
         let mut changes = user_changes(&name, &permissions, roles, is_current, observed);

@@ -190,12 +190,15 @@ impl<'a> UserSecrets<'a> {
     ) -> anyhow::Result<()> {
         let cluster = self.cluster.name;
         let tls = &self.cluster.spec.tls;
-        let Some(issuer) = tls.issuer.as_ref().filter(|_| tls.client.client_auth) else {
-            let message = format!(
-                "the MetaStoreCluster {cluster} ignores certificates: set its \
-                 tls.client.clientAuth, or create a user with a password"
-            );
-            return Err(rejection(reasons::CERTIFICATE_UNAVAILABLE, message));
+        let issuer = match &tls.issuer {
+            Some(issuer) if tls.client.client_auth => issuer,
+            _ => {
+                let message = format!(
+                    "the MetaStoreCluster {cluster} ignores certificates: set its \
+                     tls.client.clientAuth, or create a user with a password"
+                );
+                return Err(rejection(reasons::CERTIFICATE_UNAVAILABLE, message));
+            }
         };
         if issuer.secrets.is_some() {
             let message = format!(

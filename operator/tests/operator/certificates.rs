@@ -305,7 +305,8 @@ fn clients_get_the_rotation_pause_to_trust_the_successor_of_a_lost_ca() {
     with_cluster(0, |cluster| {
         let mut ca = test_ca(cluster);
         ca.current.1.clear();
-        (ca.next, ca.last_step_at) = (Some(new_ca(cluster).unwrap()), Some(start));
+        ca.next = Some(new_ca(cluster).unwrap());
+        ca.last_step_at = Some(start);
 
         for (expiry, now, waits) in [
             (10_000, 59, true),

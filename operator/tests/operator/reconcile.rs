@@ -140,13 +140,9 @@ impl Server {
             .all(plural)
             .map(|(_, object)| object.clone())
             .collect();
-        items.extend(
-            world
-                .other_pods
-                .iter()
-                .filter(|_| plural == "pods")
-                .cloned(),
-        );
+        if plural == "pods" {
+            items.extend(world.other_pods.iter().cloned());
+        }
         json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": "1"}, "items": items})
     }
 

@@ -309,7 +309,8 @@ fn operator_handles_every_object_that_the_schemas_accept() {
             render(&spec, &store);
             decide(&spec, &Observation::default(), now);
 
-            (spec.paused, spec.hibernated) = (false, false);
+            spec.paused = false;
+            spec.hibernated = false;
             let mut observed = running_cluster(&cluster(&spec, &store));
             observed.tasks = vec![TaskObservation {
                 spec: task,

@@ -360,7 +360,7 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
             "conditions",
         ]
         .contains(&name.as_str());
-        if let Some(inner) = inner.filter(|_| !is_builtin) {
+        if !is_builtin && let Some(inner) = inner {
             let separator = if str_at(field, "type") == "array" {
                 "[]."
             } else {

@@ -102,9 +102,10 @@ pub fn awaited_job(status: &BackupStatus, is_expired: bool, now: Timestamp) -> O
         JobPhase::Pending | JobPhase::Running => Some(JobPurpose::Backup),
         JobPhase::Verifying => Some(JobPurpose::Verify),
         JobPhase::Succeeded if status.unconfirmed => Some(JobPurpose::Check),
-        JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => next_check(status)
-            .filter(|at| *at <= now)
-            .map(|_| JobPurpose::Check),
+        JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => {
+            let is_due = next_check(status).is_some_and(|at| at <= now);
+            is_due.then_some(JobPurpose::Check)
+        }
     }
 }
 

@@ -149,7 +149,7 @@ pub fn decide_schedule(
         .into_iter()
         .chain(retry_at.filter(|at| *at > now))
         .min();
-    status.next_schedule_time = next.filter(|_| !spec.suspend).map(Time);
+    status.next_schedule_time = if spec.suspend { None } else { next.map(Time) };
     status.last_successful = observed.last_successful().map(|record| record.name.clone());
 
     let readiness = match (&observed.missing, retry) {
@@ -281,8 +281,13 @@ fn due_backup(
     }
 
     // Name the backup after its due time, so that a retry after a crash creates no duplicate.
-    let timestamp = due.filter(|_| !is_run_now).unwrap_or(now);
+    let timestamp = if is_run_now { now } else { due.unwrap_or(now) };
     let name = format!("{}-{}", observed.name, timestamp.strftime("%Y%m%d%H%M%S"));
     status.last_run_now.clone_from(&observed.run_now);
-    Some((name, observed.run_now.clone().filter(|_| is_run_now)))
+    let run_now = if is_run_now {
+        observed.run_now.clone()
+    } else {
+        None
+    };
+    Some((name, run_now))
 }

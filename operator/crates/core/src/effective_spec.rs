@@ -191,20 +191,24 @@ fn shrinking_error(
     spec: &ClusterSpec,
     spec_context: &SpecContext,
 ) -> Option<(&'static str, String)> {
+    if spec.storage.auto_grow.is_some() {
+        return None;
+    }
+
     // A provisioner may round a request up, and an expansion may have failed.
     let sizes = spec_context
         .claims
         .iter()
         .map(|it| it.requested_bytes.min(it.capacity_bytes));
-    let smallest = sizes.min().filter(|_| spec.storage.auto_grow.is_none())?;
+    let smallest = sizes.min()?;
+    if spec.storage.size.units()? >= smallest {
+        return None;
+    }
 
-    (spec.storage.size.units()? < smallest).then(|| {
-        let size = QuantityText::from_bytes(smallest).0;
-        let message = format!(
-            "volumes cannot shrink: set storage.size to {size}, or restore into a new cluster"
-        );
-        (reasons::VOLUMES_CANNOT_SHRINK, message)
-    })
+    let size = QuantityText::from_bytes(smallest).0;
+    let message =
+        format!("volumes cannot shrink: set storage.size to {size}, or restore into a new cluster");
+    Some((reasons::VOLUMES_CANNOT_SHRINK, message))
 }
 
 fn fits_in(quantity: &QuantityText, bytes: u64) -> bool {

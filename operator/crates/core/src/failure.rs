@@ -50,7 +50,9 @@ pub fn status_after_action(
             let error = old
                 .iter()
                 .find(|old| old.reason == reasons::RECONCILE_FAILED);
-            if let Some(error) = error.filter(|_| forbidden.is_none()) {
+            if forbidden.is_none()
+                && let Some(error) = error
+            {
                 set_progress_error(
                     &mut status,
                     reasons::RECONCILE_FAILED,

@@ -207,8 +207,10 @@ impl Assessor<'_> {
     /// a rollback, each further replacement would take down another node.
     fn has_learner_failed(&self, member: &MemberObservation) -> bool {
         let is_learner = list_entry_of(self.observed, member).is_some_and(|it| it.is_learner);
-        let Some(pod) = (member.pod.as_ref()).filter(|_| is_learner && is_pod_current(member))
-        else {
+        if !is_learner || !is_pod_current(member) {
+            return false;
+        }
+        let Some(pod) = &member.pod else {
             return false;
         };
         if self.is_node_down(member) {
@@ -308,8 +310,8 @@ impl Assessor<'_> {
 
     /// A Pod on a lost node terminates forever.
     fn is_stuck_terminating(&self, pod: &PodObservation) -> bool {
-        let deadline = pod.node_unresponsive_since.filter(|_| pod.is_terminating);
-        deadline.is_some_and(|at| has_elapsed(self.now, at, KUBELET_TIMEOUT))
+        let deadline = pod.node_unresponsive_since;
+        pod.is_terminating && deadline.is_some_and(|at| has_elapsed(self.now, at, KUBELET_TIMEOUT))
     }
 
     fn can_repair_itself(&self, member: &MemberObservation) -> bool {
@@ -358,8 +360,10 @@ impl Assessor<'_> {
     /// on a lost node is stale.
     fn running_since(&self, member: &MemberObservation) -> Option<Timestamp> {
         let pod = member.pod.as_ref()?;
+        if pod.is_terminating || self.is_node_down(member) {
+            return None;
+        }
         pod.running_since
-            .filter(|_| !pod.is_terminating && !self.is_node_down(member))
     }
 
     /// Returns when the member stopped serving. A new template resets this time, because it may fix
@@ -379,8 +383,10 @@ impl Assessor<'_> {
 
     /// Returns when the member stopped serving, if it has been down for `unhealthyAfter`.
     fn timed_out_since(&self, member: &MemberObservation) -> Option<Timestamp> {
+        if self.is_loading(member) {
+            return None;
+        }
         self.failing_since(member)
-            .filter(|_| !self.is_loading(member))
             .filter(|since| self.has_elapsed_since_outage(*since, self.timeouts.unhealthy_after))
     }
 

@@ -154,8 +154,10 @@ pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
 /// Returns a leadership transfer away from this member, or `None` if it is not the leader or no
 /// healthy voter can take over.
 pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Action> {
-    let is_leader = context.observed.leader_id() == Some(from);
-    let to = pick_transferee(context, from).filter(|_| is_leader)?;
+    if context.observed.leader_id() != Some(from) {
+        return None;
+    }
+    let to = pick_transferee(context, from)?;
     Some(Action::MoveLeader { from, to })
 }
 

@@ -39,7 +39,10 @@ pub(crate) fn spec_rejection(
         return reject(reasons::INVALID_SPEC, error.to_string());
     }
     let secret = spec.auth.root_secret_ref.as_ref();
-    if let Some(secret) = secret.filter(|_| spec.auth.enabled && !observed.has_root_password) {
+    if spec.auth.enabled
+        && !observed.has_root_password
+        && let Some(secret) = secret
+    {
         let message = format!("the Secret {} has no `password` key", secret.name);
         return reject(reasons::SECRET_NOT_FOUND, message);
     }
@@ -126,7 +129,9 @@ fn quota_error(observed: &Observation) -> Option<String> {
         .filter(|it| *it < current.quota_bytes)?;
 
     let used = current.quota_used_bytes;
-    (used.saturating_mul(100) >= desired.saturating_mul(FULL_PERCENT.cast_signed())).then(|| {
+    let would_be_full =
+        used.saturating_mul(100) >= desired.saturating_mul(FULL_PERCENT.cast_signed());
+    would_be_full.then(|| {
         format!(
             "the data does not fit into a quota of {desired} bytes: raise config.quota (or, without it, \
              storage.size), or delete keys and compact"
@@ -148,7 +153,9 @@ fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Optio
         || seed.is_some_and(|member| {
             member.phase == MemberPhase::Running || member.probe.response().is_some()
         });
-    (spec.bootstrap.restore.is_none() && persisted.restore.is_none() && !has_data).then(|| {
+    let was_removed_early =
+        spec.bootstrap.restore.is_none() && persisted.restore.is_none() && !has_data;
+    was_removed_early.then(|| {
         format!(
             "bootstrap.restore was removed before {backup} was restored. Wait for the restore, or recreate this object \
              with bootstrap.restore. To start empty, delete this object, the ConfigMap {} and the volumes",
@@ -158,19 +165,23 @@ fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Optio
 }
 
 fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
+    if !spec.image.digest.is_empty() {
+        return None;
+    }
+
     // Members report the etcd API version, so the MetaStore version comes from the image tags.
     let tags = observed.members.iter();
     let tags = tags.filter_map(|member| member.pod.as_ref()?.image_tag.as_deref());
     let running = tags.filter_map(Version::parse).min()?;
-    let desired = spec.version.as_deref().and_then(Version::parse);
-    let desired = desired.filter(|_| spec.image.digest.is_empty())?;
-    let is_unsupported = !is_version_change_allowed(running, desired, spec.upgrade.allow_downgrade);
-    is_unsupported.then(|| {
-        let problem = if is_version_change_allowed(running, desired, true) {
-            "is a downgrade. To allow it, set upgrade.allowDowngrade"
-        } else {
-            "is not supported: an upgrade must stay on the same minor version or move to the next one"
-        };
-        format!("members run {running}, and {desired} {problem}")
-    })
+    let desired = spec.version.as_deref().and_then(Version::parse)?;
+    if is_version_change_allowed(running, desired, spec.upgrade.allow_downgrade) {
+        return None;
+    }
+
+    let problem = if is_version_change_allowed(running, desired, true) {
+        "is a downgrade. To allow it, set upgrade.allowDowngrade"
+    } else {
+        "is not supported: an upgrade must stay on the same minor version or move to the next one"
+    };
+    Some(format!("members run {running}, and {desired} {problem}"))
 }

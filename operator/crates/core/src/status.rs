@@ -645,15 +645,17 @@ fn member_problem(
             "a member has no StatefulSet",
         ));
     }
+
+    if !has_all_members(context, status) {
+        return None;
+    }
     let is_slow = |m: &&MemberStatus| {
-        let since = m.since.as_ref().filter(|_| m.state == MemberState::Slow);
-        since.is_some_and(|since| context.has_elapsed(since.0, context.timeouts.unhealthy_after))
+        let since = m.since.as_ref();
+        let timeout = context.timeouts.unhealthy_after;
+        m.state == MemberState::Slow
+            && since.is_some_and(|since| context.has_elapsed(since.0, timeout))
     };
-    let slow = status
-        .members
-        .iter()
-        .find(is_slow)
-        .filter(|_| has_all_members(context, status))?;
+    let slow = status.members.iter().find(is_slow)?;
     Some(false_condition(
         reasons::MEMBER_SLOW,
         format_name_and_message(slow),
@@ -792,11 +794,13 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         );
     }
 
-    match status
-        .capacity
-        .as_ref()
-        .filter(|_| observed.responses().next().is_some())
-    {
+    let is_any_responding = observed.responses().next().is_some();
+    let capacity = if is_any_responding {
+        status.capacity.as_ref()
+    } else {
+        None
+    };
+    match capacity {
         // As after a restore: only a write raises the alarm. A mirror has its source's quota.
         Some(capacity) if capacity.quota_used_percent >= 100 && !observed.is_mirroring() => {
             let message = format!(
@@ -838,10 +842,8 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
 
     let is_late = |due: Timestamp| context.has_elapsed(due, BACKUP_GRACE);
     // A history archive can replace a schedule that was deleted.
-    let next_due = backups
-        .next_due
-        .filter(|_| backups.has_schedule || history.is_none());
-    if next_due.is_some_and(is_late) {
+    let expects_backups = backups.has_schedule || history.is_none();
+    if expects_backups && backups.next_due.is_some_and(is_late) {
         let message = if backups.has_schedule {
             "a scheduled backup is missing or unverified"
         } else {

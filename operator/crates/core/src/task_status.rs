@@ -74,11 +74,10 @@ pub fn task_success_record(
     let has_started = recorded_uid(task, persisted).is_some()
         || task_start_record(task, step, persisted).is_some();
     let is_needed = has_started && phase == JobPhase::Succeeded && !has_succeeded(task, persisted);
-    task.metadata
-        .name
-        .clone()
-        .filter(|_| is_needed)
-        .map(StateUpdate::TaskSucceeded)
+    if !is_needed {
+        return None;
+    }
+    task.metadata.name.clone().map(StateUpdate::TaskSucceeded)
 }
 
 fn has_succeeded(task: &MetaStoreTask, persisted: &PersistedState) -> bool {

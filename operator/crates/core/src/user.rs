@@ -97,7 +97,8 @@ impl UserChange {
 /// Whether the first permission allows everything that the second does. As in etcd, an empty range
 /// end means a single key, and `\0` means all keys from there on.
 fn covers(outer: (&KeyRange, Access), inner: (&KeyRange, Access)) -> bool {
-    let (((key, end), access), ((inner_key, inner_end), inner_access)) = (outer, inner);
+    let ((key, end), access) = outer;
+    let ((inner_key, inner_end), inner_access) = inner;
     let reaches_the_end = match (end.as_slice(), inner_end.as_slice()) {
         ([], []) => key == inner_key,
         ([0], _) => true,

@@ -450,7 +450,8 @@ fn failed_or_unverified_backup_is_retried_with_backoff() {
         let mut name = "first".to_owned();
         for minutes in [1, 2, 4, 8, 16, 32, 64, 128, 256, 360, 360] {
             let mut backup = scheduled_backup(&name, phase, None);
-            (backup.record.taken_at, backup.record.is_verified) = (time, false);
+            backup.record.taken_at = time;
+            backup.record.is_verified = false;
             observed.backups.push(backup);
             time += SignedDuration::from_mins(minutes);
 
@@ -468,7 +469,8 @@ fn failed_or_unverified_backup_is_retried_with_backoff() {
             );
 
             let retry = decide_schedule(&yearly, &observed, time);
-            (name, observed.status) = (retry.new_backup.unwrap().0, retry.status);
+            name = retry.new_backup.unwrap().0;
+            observed.status = retry.status;
             assert!(
                 observed
                     .backups

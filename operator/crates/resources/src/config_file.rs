@@ -137,10 +137,10 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     for (key, text) in &config.extra_config {
         // Text stays text, even if it looks like JSON.
         let is_typed = TYPED_KEYS.iter().any(|it| it.keys.contains(&key.as_str()));
-        let value = serde_json::from_str::<Value>(text)
-            .ok()
-            .filter(|_| is_typed);
-        let value = value.unwrap_or_else(|| Value::from(text.as_str()));
+        let value = match serde_json::from_str::<Value>(text) {
+            Ok(value) if is_typed => value,
+            _ => Value::from(text.as_str()),
+        };
         file.entry(key.clone()).or_insert(value);
     }
 

@@ -939,7 +939,8 @@ fn client_namespaces_admit_only_the_labelled_pods() {
 #[test]
 fn days_are_rendered_as_hours() {
     let mut spec = secure_spec();
-    (spec.config.compaction.retention, spec.tls.duration) = ("2d".into(), "90d".into());
+    spec.config.compaction.retention = "2d".into();
+    spec.tls.duration = "90d".into();
     let cluster = &test_cluster(&spec);
     assert!(config_file(cluster, "a", &MemberStart::Run).contains(r#"retention: "48h""#));
 

@@ -64,5 +64,8 @@ fn from_environment(server: &Uri) -> Option<String> {
         .all("http://proxy")
         .no(exceptions)
         .build();
-    variable(name).filter(|_| !is_local && matcher.intercept(server).is_some())
+    if is_local || matcher.intercept(server).is_none() {
+        return None;
+    }
+    variable(name)
 }

@@ -17,7 +17,10 @@ pub(crate) async fn wait_for_rollout(
         let status = plugin.cluster(&name).await?.status.unwrap_or_default();
         let is_observed = status.observed_generation >= desired.metadata.generation;
         let find = |kind: &str, desired: &str| {
-            let mut conditions = status.conditions.iter().filter(|_| is_observed);
+            if !is_observed {
+                return None;
+            }
+            let mut conditions = status.conditions.iter();
             conditions.find(|condition| condition.type_ == kind && condition.status == desired)
         };
         let blocker = find("Accepted", "False").or_else(|| find("Paused", "True"));

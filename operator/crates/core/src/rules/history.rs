@@ -130,6 +130,12 @@ pub(crate) fn verify_history(context: &Context<'_>) -> Option<Step> {
     let is_due =
         context.observed.history.test_restore == JobState::Missing && is_test_restore_due(context);
     let has_store = context.observed.history.missing_store.is_none();
-    (is_due && has_store && context.health == ClusterHealth::Healthy && is_archive_current(context))
-        .then(|| Step::act(Action::VerifyHistory, "test-restoring the history"))
+    let is_healthy = context.health == ClusterHealth::Healthy;
+    if !is_due || !has_store || !is_healthy || !is_archive_current(context) {
+        return None;
+    }
+    Some(Step::act(
+        Action::VerifyHistory,
+        "test-restoring the history",
+    ))
 }

@@ -192,6 +192,9 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
 
     let name = listed_name(observed, learner)?;
     let remove = |why| Step::act(Action::remove_member(learner.id, name), why);
+    let is_intact = |member: &MemberObservation| {
+        !member.is_fenced && context.health_of(member).damage.is_none()
+    };
     let step = match observed_member(observed, learner) {
         _ if voters(observed).len() >= desired_voters(context) => {
             // The learner may have the only intact copy of the data.
@@ -213,15 +216,11 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
         Some(member) if context.health_of(member).is_stuck => {
             remove("the learner is not catching up").degraded(reasons::LEARNER_STUCK)
         }
-        Some(member) => match member
-            .probe
-            .response()
-            .filter(|_| !member.is_fenced && context.health_of(member).damage.is_none())
-        {
-            Some(response) if is_catching_up(observed, response) => {
+        Some(member) => match member.probe.response() {
+            Some(response) if is_intact(member) && is_catching_up(observed, response) => {
                 Step::hold(Scope::Members, "the learner is catching up")
             }
-            Some(_) => {
+            Some(_) if is_intact(member) => {
                 let name = name.to_owned();
                 let action = Action::Promote {
                     id: learner.id,
@@ -230,8 +229,8 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
                 Step::act(action, "the learner has caught up: promoting it")
             }
             // A voter is down, and replacing it must not wait for a learner that may never respond.
-            None if context.health == ClusterHealth::Degraded => return None,
-            None => {
+            _ if context.health == ClusterHealth::Degraded => return None,
+            _ => {
                 let why = with_down_reason(context, "the learner is not ready", member);
                 Step::hold(Scope::Members, why)
             }
@@ -291,9 +290,13 @@ fn is_membership_stable(context: &Context<'_>) -> bool {
 /// Replaces members whose PVCs were deleted, one at a time. Kubernetes keeps such a volume until
 /// its Pod terminates, so the new member is added first, while the data can still be copied.
 pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
+    if !is_membership_stable(context) {
+        return None;
+    }
+
     let observed = context.observed;
     let leaving = observed.members.iter().filter(|m| is_claim_terminating(m));
-    let name = &prefer_follower(observed, leaving.filter(|_| is_membership_stable(context)))?.name;
+    let name = &prefer_follower(observed, leaving)?.name;
     let change = StateUpdate::SetMemberToReplace(Some(name.clone()));
     let why =
         format!("the volume of {name} will be deleted with its Pod: adding a new member first");
@@ -332,10 +335,10 @@ fn may_relocate(context: &Context<'_>) -> bool {
 pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let persisted = context.persisted;
-    let name = persisted
-        .member_to_replace
-        .as_ref()
-        .filter(|_| persisted.is_relocating)?;
+    if !persisted.is_relocating {
+        return None;
+    }
+    let name = persisted.member_to_replace.as_ref()?;
     list_entry_by_name(observed, name)?;
 
     // Once the new member has been promoted, it is too late to cancel: the old member is removed
@@ -369,13 +372,13 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     });
     let is_needed = shares_domain_with_quorum
         || (is_volume_stranded(observed, member) && has_spare_node(context));
+    if is_needed && may_relocate(context) {
+        return None;
+    }
+
     let cancel = Action::UpdateState(StateUpdate::SetMemberToReplace(None));
-    (!is_needed || !may_relocate(context)).then(|| {
-        Step::act(
-            cancel,
-            format!("{name} no longer needs to move, or no node is available"),
-        )
-    })
+    let why = format!("{name} no longer needs to move, or no node is available");
+    Some(Step::act(cancel, why))
 }
 
 /// Replaces a member in a node or zone that hosts a quorum. Unlike eviction, this works with any
@@ -474,11 +477,15 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
 
     let may_start = is_membership_stable(context)
         && is_window_open(&context.spec.maintenance.window, context.now);
+    if !may_start {
+        return None;
+    }
+
     let candidates = observed
         .members
         .iter()
         .filter(|m| has_other_storage_class(context, m));
-    let name = &prefer_follower(observed, candidates.filter(|_| may_start))?.name;
+    let name = &prefer_follower(observed, candidates)?.name;
     let change = StateUpdate::SetMemberToReplace(Some(name.clone()));
     let why =
         format!("the volume of {name} has a different storage class: adding a new member first");

@@ -306,13 +306,11 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
 fn better_survivor<'a>(context: &Context<'a>, survivor: &MemberObservation) -> Option<&'a str> {
     let observed = context.observed;
     let raft_index = |member: &MemberObservation| {
-        let response = member
-            .probe
-            .response()
-            .filter(|response| !response.is_learner);
-        response
-            .filter(|_| context.health_of(member).damage.is_none())
-            .map(|response| response.raft_index)
+        let response = member.probe.response()?;
+        if response.is_learner || context.health_of(member).damage.is_some() {
+            return None;
+        }
+        Some(response.raft_index)
     };
     let best = observed
         .members

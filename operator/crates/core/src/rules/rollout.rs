@@ -24,7 +24,10 @@ pub(crate) const ROLLOUT_DEFERRED_MESSAGE: &str =
 
 /// Gives the desired template to a member that is down.
 pub(crate) fn update_failed_member(context: &Context<'_>) -> Option<Step> {
-    restart_failed_member(context).filter(|_| has_certificates(context.observed))
+    if !has_certificates(context.observed) {
+        return None;
+    }
+    restart_failed_member(context)
 }
 
 /// A member that starts without its certificate exits immediately.
@@ -100,8 +103,10 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
         .operation
         .as_ref()
         .is_some_and(|o| o.operation == reasons::ROLLING_UPDATE);
-    let mut members = observed.members.iter();
-    members.find(is_restarting).filter(|_| is_rollout)
+    if !is_rollout {
+        return None;
+    }
+    observed.members.iter().find(is_restarting)
 }
 
 /// Whether the member has a one-off template that forces a new cluster, restores a backup or resets

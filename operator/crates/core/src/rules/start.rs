@@ -149,7 +149,9 @@ fn recreate_state(context: &Context<'_>) -> Step {
         [] => {
             let mut members = observed.members.iter();
             let stopped = members.find(|m| m.desired_replicas == 0 && !m.is_fenced);
-            if let Some(member) = stopped.filter(|_| !context.spec.hibernated) {
+            if !context.spec.hibernated
+                && let Some(member) = stopped
+            {
                 let why = "the identity ConfigMap is missing: starting this member to read the cluster id";
                 return Step::act(Action::scale(&member.name, 1), why);
             }

@@ -75,12 +75,13 @@ pub fn needs_reconcile(before: &ProbeResponse, now: &ProbeResponse) -> bool {
 fn compactable_revision(context: &Context<'_>) -> Option<i64> {
     let observed = context.observed;
     let is_auto = context.spec.recovery.alarms.nospace == NospacePolicy::Auto;
-    let has_quorum = context.health.has_quorum();
+    if !is_auto || !context.health.has_quorum() || observed.is_mirroring() {
+        return None;
+    }
+
     let revisions =
         voting_members(observed).filter_map(|member| Some(member.probe.response()?.revision));
-    revisions
-        .max()
-        .filter(|_| is_auto && has_quorum && !observed.is_mirroring())
+    revisions.max()
 }
 
 /// Compacts a store that is approaching its quota, so that writes never fail because of history
@@ -143,7 +144,10 @@ pub(crate) fn grow_before_quota(context: &Context<'_>) -> Option<Step> {
     // `handle_nospace_alarm` tries a compaction first.
     let is_due = observed.alarm(AlarmKind::Nospace).is_none()
         && (live_percent >= COMPACT_AT_PERCENT || used_percent >= GROW_AT_PERCENT);
-    expand_full_store(context).filter(|_| is_due)
+    if !is_due {
+        return None;
+    }
+    expand_full_store(context)
 }
 
 /// Handles a NOSPACE alarm: compacts, then disarms the alarm if there is room, and otherwise

@@ -169,7 +169,7 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
     let is_authoritative = mirror.phase == MirrorPhase::Authoritative;
 
     if let Some(request) = &spec.redirect_service {
-        if let Some(problem) = mirror.message.as_ref().filter(|_| !is_authoritative) {
+        if !is_authoritative && let Some(problem) = &mirror.message {
             let why = format!("cannot redirect clients to this cluster: {problem}");
             return Some(finish(task, JobPhase::Failed, why));
         }

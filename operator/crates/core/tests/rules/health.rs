@@ -221,7 +221,9 @@ fn learner_gets_more_time_to_receive_a_large_store() {
         run_with_large_store(&mut observed, 4, minutes * MINUTE);
         let pod = pod_mut(&mut observed, 4);
         pod.is_ready = false;
-        pod.running_since = pod.running_since.filter(|_| is_running);
+        if !is_running {
+            pod.running_since = None;
+        }
         matches!(
             next_action(&spec, &observed),
             Action::RemoveMember { id: 4, .. }

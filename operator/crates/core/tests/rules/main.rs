@@ -474,7 +474,8 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     let (spec, mut observed) = healthy_cluster(3);
     observed.serialized_template = "new".into();
     observed.desired_template_hash = "new".into();
-    let (a, b) = (("n".into(), "a".into()), ("n".into(), "b".into()));
+    let a = ("n".into(), "a".into());
+    let b = ("n".into(), "b".into());
     let roll = Action::Roll { name: "m2".into() };
     let mut rollouts = RolloutLimiter::new(1);
 
@@ -1623,7 +1624,8 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
     set_state_for(&mut observed, "m2", MemberState::Slow, 1801);
     for (member, index) in [(0, 60_001), (1, 10_000), (2, 60_001)] {
         let response = response_mut(&mut observed.members[member]);
-        (response.raft_index, response.raft_applied_index) = (index, index);
+        response.raft_index = index;
+        response.raft_applied_index = index;
     }
     let start_replacement = Action::UpdateState(StateUpdate::ReplacementStarted("m2".into()));
     assert_eq!(
@@ -2488,7 +2490,8 @@ fn failed_password_reset_is_repeated_on_the_same_member() {
 
         // Its old Pod is still terminating.
         let pod = observed.members[2].pod.as_mut().unwrap();
-        (pod.is_ready, pod.is_terminating) = (true, true);
+        pod.is_ready = true;
+        pod.is_terminating = true;
         assert_waits(&spec, &observed);
     }
 }

@@ -59,7 +59,8 @@ fn kstatus_reflects_the_cluster_state() {
             |spec, observed| {
                 spec.hibernated = true;
                 for member in &mut observed.members {
-                    (member.desired_replicas, member.pod) = (0, None);
+                    member.desired_replicas = 0;
+                    member.pod = None;
                 }
             },
             "Ready Hibernated",
@@ -221,7 +222,8 @@ fn a_cluster_that_cannot_be_observed_is_not_reported_as_ready() {
 fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     let (spec, mut observed) = healthy_cluster(1);
     let persisted = observed.persisted.as_mut().unwrap();
-    (persisted.cluster_id, persisted.restored_from) = (None, Some("n/c/7/b.db".into()));
+    persisted.cluster_id = None;
+    persisted.restored_from = Some("n/c/7/b.db".into());
     observed.members[0].phase = MemberPhase::Bootstrapping;
     assert_eq!(
         condition_of(&decide(&spec, &observed, now()), "Accepted").0,

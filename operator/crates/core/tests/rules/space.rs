@@ -229,7 +229,8 @@ fn volumes_grow_before_writes_stop() {
         });
         set_usage(&mut observed, 100, used);
         let persisted = observed.persisted.as_mut().unwrap();
-        (persisted.compacted_revision, persisted.live_data_percent) = (100, after_compaction);
+        persisted.compacted_revision = 100;
+        persisted.live_data_percent = after_compaction;
 
         let action = next_action(&spec, &observed);
         assert_eq!(
@@ -254,7 +255,8 @@ fn filling_store_gets_its_higher_quota_outside_the_maintenance_window() {
         set_usage(&mut observed, 100, percent);
         set_member_quotas(&mut observed, 9 << 30);
         observed.persisted.as_mut().unwrap().compacted_revision = 100;
-        (observed.quota_bytes, observed.desired_template_hash) = (18 << 30, "higher".into());
+        observed.quota_bytes = 18 << 30;
+        observed.desired_template_hash = "higher".into();
 
         let decision = decide(&spec, &observed, now());
         assert_eq!(

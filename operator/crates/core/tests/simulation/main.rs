@@ -319,7 +319,8 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
             }
             world.bad_generation = Some(world.generation);
             let restarts = (0..60)
-                .filter(|_| matches!(world.step(), Action::Roll { .. }))
+                .map(|_| world.step())
+                .filter(|action| matches!(action, Action::Roll { .. }))
                 .count();
             assert_eq!(restarts, 2, "one member is updated and rolled back");
             assert_eq!(classify(&world.observe()), ClusterHealth::Healthy);
@@ -342,7 +343,8 @@ fn bad_operator_template_is_retried_with_backoff() {
         world.bad_generation = Some(world.generation);
         // Seven hours.
         let restarts = (0..7 * 360)
-            .filter(|_| matches!(world.step(), Action::Roll { .. }))
+            .map(|_| world.step())
+            .filter(|action| matches!(action, Action::Roll { .. }))
             .count();
         assert_eq!(
             restarts,

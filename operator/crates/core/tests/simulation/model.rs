@@ -123,8 +123,10 @@ impl World {
     /// Returns the generation and TLS mode of the effective spec, which after a rollback is the
     /// last known good one.
     pub fn effective_spec(&self) -> (u64, TlsMode) {
-        let good = self.last_good_spec().filter(|_| self.is_rolled_back());
-        good.unwrap_or_else(|| self.desired_spec())
+        match self.last_good_spec() {
+            Some(good) if self.is_rolled_back() => good,
+            _ => self.desired_spec(),
+        }
     }
 
     fn last_good_spec(&self) -> Option<(u64, TlsMode)> {
@@ -152,9 +154,9 @@ impl World {
     /// Returns the hash of the effective template, which after a rollback is the last known good
     /// one.
     pub fn effective_hash(&self) -> String {
-        match self.persisted.as_ref().filter(|_| self.is_rolled_back()) {
-            Some(persisted) => persisted.good_template.clone().unwrap(),
-            None => self.desired_hash(),
+        match &self.persisted {
+            Some(persisted) if self.is_rolled_back() => persisted.good_template.clone().unwrap(),
+            _ => self.desired_hash(),
         }
     }
 
@@ -199,8 +201,8 @@ impl World {
 
     /// Returns the member's ID if it is running with intact data.
     fn serving_id(&self, name: &str) -> Option<u64> {
-        self.running_id(name)
-            .filter(|_| self.volumes[name].repair_steps == 0)
+        let id = self.running_id(name)?;
+        (self.volumes[name].repair_steps == 0).then_some(id)
     }
 
     /// Whether the member is a running voter whose storage repair is in progress and will finish.
@@ -227,7 +229,8 @@ impl World {
     /// Like `serving_id`, but includes a member that is repairing its storage.
     fn running_id(&self, name: &str) -> Option<u64> {
         let set = self.sets.get(name)?;
-        self.stored_id(name).filter(|_| self.is_running(set))
+        let id = self.stored_id(name)?;
+        self.is_running(set).then_some(id)
     }
 
     fn is_running(&self, set: &StatefulSet) -> bool {
@@ -283,12 +286,9 @@ impl World {
         let repairing = self.sets.keys().filter(|name| {
             self.volumes.get(*name).is_some_and(|v| v.repair_steps > 0)
                 && self.running_id(name).is_some()
+                && self.has_quorum()
         });
-        for name in repairing
-            .filter(|_| self.has_quorum())
-            .cloned()
-            .collect::<Vec<_>>()
-        {
+        for name in repairing.cloned().collect::<Vec<_>>() {
             let volume = self.volumes.get_mut(&name).unwrap();
             volume.repair_steps = volume.repair_steps.saturating_sub(1);
         }
@@ -415,7 +415,7 @@ impl World {
             Some(id) if is_listed => Probe::Responded(ProbeResponse {
                 member_id: id,
                 cluster_id: 7,
-                leader_id: self.leader.filter(|_| is_up).unwrap_or(0),
+                leader_id: if is_up { self.leader.unwrap_or(0) } else { 0 },
                 is_learner: self.member_list.iter().any(|m| m.id == id && m.is_learner),
                 ..ProbeResponse::default()
             }),
@@ -734,8 +734,10 @@ impl World {
             !self.is_repairing(name) || !self.has_quorum(),
             "{name} was restarted during its repair"
         );
-        let id = self.serving_id(name).filter(|_| self.has_quorum());
-        if let Some(id) = id.filter(|id| self.voters().contains(id)) {
+        if let Some(id) = self.serving_id(name)
+            && self.has_quorum()
+            && self.voters().contains(&id)
+        {
             let voters = self.voters();
             let others_up = voters
                 .iter()
