@@ -199,6 +199,10 @@ proptest! {
 }
 
 mod log {
+    use std::ops::Range;
+
+    use prost::encoding::decode_varint;
+
     use super::*;
     use crate::etcd_log::EtcdLog;
     use crate::etcd_log::NewEtcdLog;
@@ -218,6 +222,33 @@ mod log {
             .expect("the directory is writable");
         let file = log.join("0000000000000000-0000000000000000.wal");
         (log, file)
+    }
+
+    /// Returns the position of each record's data in a WAL file. etcd's checksums cover only these
+    /// bytes, and not a record's length, kind or padding.
+    fn checksummed_ranges(file: &[u8]) -> Vec<Range<usize>> {
+        let mut ranges = Vec::new();
+        let mut start = 0;
+        loop {
+            // The records of these tests are short, so their length fits into the first byte.
+            let length = usize::from(file[start]);
+            if length == 0 {
+                return ranges;
+            }
+            let end = start + 8 + length;
+
+            // Before the data come the kind, the checksum and the length of the data, each as a tag
+            // and a varint.
+            let mut data = &file[start + 8..end];
+            for _ in 0..6 {
+                if !data.is_empty() {
+                    decode_varint(&mut data).expect("an intact record");
+                }
+            }
+
+            ranges.push(end - data.len()..end);
+            start = end.next_multiple_of(8);
+        }
     }
 
     #[test]
@@ -271,6 +302,32 @@ mod log {
         );
     }
 
+    fn read_with_flipped_bit(
+        log: &Path,
+        file: &Path,
+        intact: &[u8],
+        at: usize,
+    ) -> Result<EtcdLog, crate::FileError> {
+        let mut bytes = intact.to_vec();
+        bytes[at] ^= 0x10;
+        std::fs::write(file, bytes).expect("the file is accessible");
+        EtcdLog::read(log, 0, |_| true)
+    }
+
+    /// No checksum covers a record's length or padding, so corruption there is not always detected.
+    #[test]
+    fn corruption_of_any_byte_never_panics() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (log, file) = write(directory.path());
+        let mut intact = std::fs::read(&file).expect("the file is accessible");
+        intact.truncate(4096);
+
+        let end = intact.iter().rposition(|byte| *byte != 0).expect("records") + 1;
+        for at in 0..end {
+            let _ = read_with_flipped_bit(&log, &file, &intact, at);
+        }
+    }
+
     #[test]
     fn corruption_is_rejected_and_a_torn_tail_is_reported() {
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -280,20 +337,21 @@ mod log {
         // Drop most of the 64 MiB of preallocated space, so that each corrupted copy is quick to
         // write.
         intact.truncate(end + 4096);
-        // Only a checksum can detect a change inside an entry's payload.
-        let payload = intact
-            .windows(8)
-            .position(|part| part == b"{\"id\":7}")
-            .expect("a member");
-        for at in (0..end).step_by(3).chain([payload]) {
-            let mut bytes = intact.clone();
-            bytes[at] ^= 0x10;
-            std::fs::write(&file, bytes).expect("the file is accessible");
-            assert!(EtcdLog::read(&log, 0, |_| true).is_err() || at != payload);
+
+        let ranges = checksummed_ranges(&intact);
+        assert_eq!(ranges.len(), 7, "the number of records");
+        for at in ranges.into_iter().flatten() {
+            let error = read_with_flipped_bit(&log, &file, &intact, at).expect_err("corrupt data");
+            assert!(
+                error.to_string().contains("a checksum is wrong"),
+                "byte {at}: {error}"
+            );
         }
+
         std::fs::write(&file, &intact[..end - 9]).expect("the file is accessible");
         let parsed = EtcdLog::read(&log, 0, |_| true).expect("a log that ends early");
         assert!(parsed.has_torn_tail);
+
         std::fs::remove_file(&file).expect("the file is accessible");
         let error = EtcdLog::read(&log, 0, |_| true).expect_err("no log");
         assert!(
