@@ -1,51 +1,32 @@
-//! Decides whether this member is much slower than its peers. Has no clock and does no I/O.
+//! Decides whether this member is much slower than its peers, and what it should do about that.
 //!
-//! Times are multiples of the election timeout, which users raise on slow infrastructure.
+//! Two independent state machines, [`peer_delay`] and [`storage_stall`], each detect one kind of
+//! slowness. Either can ask for a leadership transfer, and this module then chooses the successors.
+//! None of them reads a clock or does I/O.
+//!
+//! Times are multiples of the election timeout, because users raise that timeout on slow
+//! infrastructure.
 
-use std::collections::{BTreeMap, VecDeque};
+mod peer_delay;
+mod storage_stall;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metastore_proto::MemberId;
 use metastore_raft_client::peer_health::PeerReport;
 
-/// A member is delayed if its peers wait a twentieth of an election timeout longer for it than they
-/// used to, and [`DELAY_FACTOR`] times as long as for each other.
-const DELAY_DIVISOR: u32 = 20;
-const DELAY_FACTOR: u32 = 8;
-/// For how many election timeouts a member must be delayed to count as slow.
-const SLOW_AFTER: u32 = 15;
-/// Storage is stalled if a write takes an election timeout, and this many times as long as on the
-/// peers.
-const STORAGE_FACTOR: u32 = 4;
-/// How many observations of its storage a member remembers.
-const STORAGE_SAMPLES: usize = 16;
-/// Storage is frozen, not just slow, if one operation takes this many election timeouts.
-const HUNG_AFTER: u32 = 5;
-/// For how many election timeouts a member must be unable to serve before it withdraws. It returns
-/// after [`RETURN_FACTOR`] times as long without evidence.
-const STALLED_AFTER: u32 = 3;
-const RETURN_FACTOR: u32 = 4;
-/// It may be its clients' only endpoint, so it returns sooner if it has been up to date, and
-/// has not waited for its storage, for this many election timeouts.
-const RECOVERED_AFTER: u32 = 2;
-/// That does not apply if it has had to withdraw again within this many election timeouts.
-const RELAPSE_WITHIN: u32 = 60;
-/// For how many election timeouts after its storage has recovered, or a snapshot has arrived, a
-/// member may stay withdrawn to catch up. If it still lags then, it is merely slow.
-const CATCH_UP_WITHIN: u32 = 60;
-/// A member hands over at most once in this many election timeouts. If its successor becomes slow
-/// within that time, the cause has followed the leadership.
+use self::peer_delay::PeerDelayDetector;
+use self::storage_stall::StorageStallDetector;
+
+/// A member transfers the leadership at most once in this many election timeouts. If its successor
+/// becomes slow within that time, the cause is assumed to move with the leadership.
 const TRANSFER_INTERVAL: u32 = 30;
-/// For this many election timeouts, a member that has handed over is not chosen as a successor.
+/// A member that has transferred the leadership because it was slow is not chosen as a successor
+/// for this many election timeouts, unless the leader's storage has stalled.
 const INELIGIBLE_FOR: u32 = 600;
-/// The load has risen if a member uses this many cores, and [`LOAD_FACTOR`] times its average.
-const BUSY_CORES: f64 = 0.25;
-const LOAD_FACTOR: f64 = 1.5;
-/// In this many observations, so that one expensive request does not count.
-const LOAD_SAMPLES: u32 = 3;
-/// The weight of one observation in the average load.
-const LOAD_WEIGHT: f64 = 0.05;
-/// The most time that one observation stands for, so that a pause of this process proves nothing.
+/// The most time that one observation counts for, so that a single long pause of this process does
+/// not make it count as slow.
 const ELAPSED_MAX: Duration = Duration::from_secs(1);
 
 type Reports = BTreeMap<MemberId, PeerReport>;
@@ -74,119 +55,64 @@ pub(super) struct Observation {
     pub(super) peers: Reports,
 }
 
-/// What a member must say and do.
+impl Observation {
+    fn is_leader(&self) -> bool {
+        self.leader == Some(self.id)
+    }
+
+    /// Whether this member is behind its peers, or has lost contact with the leader.
+    const fn is_lagging(&self) -> bool {
+        self.is_behind || self.leader.is_none()
+    }
+
+    /// How long the oldest log write or apply has been pending.
+    fn storage_delay(&self) -> Duration {
+        self.log_delay.max(self.apply_delay)
+    }
+}
+
+/// What a member must report and do after an observation.
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     /// The evidence, while the peers wait much longer for this member than for each other.
     pub(super) peer_delay: Option<String>,
-    /// The evidence, while the member must keep clients away.
+    /// The evidence, while this member's storage is stalled and it must not serve clients.
     pub(super) storage_stall: Option<String>,
-    /// The members to hand the leadership to, best first. Usually empty.
+    /// The members to transfer the leadership to, best first. Empty if no transfer is due.
     pub(super) successors: Vec<MemberId>,
     /// The detector's part of this member's report.
     pub(super) report: PeerReport,
 }
 
-/// A condition with hysteresis: it is raised when its evidence has outweighed the absence of
-/// evidence for `limit`, and stays raised until that is used up.
-struct Condition {
-    limit: Duration,
-    /// Time without evidence counts this many times less.
-    decay_divisor: u32,
-    score: Duration,
-    /// The latest evidence, while the condition is raised.
-    raised: Option<String>,
-}
-
-impl Condition {
-    const fn new(limit: Duration, decay_divisor: u32) -> Self {
-        Self {
-            limit,
-            decay_divisor,
-            score: Duration::ZERO,
-            raised: None,
-        }
-    }
-
-    fn update(&mut self, evidence: Option<String>, elapsed: Duration) {
-        if evidence.is_some() {
-            self.score = self.limit.min(self.score + elapsed);
-            if self.score == self.limit {
-                self.raised = evidence;
-            }
-        } else {
-            self.score = self.score.saturating_sub(elapsed / self.decay_divisor);
-            if self.score.is_zero() {
-                self.clear();
-            }
-        }
-    }
-
-    fn clear(&mut self) {
-        self.score = Duration::ZERO;
-        self.raised = None;
-    }
-}
-
 pub(super) struct Detector {
     election_timeout: Duration,
     may_transfer_leadership: bool,
-    slow: Condition,
-    /// Why a handover would not help with the present slowness, or is not wanted.
-    excuse: Option<&'static str>,
-    stalled: Condition,
-    storage_delays: VecDeque<Duration>,
-    since_slow_storage: Duration,
-    recovered_for: Duration,
-    /// For how long this member has served since it last withdrew.
-    since_return: Option<Duration>,
-    average_cores: f64,
-    /// The observations of a higher load since the present slowness began.
-    loaded_samples: u32,
+    peer_delay: PeerDelayDetector,
+    storage_stall: StorageStallDetector,
+    /// The time since this detector last asked for a leadership transfer.
     since_transfer: Option<Duration>,
 }
 
 impl Detector {
-    pub(super) fn new(election_timeout: Duration, may_transfer_leadership: bool) -> Self {
+    pub(super) const fn new(election_timeout: Duration, may_transfer_leadership: bool) -> Self {
         Self {
             election_timeout,
             may_transfer_leadership,
-            slow: Condition::new(SLOW_AFTER * election_timeout, 1),
-            excuse: None,
-            stalled: Condition::new(STALLED_AFTER * election_timeout, RETURN_FACTOR),
-            storage_delays: VecDeque::new(),
-            since_slow_storage: Duration::ZERO,
-            recovered_for: Duration::ZERO,
-            since_return: None,
-            average_cores: 0.0,
-            loaded_samples: 0,
+            peer_delay: PeerDelayDetector::new(election_timeout),
+            storage_stall: StorageStallDetector::new(election_timeout, may_transfer_leadership),
             since_transfer: None,
         }
     }
 
     pub(super) fn update(&mut self, now: &Observation) -> Verdict {
-        let elapsed = now.elapsed.min(ELAPSED_MAX);
         self.since_transfer = self.since_transfer.map(|since| since + now.elapsed);
-        if self.storage_delays.len() == STORAGE_SAMPLES {
-            self.storage_delays.pop_front();
-        }
-        self.storage_delays
-            .push_back(now.log_delay.max(now.apply_delay));
 
-        let delay = self.delay_evidence(now);
-        let is_delayed = delay.is_some();
-        self.slow.update(delay, elapsed);
-        self.update_excuse(now, is_delayed);
-        self.average_cores += LOAD_WEIGHT * (now.cores - self.average_cores);
+        let elapsed = now.elapsed.min(ELAPSED_MAX);
+        let transfer_for_delay = self.peer_delay.update(now, elapsed);
+        let transfer_for_stall = self.storage_stall.update(now, elapsed);
 
-        let stall = self.stall_evidence(now);
-        // Hand over one observation after the withdrawal, so that requests in flight complete.
-        let is_stalled = stall.is_some() && self.stalled.raised.is_some();
-        self.update_stall(now, stall, elapsed);
-
-        let is_slow = is_delayed && self.slow.raised.is_some() && self.excuse.is_none();
-        let successors = if is_slow || is_stalled {
-            self.successors(now, is_stalled)
+        let successors = if transfer_for_delay || transfer_for_stall {
+            self.successors(now, transfer_for_stall)
         } else {
             Vec::new()
         };
@@ -194,192 +120,70 @@ impl Detector {
             self.since_transfer = Some(Duration::ZERO);
         }
 
-        let excuse = match self.excuse {
-            Some(it) if now.leader == Some(now.id) => format!("; it stays the leader, {it}"),
-            _ => String::new(),
-        };
         Verdict {
-            peer_delay: self.slow.raised.clone().map(|evidence| evidence + &excuse),
-            storage_stall: self.stalled.raised.clone(),
+            peer_delay: self.peer_delay.describe(now.is_leader()),
+            storage_stall: self.storage_stall.describe(),
             successors,
             report: PeerReport {
-                storage_delay_ms: millis(self.storage_delay()),
-                is_slow: self.slow.raised.is_some(),
+                storage_delay_ms: millis(self.storage_stall.longest_recent_delay()),
+                is_slow: self.peer_delay.is_slow(),
                 is_behind: now.is_behind,
-                is_storage_stalled: self.stalled.raised.is_some(),
+                is_storage_stalled: self.storage_stall.is_stalled(),
                 since_transfer_ms: self.since_transfer.map(millis),
                 ..PeerReport::default()
             },
         }
     }
 
-    fn storage_delay(&self) -> Duration {
-        let longest = self.storage_delays.iter().max();
-        longest.copied().unwrap_or_default()
-    }
-
-    /// Uses only the measurements of the peers. A starved process sends its own pings while it is
-    /// running, so to itself it looks fast.
-    fn delay_evidence(&self, now: &Observation) -> Option<String> {
-        // A snapshot can fill the links of any leader.
-        if now.is_sending_snapshot {
-            return None;
-        }
-
-        let delays = now.peers.values().filter_map(|peer| peer.link_to(now.id));
-        let delays: Vec<_> = delays.map(|link| link.added_delay()).collect();
-        let delay = *delays.iter().min()?;
-        let others = now.peers.keys().filter_map(|id| round_trip(now, *id));
-        let others = others.min()?;
-
-        let threshold = (self.election_timeout / DELAY_DIVISOR).max(DELAY_FACTOR * others);
-        (delays.len() >= now.quorum && delay >= threshold).then(|| {
-            format!(
-                "its peers wait {} ms longer for it than they used to, and {} ms for each other",
-                delay.as_millis(),
-                others.as_millis()
-            )
-        })
-    }
-
-    /// Looks for a reason to keep the leadership. It holds until the slowness is over.
-    fn update_excuse(&mut self, now: &Observation, is_delayed: bool) {
-        if self.slow.score.is_zero() {
-            self.excuse = None;
-            self.loaded_samples = 0;
-            return;
-        }
-        if now.was_made_leader {
-            self.excuse = Some("as the leadership was moved to it while it was slow");
-        }
-
-        let is_beginning = self.slow.score <= (self.slow.limit / 3).max(LOAD_SAMPLES * ELAPSED_MAX);
-        if !(is_delayed && is_beginning) {
-            return;
-        }
-
-        // Load would follow the leadership to the next member. Starvation and slow links never
-        // raise the CPU usage.
-        let has_more_load = now.cores >= BUSY_CORES.max(LOAD_FACTOR * self.average_cores);
-        if has_more_load {
-            self.loaded_samples += 1;
-        }
-        if self.loaded_samples >= LOAD_SAMPLES {
-            self.excuse = Some("as its load has risen, and would follow the leadership");
-        }
-
-        let mut peers = now.peers.values();
-        if peers.any(|peer| self.has_transferred_within(peer, TRANSFER_INTERVAL)) {
-            self.excuse = Some("as the previous leader was slow, too");
-        }
-    }
-
-    fn update_stall(&mut self, now: &Observation, stall: Option<String>, elapsed: Duration) {
-        let was_stalled = self.stalled.raised.is_some();
-        self.stalled.update(stall, elapsed);
-
-        let pending = now.log_delay.max(now.apply_delay);
-        self.since_slow_storage += elapsed;
-        if self.is_storage_slow(now) || now.is_receiving_snapshot {
-            self.since_slow_storage = Duration::ZERO;
-        }
-        self.recovered_for += elapsed;
-        if now.is_behind || now.leader.is_none() || !pending.is_zero() {
-            self.recovered_for = Duration::ZERO;
-        }
-
-        let relapse_within = RELAPSE_WITHIN * self.election_timeout;
-        let is_relapse = self.since_return.is_some_and(|it| it < relapse_within);
-        let has_recovered = self.recovered_for >= RECOVERED_AFTER * self.election_timeout;
-        if was_stalled && has_recovered && !is_relapse {
-            self.stalled.clear();
-        }
-
-        if self.stalled.raised.is_none() {
-            self.since_return = if was_stalled {
-                Some(Duration::ZERO)
-            } else {
-                self.since_return.map(|it| it + elapsed)
-            };
-        }
-    }
-
-    fn is_storage_hung(&self, now: &Observation) -> bool {
-        now.log_delay.max(now.apply_delay) >= HUNG_AFTER * self.election_timeout
-    }
-
-    fn is_storage_slow(&self, now: &Observation) -> bool {
-        now.log_delay >= self.election_timeout || self.is_storage_hung(now)
-    }
-
-    fn has_transferred_within(&self, peer: &PeerReport, election_timeouts: u32) -> bool {
-        let within = millis(election_timeouts * self.election_timeout);
-        peer.since_transfer_ms.is_some_and(|since| since < within)
-    }
-
-    fn stall_evidence(&self, now: &Observation) -> Option<String> {
-        let mut others: Vec<_> = working_quorum(&now.peers, now.quorum)?
-            .map(|peer| Duration::from_millis(peer.storage_delay_ms))
-            .collect();
-        others.sort();
-        let others = others[now.quorum - 1];
-
-        let pending = now.log_delay.max(now.apply_delay);
-        let is_slow = self.is_storage_slow(now) && pending >= STORAGE_FACTOR * others;
-
-        let has_evidence = if now.leader == Some(now.id) {
-            // A leader serves without its log until its queue is full. Then all writes stop.
-            self.is_storage_hung(now) && is_slow && self.may_transfer_leadership
-        } else {
-            // Once it has withdrawn, a member also has to catch up before it returns.
-            let lags = now.is_behind || now.leader.is_none();
-            let is_catching_up = self.stalled.raised.is_some()
-                && self.since_slow_storage < CATCH_UP_WITHIN * self.election_timeout;
-            lags && (is_slow || is_catching_up)
-        };
-        has_evidence.then(|| {
-            format!(
-                "it is waiting for its storage, which recently took {} ms, against {} ms on its peers",
-                self.storage_delay().as_millis(),
-                others.as_millis()
-            )
-        })
-    }
-
+    /// The peers that would be better leaders, best first. Empty if this member is not the leader,
+    /// or may not transfer the leadership now.
     fn successors(&self, now: &Observation, is_stalled: bool) -> Vec<MemberId> {
         let interval = TRANSFER_INTERVAL * self.election_timeout;
         let is_due = self.since_transfer.is_none_or(|since| since >= interval);
-        if !self.may_transfer_leadership || now.leader != Some(now.id) || !is_due {
+        if !self.may_transfer_leadership || !now.is_leader() || !is_due {
             return Vec::new();
         }
 
-        let is_fit = |peer: &PeerReport| {
+        let ineligible_for = INELIGIBLE_FOR * self.election_timeout;
+        let is_eligible = |peer: &PeerReport| {
             peer.leader == now.id.0
                 && !(peer.is_slow || peer.is_behind || peer.is_storage_stalled)
                 && peer.storage_delay_ms < millis(self.election_timeout)
-                && (is_stalled || !self.has_transferred_within(peer, INELIGIBLE_FOR))
+                && (is_stalled || !has_transferred_within(peer, ineligible_for))
         };
         let mut candidates: Vec<_> = now
             .peers
             .iter()
-            .filter(|(_, peer)| is_fit(peer))
+            .filter(|(_, peer)| is_eligible(peer))
             .filter_map(|(id, _)| Some((round_trip(now, *id)?, *id)))
             .collect();
         candidates.sort();
 
-        // With five voters, some are too far from the others to be an improvement.
+        // With five voters, some may be too far from the others to be an improvement.
         let best = candidates.first().map_or(Duration::ZERO, |(time, _)| *time);
-        let limit = self.election_timeout / DELAY_DIVISOR;
+        let tolerance = significant_delay(self.election_timeout);
         let fastest = now.peers.keys().filter_map(|id| round_trip(now, *id)).min();
-        if best > fastest.unwrap_or_default() + limit {
+        if best > fastest.unwrap_or_default() + tolerance {
             return Vec::new();
         }
-        candidates.retain(|(time, _)| *time <= best + limit);
+
+        candidates.retain(|(time, _)| *time <= best + tolerance);
         candidates.into_iter().map(|(_, id)| id).collect()
     }
 }
 
-/// The round trip from a peer to a quorum that does not include this member.
+/// The smallest difference between round trips that matters: 5 % of the election timeout.
+fn significant_delay(election_timeout: Duration) -> Duration {
+    election_timeout / 20
+}
+
+/// Whether `peer` has tried to transfer the leadership within `time`, because it was slow.
+fn has_transferred_within(peer: &PeerReport, time: Duration) -> bool {
+    peer.since_transfer_ms
+        .is_some_and(|since| since < millis(time))
+}
+
+/// The round trip that `peer` would need as the leader to reach a quorum without this member.
 fn round_trip(now: &Observation, peer: MemberId) -> Option<Duration> {
     let links = now
         .peers
@@ -391,7 +195,7 @@ fn round_trip(now: &Observation, peer: MemberId) -> Option<Duration> {
     times.get(now.quorum.checked_sub(2)?).copied()
 }
 
-/// The peers that serve clients under the same leader, if they are a quorum.
+/// The peers that serve clients and agree on the leader. `None` if they are fewer than a quorum.
 fn working_quorum(peers: &Reports, quorum: usize) -> Option<impl Iterator<Item = &PeerReport>> {
     let followers_of = move |leader| {
         let peers = peers.values();
@@ -475,7 +279,8 @@ mod tests {
 
     fn stall_follower(now: &mut Observation) {
         follow(now);
-        (now.is_behind, now.log_delay) = (true, ms(6000));
+        now.is_behind = true;
+        now.log_delay = ms(6000);
     }
 
     fn run(voters: u64, may_transfer_leadership: bool, phases: &[Phase]) -> Vec<(u64, Verdict)> {
@@ -492,7 +297,7 @@ mod tests {
         verdicts
     }
 
-    /// The second and the target of each handover.
+    /// The second and the target of each leadership transfer.
     fn transfers(voters: u64, phases: &[Phase]) -> Vec<(u64, u64)> {
         let verdicts = run(voters, true, phases).into_iter();
         verdicts
@@ -500,7 +305,7 @@ mod tests {
             .collect()
     }
 
-    /// The seconds at which the member withdraws, returns, withdraws again, and so on.
+    /// The seconds at which a storage stall begins, ends, begins again, and so on.
     fn stall_changes(voters: u64, phases: &[Phase]) -> Vec<u64> {
         let mut was_stalled = false;
         let mut verdicts = run(voters, true, phases);
@@ -530,13 +335,13 @@ mod tests {
         check("the first peer is behind", 3, &[(20, |now| { starve(now); peer(now, 2).is_behind = true })], &[(14, 3)]);
         check("the first peer has a slow disk", 3,
             &[(20, |now| { starve(now); peer(now, 2).storage_delay_ms = 1000 })], &[(14, 3)]);
-        check("the first peer has handed over", 3,
+        check("the first peer was a slow leader", 3,
             &[(20, |now| { starve(now); peer(now, 2).since_transfer_ms = Some(100_000) })], &[(14, 3)]);
         check("one of five is down, and one is far", 5, &[(20, |now| {
             starve(now);
             set_links(now, |from, to| to != 1 && (from == 2 || to == 2), 200, 200);
         })], &[(14, 3)]);
-        check("frozen log", 3, &[(10, |now| now.log_delay = ms(5000))], &[(3, 2)]);
+        check("hung log", 3, &[(10, |now| now.log_delay = ms(5000))], &[(3, 2)]);
     }
 
     #[test]
@@ -577,7 +382,7 @@ mod tests {
         check("the others need this member", 3, &[(600, |now| { starve(now); now.peers.pop_last(); })]);
         check("two voters", 2, &[(600, starve)]);
         check("one voter", 1, &[(600, |now| now.log_delay = ms(60_000))]);
-        check("no peer is fit", 3, &[(600, |now| {
+        check("no peer is eligible", 3, &[(600, |now| {
             starve(now);
             peer(now, 2).is_storage_stalled = true;
             peer(now, 3).is_slow = true;
@@ -609,7 +414,7 @@ mod tests {
             assert_eq!(stall_changes(3, phases), expected, "{name}");
         };
 
-        check("frozen log", &[(60, stall_follower), (60, follow)], &[2, 61]);
+        check("hung log", &[(60, stall_follower), (60, follow)], &[2, 61]);
         check("a relapse", &[[(10, stall_follower as Change), (20, follow)]; 2].concat(), &[2, 11, 32, 51]);
         check("a second stall, much later", &[[(10, stall_follower as Change), (90, follow)]; 2].concat(), &[2, 11, 102, 111]);
         check("the disk is still slow", &[(10, stall_follower), (60, |now| { follow(now); now.log_delay = ms(500) })], &[2, 21]);
@@ -619,7 +424,7 @@ mod tests {
             (600, |now| { follow(now); (now.is_behind, now.is_receiving_snapshot) = (true, true) }),
             (60, follow),
         ], &[2, 611]);
-        check("frozen store", &[(60, |now| { follow(now); (now.is_behind, now.apply_delay) = (true, ms(5000)) })], &[2]);
+        check("hung store", &[(60, |now| { follow(now); (now.is_behind, now.apply_delay) = (true, ms(5000)) })], &[2]);
         check("it has lost the leader", &[(60, |now| { stall_follower(now); (now.is_behind, now.leader) = (false, None) })], &[2]);
         check("stalled half of the time", &[[(1, stall_follower as Change), (1, follow)]; 30].concat(), &[6]);
         check("catching up", &[(10, stall_follower), (50, |now| { follow(now); now.is_behind = true }), (60, follow)], &[2, 61]);
@@ -642,7 +447,7 @@ mod tests {
         check("starved", 3, |now| { starve(now); follow(now); now.is_behind = true });
         check("a slow disk", 3, |now| { stall_follower(now); now.log_delay = ms(900) });
         check("a leader with a slow disk", 3, |now| now.log_delay = ms(4000));
-        check("frozen, but up to date", 3, |now| { stall_follower(now); now.is_behind = false });
+        check("hung, but up to date", 3, |now| { stall_follower(now); now.is_behind = false });
         check("catching up from a snapshot", 3, |now| { follow(now); now.is_behind = true });
         check("a large entry", 3, |now| { follow(now); (now.is_behind, now.apply_delay) = (true, ms(4000)) });
         check("all disks are slow", 3, |now| {
@@ -651,7 +456,7 @@ mod tests {
         });
         check("partitioned", 3, |now| { stall_follower(now); now.peers.clear() });
         check("another member is down", 3, |now| { stall_follower(now); now.peers.pop_last(); });
-        check("another member has withdrawn", 3, |now| { stall_follower(now); peer(now, 3).is_storage_stalled = true });
+        check("another member has stalled", 3, |now| { stall_follower(now); peer(now, 3).is_storage_stalled = true });
         check("the others have no leader", 3, |now| {
             stall_follower(now);
             now.peers.values_mut().for_each(|peer| peer.leader = 0);
