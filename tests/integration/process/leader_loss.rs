@@ -1,10 +1,10 @@
-//! Writes while the leader is killed, or loses its quorum.
+//! What clients and the log show when the leader is killed, is stopped, or loses its quorum.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metastore_tests::binaries::server_under_test;
-use metastore_tests::{Binary, Cluster};
+use metastore_tests::{Binary, Cluster, Member};
 
 use super::with_test_timeout;
 
@@ -101,6 +101,22 @@ async fn only_writes_with_an_unknown_outcome_commit_when_the_quorum_returns() {
             let (pair, _) = client.get(key.clone()).await.unwrap();
             assert_eq!(pair, None, "write {key} was applied after: {status}");
         }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_member_does_not_warn_of_a_lost_leader_when_it_is_stopped() {
+    with_test_timeout(async {
+        let mut member = Member::start(Binary::MetaStore).await;
+        member.client().put("key", "value").await.unwrap();
+
+        assert!(member.terminate().await.success());
+
+        let log = member.log();
+        assert!(log.contains("elected leader"), "{log}");
+        assert!(log.contains("closed etcd server"), "{log}");
+        assert!(!log.contains("lost leader"), "{log}");
     })
     .await;
 }

@@ -161,7 +161,8 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
                     term = term.0,
                     "elected leader"
                 );
-            } else {
+            } else if !member.replication.is_stopping() {
+                // A leader gives up its role when Raft shuts down, which needs no warning.
                 tracing::warn!(
                     "local-member-id" = format!("{:x}", member.replication.member_id),
                     term = term.0,
