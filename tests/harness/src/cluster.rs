@@ -20,6 +20,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// than the default election timeout.
 pub const STABLE_LEADER_FLAGS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
 
+/// Flags for tests that depend on the default election timeout, for example because they use a
+/// short lease. `METASTORE_TEST_TIMEOUT_FACTOR` does not lengthen a timeout that a test sets.
+pub const UNSCALED_TIMEOUT_FLAGS: [&str; 1] = ["--election-timeout=1000"];
+
 /// A cluster of real processes on this machine.
 ///
 /// ```no_run

@@ -15,13 +15,17 @@ use tempfile::TempDir;
 
 use crate::binaries::{self, Binary};
 use crate::client::Client;
-use crate::wait::eventually;
+use crate::wait::{eventually, slowdown};
 use crate::{exposition, http};
 
 /// Startup timeout. etcd itself takes one to three seconds.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// etcd stops within 1.5 s; the rest is slack for a loaded machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// The default of `--election-timeout`.
+const DEFAULT_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The highest `--election-timeout` that a member accepts.
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(50);
 /// The log message that signals readiness.
 const READY_TEXT: &str = "ready to serve client requests";
 /// Number of log lines printed when a test fails.
@@ -314,8 +318,35 @@ impl MemberBuilder {
         if self.uses_discovery {
             arguments.retain(|argument| !argument.starts_with("--initial-cluster"));
         }
+        arguments.extend(self.scaled_timeout_flags());
         arguments.extend(self.arguments.iter().cloned());
         arguments
+    }
+
+    /// Returns the flags that lengthen the member's own timeouts if `METASTORE_TEST_TIMEOUT_FACTOR`
+    /// is above its default. Without them, a busy machine causes elections and failed requests,
+    /// however long a test waits.
+    ///
+    /// The request timeout has no flag: it is 5 s plus two election timeouts. A test that sets the
+    /// election timeout or the heartbeat interval depends on those values, so it keeps them.
+    fn scaled_timeout_flags(&self) -> Vec<String> {
+        let Some(slowdown) = slowdown() else {
+            return Vec::new();
+        };
+        let has_own_timeouts = self.arguments.iter().any(|flag| {
+            flag.starts_with("--election-timeout") || flag.starts_with("--heartbeat-interval")
+        });
+        if has_own_timeouts {
+            return Vec::new();
+        }
+
+        let election_timeout = DEFAULT_ELECTION_TIMEOUT
+            .mul_f64(slowdown)
+            .min(ELECTION_TIMEOUT_MAX);
+        vec![
+            format!("--election-timeout={}", election_timeout.as_millis()),
+            format!("--heartbeat-interval={}", election_timeout.as_millis() / 10),
+        ]
     }
 
     /// Returns the server command, wrapped in strace if syncs or reads are delayed.

@@ -14,12 +14,21 @@ const DEFAULT_TIMEOUT_FACTOR: f64 = 3.0;
 ///
 /// If the variable is not a number.
 pub fn scaled_timeout(duration: Duration) -> Duration {
-    let factor =
-        std::env::var("METASTORE_TEST_TIMEOUT_FACTOR").map_or(DEFAULT_TIMEOUT_FACTOR, |text| {
-            text.parse()
-                .expect("METASTORE_TEST_TIMEOUT_FACTOR is a number")
-        });
-    duration.mul_f64(factor)
+    duration.mul_f64(timeout_factor())
+}
+
+fn timeout_factor() -> f64 {
+    std::env::var("METASTORE_TEST_TIMEOUT_FACTOR").map_or(DEFAULT_TIMEOUT_FACTOR, |text| {
+        text.parse()
+            .expect("METASTORE_TEST_TIMEOUT_FACTOR is a number")
+    })
+}
+
+/// Returns how many times longer the tests wait than they do by default, or `None` if they do not
+/// wait longer. For example, `METASTORE_TEST_TIMEOUT_FACTOR=9` gives 3.
+pub(crate) fn slowdown() -> Option<f64> {
+    let slowdown = timeout_factor() / DEFAULT_TIMEOUT_FACTOR;
+    (slowdown > 1.0).then_some(slowdown)
 }
 
 /// Repeats `attempt` until it succeeds and returns its value.

@@ -21,7 +21,8 @@ use tonic::Status;
 use super::*;
 use crate::support::watch_requests;
 
-/// The default `--election-timeout`.
+/// The default `--election-timeout`. The members get it explicitly, so that
+/// `METASTORE_TEST_TIMEOUT_FACTOR` does not change the request timeout that these tests measure.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A call that takes this long has waited for the request timeout, which is seven seconds. Load
 /// only makes calls slower, so the threshold is close to that timeout.
@@ -40,7 +41,8 @@ enum Role {
 /// Starts three members, kills two, and waits until the survivor has no leader and accepts no
 /// writes. The survivor is the first member.
 async fn cluster_without_quorum(binary: Binary, role: Role) -> Cluster {
-    let mut cluster = Cluster::start(binary, 3).await;
+    let flag = format!("--election-timeout={}", ELECTION_TIMEOUT.as_millis());
+    let mut cluster = Cluster::start_with(binary, 3, &[&flag]).await;
     for member in &mut cluster.members {
         member.wait_for_versions().await;
     }

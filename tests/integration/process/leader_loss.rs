@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metastore_tests::binaries::server_under_test;
+use metastore_tests::cluster::UNSCALED_TIMEOUT_FLAGS;
 use metastore_tests::{Binary, Cluster, Member};
 
 use super::with_test_timeout;
@@ -65,7 +66,8 @@ async fn writes_through_followers_survive_killing_the_leader() {
 #[ignore = "slow"]
 async fn only_writes_with_an_unknown_outcome_commit_when_the_quorum_returns() {
     with_test_timeout(async {
-        let mut cluster = Cluster::start(server_under_test(), 3).await;
+        let mut cluster =
+            Cluster::start_with(server_under_test(), 3, &UNSCALED_TIMEOUT_FLAGS).await;
         let leader = cluster.leader().await;
         let client = cluster.members[leader].client();
         client.put("connect", "").await.unwrap();

@@ -8,6 +8,7 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_proto::v3lockpb::LockRequest;
 use metastore_proto::v3lockpb::lock_client::LockClient;
 use metastore_tests::binaries::server_under_test;
+use metastore_tests::cluster::UNSCALED_TIMEOUT_FLAGS;
 use metastore_tests::{Binary, Client, Cluster, eventually, scaled_timeout};
 use tonic::Status;
 
@@ -84,7 +85,8 @@ async fn renewed_leases_survive_and_others_expire() {
     with_test_timeout(async {
         const TTL: i64 = 6;
         let ttl = Duration::from_secs(TTL.unsigned_abs());
-        let mut cluster = Cluster::start(server_under_test(), 3).await;
+        let mut cluster =
+            Cluster::start_with(server_under_test(), 3, &UNSCALED_TIMEOUT_FLAGS).await;
         let leader = cluster.leader().await;
         let client = cluster.members[(leader + 1) % 3].client();
         let grant_with_key = async |id| {
@@ -133,7 +135,8 @@ async fn renewed_leases_survive_and_others_expire() {
 async fn a_lock_held_through_a_follower_survives_leader_faults() {
     with_test_timeout(async {
         const TTL: i64 = 4;
-        let mut cluster = Cluster::start(server_under_test(), 3).await;
+        let mut cluster =
+            Cluster::start_with(server_under_test(), 3, &UNSCALED_TIMEOUT_FLAGS).await;
         let holder = cluster.members[0].client();
         grant(&holder, 1, TTL).await;
         let lock = |lease| LockRequest {
